@@ -168,12 +168,14 @@ impl AsyncDelivery {
     fn settle(slf: &Bound<'_, Self>) -> PyResult<()> {
         let py = slf.py();
         let this = slf.get();
+
         // Reading the result here would mark an error as observed, even if the wait was cancelled.
         if !this.sent.get()?.get().is_some_and(Sent::is_done) {
             // The delivery joined while its batch was being split, and the new batch with its record is still pending.
             join(slf.clone().unbind());
             return Ok(());
         }
+
         for callback in this.take_callbacks() {
             if let Err(error) = callback.run(slf) {
                 let context = PyDict::new(py);
@@ -286,14 +288,16 @@ impl AsyncDelivery {
         if this.cancelled() {
             return AsyncDelivery::call_soon(slf, &callback);
         }
+
         // Even a completed delivery joins a group, which is cheaper than one event loop handle per delivery.
-        let sent = this.sent.get()?.get().is_some();
+        let is_sent = this.sent.get()?.get().is_some();
         let mut state = this.state.lock();
         state.callbacks.push(callback);
+
         // A queued record joins a group once it is added to a batch. Read `sent` again under the lock: the topic's
         // queue sets `sent` before it takes the lock, so at least one of the two sees the other's change.
-        let sent = sent || this.sent.get()?.get().is_some();
-        if sent && !std::mem::replace(&mut state.joined, true) {
+        let is_sent = is_sent || this.sent.get()?.get().is_some();
+        if is_sent && !std::mem::replace(&mut state.joined, true) {
             drop(state);
             join(slf.clone().unbind());
         }
@@ -455,22 +459,25 @@ fn join(delivery: Py<AsyncDelivery>) {
     let Ok(sent) = delivery.get().sent.get() else { return };
     let Some(sent) = sent.get() else { return };
     let sent = sent.clone();
+
     let mut recent = groups.0.lock();
     let is_match = |group: &&Arc<Group>| {
         let first = group.first.get();
-        let same = |first: &Sent| first.same_batch(&sent);
-        first.event_loop.is(&delivery.get().event_loop) && first.sent.anywhere().get().is_some_and(same)
+        let is_same_batch = |first: &Sent| first.same_batch(&sent);
+        first.event_loop.is(&delivery.get().event_loop) && first.sent.anywhere().get().is_some_and(is_same_batch)
     };
     if let Some(group) = recent.iter().rev().find(is_match) {
         group.others.lock().push(delivery);
         return;
     }
+
     let group = Arc::new(Group { first: delivery, others: Mutex::default(), groups });
     let oldest = (recent.len() >= GROUPS_LIMIT).then(|| recent.remove(0));
     recent.push(group.clone());
     drop(recent);
     // Dropping a group may run Python code, so do it outside the lock.
     drop(oldest);
+
     sent.on_batch_done(move || awaiting.ready(group));
 }
 

@@ -200,6 +200,7 @@ impl Message {
             this.headers(py)?,
             this.leader_epoch(),
         );
+
         let registry_location = this.origin.registry.as_deref().map(source::registries::location);
         let state = registry_location.or_else(|| this.origin.registry_location.get().cloned());
         (py.get_type::<Message>(), fields, state).into_pyobject(py)
@@ -281,9 +282,11 @@ impl Message {
             other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
         };
         let Some(data) = data else { return Ok(py.None().into_bound(py)) };
+
         if let Some(objects) = strandline_python_json::read(py, data) {
             return Ok(objects);
         }
+
         // Fall back to `json.loads`, so that the result always matches it. Unlike the native reader that scans use, it
         // accepts UTF-16, a byte order mark, unpaired surrogates and deeper nesting.
         let data = PyBytes::new(py, data);

@@ -209,12 +209,14 @@ faces! {
         fn flush(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>) -> Call {
             let inner = self.inner()?.clone();
             let timeout = convert::timeout(timeout)?;
+
             let flushed = inner.clone();
             let started_at = Instant::now();
             let flushing = async move {
                 // `Duration::MAX` is effectively no timeout.
                 tokio::time::timeout(timeout.unwrap_or(Duration::MAX), inner.line.flush()).await
             };
+
             Ok(Call::raw(flushing, move |py, done| {
                 let remaining = timeout.map(|timeout| timeout.saturating_sub(started_at.elapsed()));
                 let have_callbacks_ended = callbacks::wait(py, flushed.id(), remaining)?;
@@ -413,6 +415,7 @@ faces! {
             let topic = &*kinds::borrowed_topic("topic", topic)?;
             let value = self.0.schemas.payload(inner, topic, value, Encoding::value(value_format, schema))?;
             let key = self.0.schemas.payload(inner, topic, key, Encoding::key(key_format, key_schema))?;
+
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 let sent = match inner.sender().try_send(record) {
                     Ok(sent) => Ok(sent),
@@ -586,6 +589,7 @@ faces! {
             let inner = self.0.inner()?;
             let event_loop = running_loop(py)?.unbind();
             let topic = &*kinds::borrowed_topic("topic", topic)?;
+
             let value = self.0.encode_or_defer(inner, topic, value, Encoding::value(value_format, schema))?;
             let key = self.0.encode_or_defer(inner, topic, key, Encoding::key(key_format, key_schema))?;
             let (RecordPart::Encoded(value), RecordPart::Encoded(key)) = (&value, &key) else {
@@ -593,14 +597,16 @@ faces! {
                     self.0.send_deferred(py, event_loop, record, key, value)
                 });
             };
+
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 inner.log_if_old(topic, record.timestamp)?;
                 let mut held = None;
                 let taken = || {
-                    let made = untracked(py, AsyncDelivery::new(event_loop.clone_ref(py), None));
-                    held = made.as_ref().ok().map(|made| made.clone_ref(py));
-                    made.map_or_else(|_| Box::new(drop) as _, AsyncDelivery::taken)
+                    let delivery = untracked(py, AsyncDelivery::new(event_loop.clone_ref(py), None));
+                    held = delivery.as_ref().ok().map(|delivery| delivery.clone_ref(py));
+                    delivery.map_or_else(|_| Box::new(drop) as _, AsyncDelivery::taken)
                 };
+
                 match inner.line.send(record, taken).map_err(errors::client)? {
                     Some(sent) => untracked(py, AsyncDelivery::new(event_loop, Some(sent))),
                     None => held.ok_or_else(|| errors::closed("producer")),

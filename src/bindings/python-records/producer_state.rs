@@ -107,11 +107,13 @@ impl ProducerState {
             1 => "1 record".to_owned(),
             count => format!("{count} records"),
         };
+
         let mut topics: Vec<_> = pending.keys().take(TOPICS_SHOWN).map(|topic| format!("{topic:?}")).collect();
         if pending.len() > TOPICS_SHOWN {
             topics.push("...".to_owned());
         }
         let topics = topics.join(", ");
+
         let cause = self.sender().network().trouble().map(|error| format!(" ({error})")).unwrap_or_default();
         format!("{records} to be written to {topics}{cause}. Use close(timeout=...) to give up sooner")
     }

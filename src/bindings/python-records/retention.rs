@@ -73,17 +73,19 @@ impl Retention {
             None if source.is_cluster_closed() => return None,
             None => (DEFAULT_RETENTION_MS, LOOKUP_RETRY_MS, "could not be read (its default is 7 days)".to_owned()),
         };
+
         if age <= limit {
             self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(ttl_ms)));
             return None;
         }
-        let old = match age / HOUR {
+
+        let age_text = match age / HOUR {
             0..2 => format!("{} s", age / 1000),
             hours @ 2..48 => format!("{hours} hours"),
             hours => format!("{} days", hours / 24),
         };
         Some(format!(
-            "a record for topic {topic} has a timestamp that is {old} old, and retention.ms of the topic {setting}: \
+            "a record for topic {topic} has a timestamp that is {age_text} old, and retention.ms of the topic {setting}: \
              retention may delete it within minutes. To keep such records, create the topic with retention_ms=-1, or \
              call admin.alter_configs(topic={topic:?}, set={{\"retention.ms\": -1}}). Timestamps are in milliseconds."
         ))

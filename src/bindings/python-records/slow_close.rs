@@ -35,6 +35,7 @@ impl SlowClose {
             if let Ok(output) = tokio::time::timeout_at(self.next_warning.into(), &mut future).await {
                 return output;
             }
+
             self.next_warning = Instant::now() + WARNING_INTERVAL;
             let message = format!(
                 "closing the {} has taken {} s and may take up to {:.0} s: waiting for {}",

@@ -87,12 +87,14 @@ impl Shared {
         let has_failed = exception.get_item(0).is_ok_and(|kind| !kind.is_none());
         let inner = self.inner.get()?.clone();
         let is_open = self.is_open.clone();
+
         let ending = async move {
             if !is_open.swap(false, Ordering::AcqRel) {
                 return Ok(());
             }
             if has_failed { inner.abort().await } else { inner.commit().await }
         };
+
         let ended = move |py: Python<'_>, ended: Result<()>| match ended {
             Err(error) if has_failed => {
                 // Only log this error, so that it does not replace the block's exception.
@@ -213,6 +215,7 @@ faces! {
                 Some(of_stream) => Either::Left(ready(Ok(of_stream))),
                 None => Either::Right(group_offsets(consumer, offsets)?),
             };
+
             let sending = async move {
                 if !is_open.load(Ordering::Acquire) {
                     return Err(not_open());

@@ -197,6 +197,7 @@ impl Batches {
                 ScanWork::start(move || reader.lock().next_batch())?
             }
         };
+
         let next = coming.join(py);
         if next.is_err() {
             *self.coming.lock() = Some(coming);
@@ -273,6 +274,7 @@ impl NativeBatches {
         let batches = arrow_input::read(reader)?;
         let schema = batches.schema();
         let mut batches = foreign::ForeignOwned::new(batches);
+
         // Formatting a Python exception calls into the interpreter, so it must also happen inside the shutdown guard.
         let as_text = |error: ArrowError| match error {
             ArrowError::ExternalError(cause) => ArrowError::ExternalError(cause.to_string().into()),
@@ -282,6 +284,7 @@ impl NativeBatches {
             let read = batches.with(|batches| batches.next().map(|batch| batch.map_err(as_text)));
             read.unwrap_or_else(|| Some(Err(exiting())))
         };
+
         let guarded = RecordBatchIterator::new(std::iter::from_fn(next), schema);
         PyCapsule::new_with_value(reader.py(), FFI_ArrowArrayStream::new(Box::new(guarded)), STREAM)
     }

@@ -64,10 +64,12 @@ fn read(mut stream: Box<FFI_ArrowArrayStream>) -> Result<InputBatches, ArrowErro
     let (Some(_), Some(get_schema), Some(get_next)) = (stream.release(), stream.get_schema(), stream.get_next()) else {
         return Err(ArrowError::CDataInterface("its stream was already released".to_owned()));
     };
+
     let mut layout = FFI_ArrowSchema::empty();
     // SAFETY: the stream has not been released, and `get_schema` is this stream's callback.
     unsafe { check(get_schema(&raw mut *stream, &raw mut layout), &mut stream, "schema")? };
     let schema = Arc::new(Schema::try_from(&layout)?);
+
     let batch_schema = schema.clone();
     // SAFETY: the stream is released only when it is dropped, and its schema describes each of its arrays.
     let mut next = move || unsafe {

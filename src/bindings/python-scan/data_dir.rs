@@ -271,6 +271,7 @@ impl DataDir {
                 return Ok(format!("DataDir '{}': {count}, of cluster {}", location.url, topics.cluster_id));
             }
         };
+
         let topics: Vec<_> = topics(dir)?.into_iter().filter(|(name, _)| !name.starts_with(INTERNAL)).collect();
         let partitions = topics.iter().map(|(_, count)| count).sum();
         let node_suffix = dir.meta().map_or(String::new(), |meta| format!(", of node {}", meta.node_id));

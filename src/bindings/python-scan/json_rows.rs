@@ -27,6 +27,7 @@ fn encode(batches: &[RecordBatch]) -> Result<RecordBatch, String> {
     let format = Format { options: Options { style: Style::Value, allow_nan: true }, refuses_infinity: false };
     let mut texts = LargeBinaryBuilder::new();
     let mut text = Vec::new();
+
     for batch in batches {
         let objects = ObjectEncoder::new(batch.schema_ref().fields(), batch.columns(), format);
         let objects = objects.ok_or("a column has a type that JSON does not support: cast it to text or a number")?;
@@ -36,6 +37,7 @@ fn encode(batches: &[RecordBatch]) -> Result<RecordBatch, String> {
             texts.append_value(&text);
         }
     }
+
     let column: ArrayRef = Arc::new(texts.finish());
     RecordBatch::try_from_iter([("json", column)]).map_err(|error| error.to_string())
 }

@@ -71,6 +71,7 @@ fn check_sizes(topic: &str, batch: &RecordBatch, unit: usize, row_size: &mut Opt
             (Some(size), None) => format!("has {size} bytes, expected a multiple of {unit}: check dtype and shape"),
             (None, _) => "is a tombstone: use Topic.latest() to skip deleted keys".to_owned(),
         };
+
         let partition = batch.column(1).as_primitive::<Int32Type>().value(row);
         let offset = batch.column(2).as_primitive::<Int64Type>().value(row);
         return Err(PyValueError::new_err(format!("the record at offset {offset} of {topic}-{partition} {problem}")));

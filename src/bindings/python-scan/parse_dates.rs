@@ -32,6 +32,7 @@ pub(crate) fn warnings(scan: &TopicScan, may_be_absent: bool) -> Vec<String> {
     let values = scan_schema.json.as_ref().map(|schema| schema.fields());
     // An empty topic has no fields yet.
     let may_be_absent = may_be_absent || values.is_some_and(|fields| fields.is_empty());
+
     let mut warnings = Vec::new();
     for name in names {
         let lookup = |fields: &Fields| find(fields, name).or_else(|| find(fields, name.strip_prefix("value.")?));

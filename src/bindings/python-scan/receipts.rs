@@ -180,18 +180,19 @@ fn prefix(ranges: &[PartitionOffsetRange], last_row: Option<(i32, Offset)>) -> R
 /// Returns the non-empty parts of `ranges` that are outside `removed`.
 fn subtract(mut ranges: Ranges, removed: &[PartitionOffsetRange]) -> Ranges {
     for hole in removed {
-        let mut rest = Vec::new();
+        let mut remaining = Vec::new();
         for range in ranges {
             if range.partition == hole.partition {
-                rest.push(PartitionOffsetRange { end: range.end.min(hole.start), ..range });
-                rest.push(PartitionOffsetRange { start: range.start.max(hole.end), ..range });
+                remaining.push(PartitionOffsetRange { end: range.end.min(hole.start), ..range });
+                remaining.push(PartitionOffsetRange { start: range.start.max(hole.end), ..range });
             } else {
-                rest.push(range);
+                remaining.push(range);
             }
         }
-        rest.retain(|range| range.start < range.end);
-        ranges = rest;
+        remaining.retain(|range| range.start < range.end);
+        ranges = remaining;
     }
+
     ranges.retain(|range| range.start < range.end);
     ranges
 }

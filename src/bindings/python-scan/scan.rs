@@ -216,11 +216,12 @@ impl NativeScan {
             // The field may be too rare to appear in the sample, so infer the schema from all records.
             scan = self.widened(py)?.scan.get()?.clone();
         }
-        let own = &scan.scan_schema().columns;
+
+        let available = &scan.scan_schema().columns;
         let found = names.iter().map(|name| {
-            let column = own.iter().find(|(known, _)| known == name);
+            let column = available.iter().find(|(known, _)| known == name);
             column.cloned().ok_or_else(|| {
-                let known: Vec<_> = own.iter().map(|(known, _)| known.as_str()).collect();
+                let known: Vec<_> = available.iter().map(|(known, _)| known.as_str()).collect();
                 let known = known.join(", ");
                 let advice = scan.scan_schema().missing_column_advice();
                 PyValueError::new_err(format!("there is no column {name:?}: the columns are {known}. {advice}"))
@@ -233,13 +234,14 @@ impl NativeScan {
     /// Return the same scan without these of its columns. Fields that only later records have still become columns.
     fn without(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
         let mut scan_schema = self.scan.get()?.scan_schema().clone();
-        let is_own = |name: &String| {
+        let is_record_column = |name: &String| {
             scan_schema
                 .columns
                 .iter()
                 .any(|(column_name, column)| column_name == name && scan_schema.field_of(*column).is_none())
         };
-        if !names.iter().all(is_own) {
+
+        if !names.iter().all(is_record_column) {
             // A dropped field would reappear as a new column when the schema is widened, so finalize the set of fields
             // first.
             if scan_schema.inferred == SchemaOrigin::Fields {
@@ -249,6 +251,7 @@ impl NativeScan {
             let columns = scan_schema.columns.clone();
             scan_schema = scan_schema.only(columns);
         }
+
         scan_schema.columns.retain(|(name, _)| !names.contains(name));
         self.reshaped(scan_schema)
     }

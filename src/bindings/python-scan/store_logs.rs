@@ -95,6 +95,7 @@ pub(crate) fn checked(
 ) -> PyResult<SharedScanSource> {
     let Some(files) = cluster.store()? else { return Ok(Arc::new(brokers)) };
     let source = ObjectStoreThenBrokerSource::new(brokers.clone(), files.clone(), runtime::handle()?.clone());
+
     let checking = source.clone();
     match runtime::join(py, &mut runtime::apart(move || checking.check())?)? {
         Ok(()) => Ok(Arc::new(source)),

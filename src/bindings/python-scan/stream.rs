@@ -134,17 +134,20 @@ impl Inner {
         self.scan_schema.lock().clone_from(follow.scan_schema());
         self.positions.lock().clone_from(follow.positions());
         self.is_at_end.store(follow.is_at_end(), Ordering::Release);
-        let mut known = self.warned.lock();
-        let new = follow.notices().left_out.iter().filter(|(field, _)| !known.contains(*field));
-        let new: BTreeMap<String, u64> = new.map(|(field, count)| (field.clone(), *count)).collect();
-        known.extend(new.keys().cloned());
+
+        let mut warned = self.warned.lock();
+        let new_fields = follow.notices().left_out.iter().filter(|(field, _)| !warned.contains(*field));
+        let new_fields: BTreeMap<String, u64> = new_fields.map(|(field, count)| (field.clone(), *count)).collect();
+        warned.extend(new_fields.keys().cloned());
         let warnings: Vec<String> =
-            follow.notices().all_warnings().into_iter().filter(|warning| known.insert(warning.clone())).collect();
-        drop(known);
+            follow.notices().all_warnings().into_iter().filter(|warning| warned.insert(warning.clone())).collect();
+        drop(warned);
+
         let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
         // Warnings run Python code, in which a signal handler may need the stream.
         drop(follow);
-        batches::warn(py, topic, &new)?;
+
+        batches::warn(py, topic, &new_fields)?;
         strandline_python_source::warn(py, &warnings)?;
         untyped.map_or(Ok(()), |untyped| batches::warn_of_untyped(py, &untyped))
     }
@@ -194,12 +197,14 @@ impl Close for Inner {
         let partitions: Vec<_> = std::mem::take(&mut *self.announced.lock()).into_iter().collect();
         let is_due = !partitions.is_empty() && !self.is_ending.load(Ordering::Acquire);
         let Some(on_revoke) = self.on_revoke.as_ref().filter(|_| is_due) else { return Ok(None) };
+
         let partitions = types::partitions(py, &partitions)?.into_any().unbind();
         let inner = self.clone();
         self.is_revoking.send_replace(true);
         let callback = LastCallback::new(on_revoke.clone_ref(py), partitions, move |_| {
             inner.is_revoking.send_replace(false);
         });
+
         self.stop_reading();
         self.is_unfinished.store(!self.taker.has_finished(py, ending)?, Ordering::Release);
         // The callback may use the stream, so a thread that waits for rows must have released it.
@@ -442,6 +447,7 @@ impl NativeStream {
         if inners.is_empty() {
             return Err(PyValueError::new_err("there is no stream to read"));
         }
+
         let read = |inner: &Arc<Inner>| -> PyResult<_> {
             inner.taker.note_thread();
             let mut follow = inner.follow(py)?;
@@ -454,6 +460,7 @@ impl NativeStream {
                 break first;
             }
         };
+
         let next = next.ok_or_else(|| inners[index].failure.closed_error("stream"))?.map_err(errors::scan)?;
         inners[index].note(py, &streams[index].get().topic, follow, next.as_ref())?;
         Ok((index, next.map(NativeBatch::new)))

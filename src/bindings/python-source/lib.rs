@@ -115,6 +115,7 @@ impl ClusterSource {
         let bootstrap = lease.as_ref().and_then(|lease| lease.bootstrap_servers()).unwrap_or(bootstrap);
         log::show(py)?;
         closing::watch_exit(py)?;
+
         let values = |scope| {
             let pairs = std::iter::once((SERVERS, bootstrap.as_str())).chain(settings_for_scope(scope, &config));
             ConfigValues::client(scope, pairs).map_err(|error| errors::config(&error))
@@ -125,14 +126,17 @@ impl ClusterSource {
         values(ConfigScope::Consumer)?;
         let (values, notices) = values(ConfigScope::Admin)?;
         warn(py, &notices)?;
+
         let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().client_clock());
         let failure = FailureCheck::default();
         let transport = SourceTransport::new(lease.clone(), failure.clone());
         let admin = Admin::new(connector(&transport, &clock, &tokens)?, &values).map_err(errors::client)?;
+
         let settings =
             Settings::from_config([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
         warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
         let registry = settings.map(|settings| registries::open(settings, transport.clone()));
+
         let clients = CloseRegistry::default();
         let consoles = Mutex::default();
         let store = store_keys::open_store(&config)?;
@@ -153,6 +157,7 @@ impl ClusterSource {
             close_hooks: Mutex::default(),
             unsent: Mutex::default(),
         });
+
         source.transport.source.get_or_init(|| Arc::downgrade(&source));
         source.watch_brokers()?;
         Ok(source)
@@ -186,10 +191,12 @@ impl ClusterSource {
             config.map(|config| all.update(config.as_mapping())).transpose()?;
             return ClusterSource::with_services(py, scope, None, services, Some(&all), keywords);
         }
+
         let tokens = PyTokenProvider::among(config, keywords)?;
         let NormalizedClientSettings { pairs, registry: mut service_config, notices } =
             settings::adopted(scope, config, keywords)?;
         warn(py, &notices)?;
+
         let (servers, config): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| *name == SERVERS);
         let bootstrap = match bootstrap_servers {
             Some(given) => convert::config_value("bootstrap_servers", given).map_err(|_| {
@@ -200,6 +207,7 @@ impl ClusterSource {
                 errors::invalid(format!("bootstrap_servers is missing: {hint}"))
             })?,
         };
+
         service_config.extend(runtime::paths::resolve_configs(services)?);
         let config = config.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(service_config).collect();
         ClusterSource::new(py, bootstrap, config, None, tokens)
@@ -320,18 +328,21 @@ impl ClusterSource {
         scope: ConfigScope,
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
-        own: &[(&str, &str)],
+        overrides: &[(&str, &str)],
     ) -> PyResult<ConfigValues> {
         let given = settings::adopted(scope, config, keywords)?;
+
         let servers = self.bootstrap();
-        let mut all = vec![(SERVERS, servers.as_str())];
-        all.extend(settings_for_scope(scope, &self.config));
-        all.extend(own);
-        all.extend(given.pairs.iter().map(|(key, value)| (*key, value.as_str())));
+        let mut pairs = vec![(SERVERS, servers.as_str())];
+        pairs.extend(settings_for_scope(scope, &self.config));
+        pairs.extend(overrides);
+        pairs.extend(given.pairs.iter().map(|(key, value)| (*key, value.as_str())));
         if scope == ConfigScope::Consumer && COMMITS_SOON.load(Ordering::Relaxed) {
-            all.push(("auto.commit.interval.ms", "50"));
+            pairs.push(("auto.commit.interval.ms", "50"));
         }
-        let (values, notices) = ConfigValues::client(scope, all).map_err(|error| errors::config(&error))?;
+
+        let (values, notices) = ConfigValues::client(scope, pairs).map_err(|error| errors::config(&error))?;
+
         warn(py, &given.notices)?;
         if self.registry.is_none() && !given.registry.is_empty() {
             let message =

@@ -28,6 +28,7 @@ pub(crate) fn adopted(
         let is_shared = name.cast::<PyString>()?.to_str()?.contains('.');
         push(if is_shared { &mut shared } else { &mut own }, &name, &value)?;
     }
+
     let adopt = |origin, pairs| adopt(scope, origin, pairs).map_err(|error| errors::config(&error));
     let mut adopted = adopt(ClientSettingOrigin::Shared, shared)?;
     let own = adopt(ClientSettingOrigin::Own, own)?;
@@ -74,6 +75,7 @@ fn context(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
         let kind = context.get_type().name()?;
         return Err(PyTypeError::new_err(format!("ssl_context is {kind}: it must be an ssl.SSLContext")));
     }
+
     let mut pairs = Vec::new();
     let mut set = |name: &str, value: &str| pairs.push((name.to_owned(), value.to_owned()));
     let mut authorities = String::new();
@@ -84,6 +86,7 @@ fn context(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     if !authorities.is_empty() {
         set("ssl.truststore.certificates", &authorities);
     }
+
     if !context.getattr("check_hostname")?.is_truthy()? {
         set("ssl.endpoint.identification.algorithm", "none");
     }

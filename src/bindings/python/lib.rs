@@ -103,12 +103,14 @@ fn sql(query: strandline_cli::Query) -> Result<strandline_cli::QueryResults, Str
     let strandline_cli::Query { text, keywords, data_dir, options, limit } = query;
     // Pass a string, because `pathlib.Path` would collapse the `//` in a URL.
     let data_dir = data_dir.map(std::path::PathBuf::into_os_string);
+
     let results = Python::attach(|py| {
         let results =
             strandline_python_names::sql_command::of_command.call(py, (text, keywords, data_dir, options, limit));
         let results = results.and_then(|results| results.try_iter());
         results.map(Bound::unbind).map_err(|error| error.value(py).to_string())
     })?;
+
     let next = move || {
         Python::attach(|py| {
             let rows = results.bind(py).clone().next()?;

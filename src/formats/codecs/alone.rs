@@ -55,6 +55,7 @@ pub(crate) fn single_message(schema: &ParsedSchema, indexes: &[u8], data: &[u8])
                     .and(cells.map(Cells::finish).transpose().map_err(|error| error.to_string()));
             }
         }
+
         fields = widened(&fields, &overflows, &|kind| match kind {
             DataType::Decimal128(MAX_DIGITS, scale) => DataType::Decimal256(76, *scale),
             kind => wider(kind),

@@ -230,6 +230,7 @@ impl SchemaBuilder {
         if matches!(self.part, Part::Json(_)) {
             self.switch_part(false).map_err(|error| error.to_string())?;
         }
+
         let (plan, Part::Cells(cells)) = (&mut self.plans[index], &mut self.part) else { return Ok(()) };
         let read = plan.read.as_ref().map_err(Clone::clone)?;
         let row = self.rows - self.before;
@@ -240,6 +241,7 @@ impl SchemaBuilder {
                 return Err(reason.to_owned());
             }
         }
+
         plan.rows += 1;
         self.rows += 1;
         Ok(())
@@ -354,6 +356,7 @@ impl SchemaBuilder {
         };
         let part = std::mem::replace(&mut self.part, next);
         self.end_part(part)?;
+
         // Recompile the plans, which still refer to the finished part's dictionaries.
         if let Part::Cells(cells) = &mut self.part {
             let form = self.schemas.form();
@@ -437,6 +440,7 @@ impl SchemaBuilder {
         if let Some(failed) = self.failed.take() {
             return Err(failed);
         }
+
         let part = std::mem::replace(&mut self.part, Part::Cells(Vec::new()));
         self.end_part(part)?;
         let columns = self.wanted.fields().iter().enumerate().map(|(index, field)| {
@@ -448,10 +452,12 @@ impl SchemaBuilder {
             }
         });
         let columns = columns.collect::<Result<_, _>>()?;
+
         let mut left_out = self.left_out;
         for plan in self.plans.iter().filter(|plan| plan.rows > 0) {
             plan.left_out.iter().for_each(|field| count(&mut left_out, field.clone(), plan.rows));
         }
+
         self.bad.sort_by_key(|bad| bad.row);
         let outgrown = self.outgrown || !self.overflows.is_empty();
         let is_protobuf = self.plans.iter().all(|plan| matches!(*plan.schema, ParsedSchema::Protobuf(_)));

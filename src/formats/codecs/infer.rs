@@ -223,17 +223,18 @@ fn widen_to_fit<E: From<Error>>(
     // so alternating between the two might never terminate.
     let mut refines = true;
     loop {
-        let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
-        let mut builder = new();
+        let new_builder = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
+        let mut builder = new_builder();
         let mut overflows = HashSet::new();
         each(&mut |data, header| {
             builder.push_with(Some(data), header);
             if builder.size() >= PIECE {
-                overflows.extend(std::mem::replace(&mut builder, new()).finish()?.overflows);
+                overflows.extend(std::mem::replace(&mut builder, new_builder()).finish()?.overflows);
             }
             Ok(())
         })?;
         overflows.extend(builder.finish()?.overflows);
+
         refines = refines && widened(&fields, &overflows, &finer) != fields && has_text_times(&fields);
         match widened(&fields, &overflows, if refines { &finer } else { &wider }) {
             wider if wider == fields => return Ok(fields),

@@ -253,6 +253,7 @@ impl Column {
         if self.convert(value, notes).is_none() {
             return self.misfit(value, json, notes);
         }
+
         notes.has_loose_values |= is_loose(value, &self.kind);
         if self.checks_unit
             && let Some(warning) =
@@ -261,6 +262,7 @@ impl Column {
             notes.warnings.insert(warning);
             self.checks_unit = false;
         }
+
         self.rows += 1;
         Some(())
     }
@@ -298,10 +300,12 @@ impl Column {
             kind if kind.is_nested() => "a list".to_owned(),
             kind => kind.to_string().to_lowercase(),
         };
+
         let field = self.path.clone();
         let value = shown(value);
         let problem = format!("which is not {problem}");
         notes.misfits.push((json.position(), TypeMismatch { field, value, problem, is_unreadable }));
+
         self.truncate(self.rows);
         self.null(notes)
     }

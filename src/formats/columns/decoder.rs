@@ -197,12 +197,14 @@ impl JsonBuilder {
                 reason: MismatchReason::Value(explained(value, reason)),
             });
         }
+
         // Only a value's first mismatch carries its bytes, so that memory usage does not grow with value size times
         // mismatch count.
         let mut bytes = value;
         for (_, misfit) in self.notes.misfits.drain(..) {
             self.bad.push(BadValue { row, bytes: take(&mut bytes).to_vec(), reason: MismatchReason::Field(misfit) });
         }
+
         self.notes.left_out.drain(..).for_each(|field| count(&mut self.left_out, field, 1));
     }
 

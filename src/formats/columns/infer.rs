@@ -143,16 +143,19 @@ impl Inference {
                  pass a schema with the fields to read, or read the value as text"
             )));
         }
+
         if let DateFields::Named(paths) = &self.date_fields {
             // As in `columns`, the prefix `value.` is optional.
             let unprefixed = paths.iter().filter_map(|path| path.strip_prefix("value."));
             let paths: Vec<&str> = paths.iter().map(String::as_str).chain(unprefixed).collect();
             self.root.keep_dates_at(&paths);
         }
+
         let max_cells = (CELLS_PER_BYTE * self.bytes).max(FREE_CELLS * self.rows / rows.max(self.rows).max(1));
         for field in &mut self.root.fields {
             field.kind.find_maps(self.rows, max_cells);
         }
+
         let untyped = self.root.with_others_as_text(declared).map(|field| field.name.clone()).collect();
         let fields = self.root.fields.iter().map(|FieldKind { name, kind, .. }| {
             let field = Field::new(name, kind.data_type(), true);

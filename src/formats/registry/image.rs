@@ -93,15 +93,18 @@ impl RegistryImage {
         let StoredSchema { id, definition, is_deleted } = schema;
         let ids = self.contexts.entry(subject.context.clone()).or_default();
         ids.last = ids.last.max(id);
+
         let hash = definition.hash();
         // Versions with the same schema share one definition, so that it is only parsed once.
         let known = ids.schemas.get(&id).filter(|known| known.hash() == hash);
         let definition = known.cloned().unwrap_or_else(|| Arc::new(definition));
         ids.schemas.insert(id, definition.clone());
         ids.by_hash.entry(hash).or_insert(id);
+
         for target in definition.references.iter().map(|reference| referred(reference, &subject)) {
             *self.referenced.entry(target).or_default() += 1;
         }
+
         let version = Version { id, definition, is_deleted };
         if let Some(old) = self.subjects.entry(subject.clone()).or_default().insert(number, version) {
             self.forget_references(&subject, &old);
@@ -245,16 +248,17 @@ impl RegistryImage {
         let hint = Subject::parse(subject, DEFAULT_CONTEXT);
         let found = match key {
             SchemaKey::Id(id) => {
-                let rivals = self.ambiguous_subjects(*id, &hint);
-                if !rivals.is_empty() {
-                    return Err(RegistryApiError::new(42201, ambiguous(*id, &rivals)));
+                let ambiguous_subjects = self.ambiguous_subjects(*id, &hint);
+                if !ambiguous_subjects.is_empty() {
+                    return Err(RegistryApiError::new(42201, ambiguous(*id, &ambiguous_subjects)));
                 }
-                let any =
+                let in_any_context =
                     || self.contexts.keys().map(String::as_str).find(|context| self.by_id(context, *id).is_some());
-                self.context_of(*id, &hint).or_else(any).map(|context| (context, *id))
+                self.context_of(*id, &hint).or_else(in_any_context).map(|context| (context, *id))
             }
             SchemaKey::Guid(hash) => self.by_hash(hash).next().map(|(context, id)| (context.as_str(), id)),
         };
+
         let found = found.and_then(|(context, id)| Some((context, id, self.by_id(context, id)?)));
         let (context, id, definition) =
             found.ok_or_else(|| RegistryApiError::new(40403, format!("{key} not found")))?;

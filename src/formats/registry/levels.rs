@@ -71,6 +71,7 @@ pub(super) fn updated(
         }
         config.insert("compatibilityLevel".to_owned(), name.into());
     }
+
     for name in SETTINGS {
         match request.get(name) {
             Some(Value::Null) => drop(config.shift_remove(name)),

@@ -328,6 +328,7 @@ impl RegistryImage {
                 return Err(RegistryApiError::new(40408, message));
             }
         };
+
         if or_global || !config.contains_key("compatibilityLevel") {
             config.entry("compatibilityLevel").or_insert_with(level);
         }
@@ -389,6 +390,7 @@ impl RegistryImage {
                 reference.version = latest;
             }
         }
+
         let normalize =
             posted.normalize || self.setting(subject, "normalize").and_then(Value::as_bool).unwrap_or(false);
         let parsed = self.parsed(&definition, subject).map_err(|problem| invalid(&definition, &problem))?;
@@ -440,6 +442,7 @@ impl RegistryImage {
             None | Some(None) => latest(),
             Some(number) => vec![self.version(subject, number, false)?],
         };
+
         let found = self.incompatible(subject, &definition, level, &versions)?;
         let mut response = Map::new();
         response.insert("is_compatible".to_owned(), found.is_empty().into());

@@ -198,13 +198,16 @@ impl RegistryImage {
             let group = group.as_deref()?;
             metadata.as_ref()?.get("properties")?.get(group).cloned()
         };
-        let own = group_value(&definition.metadata);
-        let live = self.live(subject).rev().filter(|(_, version)| group_value(&version.definition.metadata) == own);
+        let new_group = group_value(&definition.metadata);
+        let live =
+            self.live(subject).rev().filter(|(_, version)| group_value(&version.definition.metadata) == new_group);
         let versions: Vec<_> = live.take(if level.transitive { usize::MAX } else { 1 }).collect();
+
         let found = self.incompatible(subject, definition, level, &versions)?;
         if found.is_empty() {
             return Ok(());
         }
+
         let message = format!(
             "Schema being registered is incompatible with an earlier schema for subject \"{subject}\", details: [{}] \
              (compatibility level: {})",
@@ -320,12 +323,14 @@ impl RegistryImage {
                 let message = "Cannot import since found existing subjects: delete them, or add force=true";
                 return Err(RegistryApiError::forbidden_by_mode(message));
             }
+
             // Clear soft-deleted versions, whose IDs may belong to other schemas in the source registry.
             let has_deleted = |subject: &&Subject| self.versions(subject).any(|(_, version)| version.is_deleted);
             records.extend(
                 affected.into_iter().filter(has_deleted).map(|subject| Record::ClearSubject(subject.to_string())),
             );
         }
+
         records.push(Record::Mode(name(scope), Some(mode.name().to_owned())));
         Ok(WritePlan { records, answer: RegistryResponse::Json(json!({"mode": mode.name()})) })
     }

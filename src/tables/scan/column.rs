@@ -100,6 +100,7 @@ impl ColumnBuilder {
                 return self.nulls.append_null();
             }
         }
+
         match value {
             Some(_) => self.nulls.append_non_null(),
             None => self.nulls.append_null(),
@@ -143,12 +144,14 @@ pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
     let views = |column: &ArrayRef| {
         column.as_binary_view_opt().cloned().or_else(|| Some(column.as_string_view_opt()?.clone().to_binary_view()))
     };
-    let all = || batch.columns().iter().filter_map(views);
+    let view_columns = || batch.columns().iter().filter_map(views);
+
     // Keys and values share their blocks.
-    let held = all().map(|views| views.data_buffers().iter().map(Buffer::len).sum()).max().unwrap_or(0);
-    if 4 * all().map(|views| views.total_buffer_bytes_used()).sum::<usize>() >= held {
+    let held = view_columns().map(|views| views.data_buffers().iter().map(Buffer::len).sum()).max().unwrap_or(0);
+    if 4 * view_columns().map(|views| views.total_buffer_bytes_used()).sum::<usize>() >= held {
         return Ok(batch);
     }
+
     let copy = |column: &ArrayRef| match views(column) {
         Some(views) => arrow_cast::cast(&views.gc(), column.data_type()),
         None => Ok(column.clone()),
@@ -201,20 +204,22 @@ fn run(
     ends: Vec<i64>,
     values: Buffer,
     nulls: Option<NullBuffer>,
-    text: bool,
+    is_text: bool,
     binary: Binary,
 ) -> Result<DecodedArrowColumn, ArrowError> {
     let build = |nulls: Option<NullBuffer>, values: Buffer| match binary {
         Binary::Small => {
             let ends: Result<Vec<i32>, _> = ends.iter().map(|end| i32::try_from(*end)).collect();
-            byte_array(text, ends.map_err(|_| ArrowError::OffsetOverflowError(values.len()))?, values, nulls)
+            byte_array(is_text, ends.map_err(|_| ArrowError::OffsetOverflowError(values.len()))?, values, nulls)
         }
-        _ => byte_array(text, ends.clone(), values, nulls),
+        _ => byte_array(is_text, ends.clone(), values, nulls),
     };
+
     let array = build(nulls.clone(), values.clone());
-    if array.is_ok() || !text {
+    if array.is_ok() || !is_text {
         return Ok(DecodedArrowColumn { array: array?, bad: Vec::new() });
     }
+
     let rows = ends.len() - 1;
     let bad = invalid_utf8_rows((0..rows).map(|row| &values[ends[row] as usize..ends[row + 1] as usize]));
     // Arrow requires valid UTF-8 even in null cells.

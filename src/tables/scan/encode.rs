@@ -204,6 +204,7 @@ impl RowEncoder {
         if column.is_null(row) {
             return Ok(None);
         }
+
         let converted = match column.as_primitive_opt::<Int64Type>() {
             Some(column) => i32::try_from(column.value(row)).map_err(|_| column.value(row).to_string()),
             None => {
@@ -458,6 +459,7 @@ fn parse_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array
         // Years have four digits, so the cast cannot overflow.
         Ok(nanos.div_euclid(1_000_000) as i64)
     };
+
     let texts = recast(column, &DataType::LargeUtf8)?;
     texts.as_string::<i64>().iter().map(|text| text.map(parse).transpose()).collect()
 }

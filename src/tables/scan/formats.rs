@@ -278,6 +278,7 @@ impl TopicScan {
     pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<TopicScan, ScanError> {
         let has = |wanted| self.scan_schema.columns.iter().any(|(_, column)| *column == wanted);
         let parts = [keys && has(ScanColumn::Key), values && has(ScanColumn::Value)];
+
         let detect = || {
             // Null keys look the same in every format, so do not sample the whole topic if all keys are null.
             let detects_keys = parts[0] && (self.offsets() == 0 || self.has_keys()?);
@@ -292,10 +293,11 @@ impl TopicScan {
         if !parts[1] {
             return self.with_shape(scan_schema);
         }
+
         let with_source =
             |(name, column): &(String, ScanColumn)| Some((name.clone(), scan_schema.record_source(*column)?));
-        let own: Vec<_> = self.scan_schema.columns.iter().filter_map(with_source).collect();
-        self.with_shape(scan_schema.choose(Some(&own))?)
+        let sources: Vec<_> = self.scan_schema.columns.iter().filter_map(with_source).collect();
+        self.with_shape(scan_schema.choose(Some(&sources))?)
     }
 
     /// Returns whether any sampled value contains several JSON objects, as lines or as an array.

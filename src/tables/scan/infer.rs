@@ -54,11 +54,13 @@ impl TopicScan {
         else {
             return Ok(Vec::new());
         };
+
         let parsing = self.with_shape(ScanSchema { date_fields: DateFields::All, ..scan_schema.clone() })?;
         let names = known.fields().iter().map(|field| field.name().as_str());
         // The known fields keep their indexes, so the columns stay valid.
         let found = parsing.infer(&self.sample(INFERRED_FROM as u64), Inference::new(names), 0)?;
         let parsed = ScanSchema { json: Some(Arc::new(found)), ..scan_schema.clone() };
+
         let mut paths = Vec::new();
         for (column, (_, content)) in parsed.schema().fields().iter().zip(&scan_schema.columns) {
             if scan_schema.field_of(*content).is_some() {
@@ -74,6 +76,7 @@ impl TopicScan {
         let scan_schema =
             ScanSchema { columns: Vec::new(), json, on_error: DecodeErrorPolicy::Raise, ..self.scan_schema.clone() };
         let mut reader = self.with_shape(scan_schema)?.reader();
+
         loop {
             match reader.next_batch() {
                 Ok(None) => return Ok(()),

@@ -107,6 +107,7 @@ impl LatestByKeySearch {
         let timestamps = batch.column(2).as_primitive::<TimestampMillisecondType>();
         let keys = batch.column(3).as_binary_view();
         let tombstones = batch.column(4).as_boolean();
+
         for row in 0..batch.num_rows() {
             let timestamp = if timestamps.is_valid(row) { timestamps.value(row) } else { NO_TIMESTAMP };
             if self.before.is_some_and(|before| timestamp >= before || timestamp == NO_TIMESTAMP) {

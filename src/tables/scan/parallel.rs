@@ -73,23 +73,24 @@ impl PartitionBatchRange {
     /// that decoding reports the corruption.
     pub(super) fn split_off(
         &mut self,
-        room: &mut ParallelDecodeCapacity,
+        capacity: &mut ParallelDecodeCapacity,
         sizes: &mut BatchSizeEstimator,
     ) -> Option<PartitionBatchRange> {
         let mut kept = 0;
         let mut aborted = self.aborted.clone();
         for batch in batches(&self.bytes).map_while(Result::ok) {
-            if room.is_exhausted() {
+            if capacity.is_exhausted() {
                 break;
             }
             if let Some(aborted) = &mut aborted {
                 aborted.drops(&batch).ok()?;
             }
             kept += batch.size_in_bytes();
-            room.bytes = room.bytes.saturating_sub(sizes.decompressed_size(&batch));
-            room.rows = room.rows.saturating_sub(usize::try_from(batch.record_count()).unwrap_or(0));
+            capacity.bytes = capacity.bytes.saturating_sub(sizes.decompressed_size(&batch));
+            capacity.rows = capacity.rows.saturating_sub(usize::try_from(batch.record_count()).unwrap_or(0));
         }
-        if !room.is_exhausted() || kept == self.bytes.len() {
+
+        if !capacity.is_exhausted() || kept == self.bytes.len() {
             return None;
         }
         let bytes = self.bytes.split_off(kept);
@@ -106,20 +107,23 @@ pub(super) fn threads() -> usize {
 
 /// Converts all parts in parallel, on the calling thread and on helper threads. Returns the results in input order.
 pub(super) fn map<P: Send, R: Send>(parts: Vec<P>, convert: impl Fn(P) -> R + Sync) -> Vec<R> {
-    let others = threads().min(parts.len()).saturating_sub(1);
+    let extra_threads = threads().min(parts.len()).saturating_sub(1);
     let waiting = Mutex::new(parts.into_iter().enumerate());
     let next = || waiting.lock().next();
     let work = || std::iter::from_fn(next).map(|(index, part)| (index, convert(part))).collect::<Vec<_>>();
-    let mut done = thread::scope(|scope| {
+
+    let mut results = thread::scope(|scope| {
         // If a thread cannot be spawned, the remaining threads do its share of the work.
         let start = |_| thread::Builder::new().name("strandline-scan".to_owned()).spawn_scoped(scope, work).ok();
-        let started: Vec<_> = (0..others).filter_map(start).collect();
-        let mut done = work();
-        done.extend(started.into_iter().flat_map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic))));
-        done
+        let started: Vec<_> = (0..extra_threads).filter_map(start).collect();
+        let mut results = work();
+        results
+            .extend(started.into_iter().flat_map(|handle| handle.join().unwrap_or_else(|panic| resume_unwind(panic))));
+        results
     });
-    done.sort_by_key(|(index, _)| *index);
-    done.into_iter().map(|(_, result)| result).collect()
+
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
 #[cfg(test)]

@@ -409,10 +409,12 @@ fn object(
             return Err(ArrowProduceError::Invalid(format!("{what} has column {name:?} twice: name it once")));
         }
     }
+
     let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
     if what == "value" {
         names_in_value(&fields).into_iter().zip(&mut fields).for_each(|(name, field)| field.set_name(name));
     }
+
     let found: Vec<_> = found.iter().map(|(index, _)| *index).zip(&fields).collect();
     Ok(KeyOrValueEncodingPlan::Object(Box::new(json_encoding_plan(what, &found)?)))
 }

@@ -92,17 +92,17 @@ impl ArrowProducePlan {
         &self,
         batches: &mut dyn Iterator<Item = Result<RecordBatch, ArrowError>>,
     ) -> Result<Option<(u64, String)>, ArrowProduceError> {
-        let mut before = 0;
+        let mut first_row = 0;
         let mut found = None;
         while found.is_none()
             && let Some(batch) = batches.next()
         {
             let checked = batch.and_then(|batch| {
-                let each = self.each_record(&batch, "", |row, record| {
-                    found = found.take().or_else(|| Some((before + row as u64, record.err()?.to_string())));
+                let result = self.each_record(&batch, "", |row, record| {
+                    found = found.take().or_else(|| Some((first_row + row as u64, record.err()?.to_string())));
                 });
-                before += batch.num_rows() as u64;
-                each
+                first_row += batch.num_rows() as u64;
+                result
             });
             checked.map_err(|error| ArrowProduceError::Invalid(error.to_string()))?;
         }

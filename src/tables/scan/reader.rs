@@ -133,6 +133,7 @@ impl TopicScan {
             if self.limit.is_none() {
                 chunks.options.demand = FetchDemand::Bytes(ESTIMATE_BYTES as usize);
             }
+
             while size < ESTIMATE_BYTES
                 && offsets < self.offsets()
                 && let Some(chunk) = chunks.next_chunk()?
@@ -146,6 +147,7 @@ impl TopicScan {
                 break;
             }
         }
+
         Ok(size.saturating_mul(self.offsets()) / offsets.max(1))
     }
 

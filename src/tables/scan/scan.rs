@@ -289,12 +289,14 @@ fn resolve(
         }
         _ => BTreeMap::new(),
     };
+
     if let ScanBound::Offsets(offsets) = position
         && let Some(unknown) = offsets.keys().find(|index| !bounds.iter().any(|bound| bound.partition == **index))
     {
         let message = format!("there is an offset for partition {unknown}, which this scan does not read");
         return Err(ScanError::Invalid(message));
     }
+
     let offset = |bound: &PartitionOffsetRange| match position {
         ScanBound::Earliest => bound.start,
         ScanBound::Latest => bound.end,

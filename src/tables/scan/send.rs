@@ -94,6 +94,7 @@ impl<'a> ArrowTableProducer<'a> {
                 self.ended = true;
                 break;
             }
+
             let oldest = self.oldest;
             self.send(deadline)?;
             // Return if the oldest timestamp changed, so that the caller can check it against retention before the
@@ -158,6 +159,7 @@ impl<'a> ArrowTableProducer<'a> {
         let data_error = |row| move |source| ArrowProduceError::Data { row, source };
         // Collect delivery results, since most earlier rows have completed by this point.
         self.bulk.harvest();
+
         loop {
             let batch = match self.batch.take() {
                 Some(batch) => batch,
@@ -170,6 +172,7 @@ impl<'a> ArrowTableProducer<'a> {
             if rows == 0 {
                 continue;
             }
+
             let slice = batch.slice(0, rows.min(SLICE_ROWS));
             self.slice =
                 Some((RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(data_error(self.sent))?, 0));

@@ -27,6 +27,7 @@ pub fn stored_schemas(source: SharedScanSource, form: ColumnForm) -> Result<Arc<
     let scan_schema = ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value]);
     let mut image = RegistryImage::default();
     let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
+
     while let Some(batch) = reader.next_batch()? {
         let keys = batch.column(0).as_binary_view();
         let values = batch.column(1).as_binary_view();
@@ -38,6 +39,7 @@ pub fn stored_schemas(source: SharedScanSource, form: ColumnForm) -> Result<Arc<
             }
         }
     }
+
     Ok(ValueSchemas::of_image(image, form))
 }
 

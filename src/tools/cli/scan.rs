@@ -401,19 +401,21 @@ pub(super) fn print<E: std::fmt::Display>(
 ) -> Result<(), Failure> {
     let mut output = Output::stdout();
     let mut rows = RowWriter::new(format, schema, max_rows);
-    let done = loop {
+    let result = loop {
         match batches.next() {
             Some(Ok(batch)) => rows.write(&mut output, &batch)?,
             None => break Ok(()),
             Some(Err(error)) => break Err(error),
         }
     };
+
     // After a read error, still write the preceding rows, but omit the Parquet footer, which would make the file look
     // complete.
-    let more = (done.is_ok() || format != Format::Parquet) && rows.finish(&mut output)?;
+    let has_more = (result.is_ok() || format != Format::Parquet) && rows.finish(&mut output)?;
     output.flush()?;
-    done?;
-    if more {
+    result?;
+
+    if has_more {
         eprintln!("strandline: showing the first {TABLE_ROWS} rows; use --limit N or another --format for more");
     }
     Ok(())

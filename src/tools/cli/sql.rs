@@ -148,9 +148,11 @@ impl Sql {
         let start = Some(scan::position("--start", &self.start, now)?).filter(|bound| *bound != ScanBound::Earliest);
         let end = Some(scan::position("--end", &self.end, now)?).filter(|bound| *bound != ScanBound::Latest);
         let params: Map<_, _> = self.param.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
+
         // With `--watch`, pass a relative start through unresolved, so that it is re-evaluated on every refresh.
         let is_moving = self.watch && ScanBound::ago(&self.start, now).is_some();
         let start = if is_moving { Some(self.start.as_str().into()) } else { start.map(json) };
+
         Ok(serde_json::json!({
             "watch": self.watch,
             "start": start,

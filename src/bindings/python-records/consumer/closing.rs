@@ -50,6 +50,7 @@ impl Inner {
         self.check_open()?;
         let callback =
             if self.processing.borrow().is_some() { None } else { self.last_callback(py, CloseCause::Call)? };
+
         let inner = self.clone();
         let leaving = async move {
             let mut reader = inner.acquire().await?;
@@ -69,10 +70,12 @@ impl Inner {
         let is_working = self.buffer.lock().has_in_progress();
         let is_finished = !is_working || self.taker.has_finished(py, cause)?;
         self.buffer.lock().settle(is_finished);
+
         let callbacks = self.callbacks.lock().clone();
         let Some(callback) = callbacks.revoke.as_ref().filter(|_| self.is_revoke_due()) else { return Ok(None) };
         self.revoking.send_replace(Revoking::Running);
         let partitions: Vec<_> = std::mem::take(&mut self.buffer.lock().announced).into_iter().collect();
+
         let inner = self.clone();
         let ended = move |has_run| {
             inner.revoking.send_replace(if has_run { Revoking::Idle } else { Revoking::Failed });

@@ -130,6 +130,7 @@ impl Inner {
         if let Ok(reader) = self.reader.try_lock() {
             return Ok(reader);
         }
+
         // `close` sets `closed` before it takes the reader.
         self.check_open()?;
         if !self.is_shared() {
@@ -188,6 +189,7 @@ impl Inner {
         if topics.is_empty() {
             return Ok(());
         }
+
         let missing = reader.assign_topics(&topics).await?;
         if self.stop_at_end
             && let Some(topic) = missing.first()
@@ -199,6 +201,7 @@ impl Inner {
                 Some("stop_at_end requires an existing topic"),
             ));
         }
+
         self.ends.lock().shared = true;
         self.unresolved.lock().clear();
         self.apply_early_seeks(reader);
@@ -259,6 +262,7 @@ impl Inner {
             let closing = self.closing.notified();
             // Tasks that wait for messages do not ask each other to release the reader.
             let mut reader = if self.is_shared() { self.reader.lock().await } else { self.acquire().await? };
+
             if self.is_ending.load(Ordering::Acquire) {
                 return Ok(Advanced::Look);
             }
@@ -267,6 +271,7 @@ impl Inner {
                 tokio::task::yield_now().await;
                 continue;
             }
+
             let remaining = deadline.saturating_duration_since(Instant::now());
             let work = async {
                 self.resolve(&mut reader).await?;
@@ -283,6 +288,7 @@ impl Inner {
                 self.fetch(&mut reader, max_records, if to_end { END_CHECK_INTERVAL } else { remaining }).await?;
                 Ok(Advanced::Look)
             };
+
             tokio::select! {
                 done = work => return done,
                 () = closing => return Ok(Advanced::Look),
@@ -301,15 +307,17 @@ impl Inner {
         if !self.ends.lock().shared {
             return Ok(false);
         }
+
         let partitions = reader.assignment();
-        let new: HashMap<_, _> = {
+        let unlisted: HashMap<_, _> = {
             let ends = self.ends.lock();
             partitions.iter().filter(|name| !ends.at.contains_key(name)).map(|name| (name.clone(), LATEST)).collect()
         };
-        if !new.is_empty() {
-            let found = reader.list_offsets(&new).await?;
+        if !unlisted.is_empty() {
+            let found = reader.list_offsets(&unlisted).await?;
             self.ends.lock().at.extend(found.into_iter().map(|(name, listed)| (name, listed.offset)));
         }
+
         for name in &partitions {
             let end = self.ends.lock().at.get(name).copied().unwrap_or(0);
             if reader.position(name, self.api_timeout).await? < end {
@@ -409,10 +417,12 @@ impl Inner {
                 RebalanceEvent::Revoked(partitions) => ("revoked", &callbacks.revoke, partitions),
                 RebalanceEvent::Lost(partitions) => ("lost", &callbacks.lost, partitions),
             };
+
             for name in &partitions {
                 let announced = &mut self.buffer.lock().announced;
                 let _ = if change == "assigned" { announced.insert(name.clone()) } else { announced.remove(name) };
             }
+
             let partitions = types::partitions(py, &partitions)?;
             let returned = match (self.processor(py), callback) {
                 (Some(processor), _) => processor.call_method1("rebalanced", (change, partitions, callback))?,

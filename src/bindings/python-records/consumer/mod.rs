@@ -165,8 +165,8 @@ pub struct ConsumerSpec<'a, 'py> {
 
 impl ConsumerSpec<'_, '_> {
     fn make(self, py: Python<'_>, source: &Arc<ClusterSource>, shared: bool) -> PyResult<Shared> {
-        let own: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
-        let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &own)?;
+        let overrides: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
+        let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &overrides)?;
         let mut reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
         let inner = Arc::new(Inner {
             api_timeout: reader.config().api_timeout,
@@ -191,11 +191,11 @@ impl ConsumerSpec<'_, '_> {
             processing: tokio::sync::watch::Sender::new(None),
         });
         source.register(&inner)?;
-        let made = Shared { inner: ProcessLocal::new("consumer", inner) };
+        let consumer = Shared { inner: ProcessLocal::new("consumer", inner) };
         if !self.topics.is_empty() {
-            made.subscribe_to(py, Some(self.topics), None, Callbacks::default())?;
+            consumer.subscribe_to(py, Some(self.topics), None, Callbacks::default())?;
         }
-        Ok(made)
+        Ok(consumer)
     }
 }
 

@@ -52,10 +52,12 @@ impl Polling {
         let Some(inbox) = &self.inbox else {
             return Ok((!has_waited).then(|| Box::pin(self.inner.clone().poll_events()) as BoxFuture<'static, _>));
         };
+
         let messages = self.inner.buffer.lock().read_ahead(py);
         if !messages.is_empty() {
             return messages.into_iter().try_for_each(|message| inbox.bind(py).append(message)).map(|()| None);
         }
+
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         if remaining.is_zero() && has_waited {
             return Ok(None);
@@ -193,6 +195,7 @@ faces! {
             let Some(processing) = processing.filter(|processing| processing.processor.is(&processor)) else {
                 return Ok(());
             };
+
             match runtime::wait(py, inner.acquire())? {
                 Ok(mut reader) => {
                     inner.rewind(&mut reader, positions);
@@ -201,6 +204,7 @@ faces! {
                 Err(client::ClientError::Closed(_)) => {}
                 Err(error) => return Err(errors::client(error)),
             }
+
             inner.processing.send_replace(None);
             Ok(())
         }
@@ -492,16 +496,19 @@ impl AsyncConsumer {
         let inner = slf.get().0.inner()?.clone();
         let mut polling = Polling::new(&inner, inbox, seconds)?;
         let mut running: Option<RunningFuture<client::Result<Advanced>>> = None;
+
         Ok(Coroutine::new("AsyncConsumer._poll", slf, move |py| {
             if let Some(ended) = running.take()
                 && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
             {
                 return true.into_py_any(py).map(CoroutineStep::Done);
             }
+
             inner.check_reading()?;
             if let Some(awaitable) = inner.run_callbacks(py)? {
                 return Ok(CoroutineStep::Await(awaitable.unbind()));
             }
+
             let Some(waiting) = polling.step(py)? else { return false.into_py_any(py).map(CoroutineStep::Done) };
             Ok(CoroutineStep::Await(running.insert(RunningFuture::start(py, waiting, false)?).awaited(py)))
         }))

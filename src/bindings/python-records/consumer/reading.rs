@@ -24,17 +24,20 @@ pub(super) fn poll(
 ) -> PyResult<Py<PyAny>> {
     inner.taker.note_thread();
     inner.buffer.lock().finish();
+
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let mut waited = false;
     loop {
         inner.check_reading()?;
         inner.check_not_processing()?;
         inner.run_callbacks(py)?;
+
         let messages = inner.take(py, max_records.unwrap_or(usize::MAX));
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (remaining.is_zero() && waited) {
             return inner.taker.polled(messages.into_pyobject(py)?);
         }
+
         waited = true;
         Inner::wait(py, inner.clone().advance(max_records, remaining, false))?;
     }

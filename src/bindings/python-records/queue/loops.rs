@@ -130,6 +130,7 @@ impl Current {
         if job.get().0.queue.get().queue().is_err() {
             return;
         }
+
         let ended = Python::try_attach(|py| {
             let error = PyErr::take(py);
             let ended = match error.as_ref().filter(|error| !error.is_instance_of::<PyGeneratorExit>(py)) {
@@ -140,6 +141,7 @@ impl Current {
             error.into_iter().for_each(|error| error.restore(py));
             ended
         });
+
         if ended.flatten().is_none() {
             // This fails only if the message was already acknowledged.
             let _ = job.get().0.decide(ShareRecordOutcome::Release);

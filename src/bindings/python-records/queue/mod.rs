@@ -72,12 +72,14 @@ pub fn make<'py>(
             return Err(PyValueError::new_err(message));
         }
     };
+
     let values = source.values(py, ConfigScope::Client, spec.config, spec.keywords, &[])?;
     let mut config = ShareConsumerConfig::new(spec.group_id, spec.topics);
     config.start = spec.start;
     let queue = ShareConsumer::new(source.connector()?, &values, config).map_err(errors::client)?;
     let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false), unfinished: Mutex::default() });
     source.register(&opened)?;
+
     let idle = convert::timeout(spec.idle_timeout)?;
     let native = NativeQueue {
         opened: ProcessLocal::new("queue", opened),
@@ -203,6 +205,7 @@ impl NativeQueue {
         let queue = slf.get().queue()?.clone();
         let idle = slf.get().idle;
         let native = slf.clone().unbind();
+
         let mut running: Option<RunningFuture<client::Result<ShareConsumerPollStatus>>> = None;
         let mut deadline = None;
         Ok(Coroutine::new(name, slf, move |py| {
@@ -218,11 +221,13 @@ impl NativeQueue {
                 deadline = timeout.map(|timeout| Instant::now() + timeout);
                 current.iter().try_for_each(|current| current.turn(py, native.get()))?;
             }
+
             // Take the message only after the wait, so that a task that is cancelled while waiting holds no message.
             if let Some(job) = NativeQueue::taken(native.bind(py))? {
                 current.iter().for_each(|current| current.set(py, &job));
                 return Ok(CoroutineStep::Done(job.into_any()));
             }
+
             let started = running.insert(RunningFuture::start(py, wait_for_job(queue.clone(), idle, deadline), false)?);
             Ok(CoroutineStep::Await(started.awaited(py)))
         }))

@@ -34,6 +34,7 @@ impl MoveArguments {
         if let Some(rate) = throttle.filter(|rate| *rate < 1) {
             return Err(errors::invalid(format!("throttle is {rate}: it must be at least 1 byte per second, or None")));
         }
+
         let callback = match progress.map(|progress| (progress, progress.extract::<bool>().ok())) {
             None | Some((_, Some(false))) => None,
             Some((progress, Some(true))) => Some(names::progress::of_moves.call(progress.py(), ())?),
@@ -42,6 +43,7 @@ impl MoveArguments {
                 return Err(kinds::refused("progress", progress, "True, or a function that takes a MoveProgress"));
             }
         };
+
         let options = ReassignmentOptions {
             dry_run,
             throttle: throttle.map(i64::unsigned_abs),
@@ -75,6 +77,7 @@ impl MoveArguments {
                     return Err(errors::coded(ErrorCode::REQUEST_TIMED_OUT, message));
                 }
             };
+
             if report.is_none() || changes.has_changed().unwrap_or(false) {
                 let progress = changes.borrow_and_update().clone();
                 self.report(progress).await?;
@@ -112,6 +115,7 @@ fn plan(py: Python<'_>, report: &BalanceReport) -> PyResult<Py<PyAny>> {
             ),
         )
     })?;
+
     let before = PyDict::new(py);
     let after = PyDict::new(py);
     let load = |load: &BrokerLoad| names::types::BrokerLoad.call(py, (load.bytes, load.replicas, load.leaders));

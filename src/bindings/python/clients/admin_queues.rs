@@ -74,12 +74,15 @@ faces! {
             let group = either!(required group_id, group)?;
             let dead_letter = spelling::required("dead_letter", dead_letter)?;
             let source = self.source()?;
+
             let id = redrive::progress_group(&group);
-            let own = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
-            let values = source.values(py, ConfigScope::Consumer, None, None, &own)?;
+            let overrides = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
+            let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
             let mut consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
+
             let values = source.values(py, ConfigScope::Producer, None, None, &redrive::PRODUCER)?;
             let producer = Producer::new(source.connector()?, &values).map_err(errors::client)?;
+
             let admin = source.owned_admin()?;
             let sending = async move { redrive::redrive(&admin, &mut consumer, &producer, &group, &dead_letter).await };
             Ok(Call::new(sending, |py, done| {

@@ -151,6 +151,7 @@ impl Client {
     fn closing(&self, py: Python<'_>, cause: CloseCause) -> PyResult<Call> {
         let source = self.source.get()?.clone();
         let callbacks = source.begin_close(py, cause)?;
+
         let closed = source.clone();
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;

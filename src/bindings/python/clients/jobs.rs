@@ -23,6 +23,7 @@ impl Admin {
     fn _jobs(&self, py: Python<'_>, names: Option<Vec<String>>, with_lag: bool, timeout: f64) -> PyResult<Py<PyAny>> {
         let admin = self.0.source()?.owned_admin()?;
         let within = Duration::try_from_secs_f64(timeout).map_err(invalid)?.min(admin.timeout());
+
         let listing = async move {
             let mut listing = admin.list_jobs(names.as_deref(), within).await?;
             if with_lag {
@@ -30,6 +31,7 @@ impl Admin {
             }
             Ok(listing)
         };
+
         let call = Call::new(listing, |py, listing| {
             let unreadable = listing.unreadable.into_iter();
             let unreadable: Vec<_> =
@@ -80,6 +82,7 @@ impl Admin {
             }
             Ok::<_, StreamingJobDeletionError>(job)
         };
+
         let call = Call::raw(deleting, |py, result| match result {
             Ok(job) => job.into_py_any(py),
             Err(StreamingJobDeletionError::Client(error)) => Err(errors::client(error)),

@@ -123,13 +123,14 @@ async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Optio
         for replica in dirs?.iter().flat_map(|dir| &dir.replicas) {
             let TopicPartition { topic, partition } = &replica.partition;
             let known = usize::try_from(*partition).ok().and_then(|index| view.partitions.get(index));
-            let leads = **topic == *view.name && known.is_some_and(|known| known.leader == Some(broker));
-            if leads && !replica.is_future {
+            let is_leader = **topic == *view.name && known.is_some_and(|known| known.leader == Some(broker));
+            if is_leader && !replica.is_future {
                 local += replica.size;
                 remote = remote.zip(replica.remote_size).map(|(sum, size)| sum + size);
             }
         }
     }
+
     Ok((local, remote))
 }
 
@@ -219,11 +220,13 @@ impl Topic {
         const WITH_OPERATIONS: i16 = 8;
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
-        let asking = async {
+
+        let lookup = async {
             let connection = admin.network().any().await?;
             if connection.version(ApiKey::Metadata)? < WITH_OPERATIONS {
                 return Ok::<_, ClientError>(false);
             }
+
             let request = MetadataRequest {
                 topics: Some(vec![MetadataRequestTopic { name: Some(Str::from(name)), ..Default::default() }]),
                 allow_auto_topic_creation: false,
@@ -233,7 +236,7 @@ impl Topic {
             let denies = |operations: i32| operations > 0 && operations & (1 << Operation::Write as i8) == 0;
             Ok(connection.call(&request).await?.topics.iter().any(|topic| denies(topic.topic_authorized_operations)))
         };
-        runtime::wait(py, asking)?.map_err(errors::client)
+        runtime::wait(py, lookup)?.map_err(errors::client)
     }
 
     /// The number of records, excluding transaction markers and aborted records.
@@ -317,13 +320,15 @@ impl Topic {
         if !(1..=1000).contains(&buckets) {
             return Err(PyValueError::new_err(format!("buckets is {buckets}: it must be 1 to 1000")));
         }
+
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
-        let asking = async {
+        let lookup = async {
             let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
             admin.records_over_time(&partitions(&view), buckets).await
         };
-        let spans = runtime::wait(py, asking)?.map_err(errors::client)?.into_iter().map(|span| {
+
+        let spans = runtime::wait(py, lookup)?.map_err(errors::client)?.into_iter().map(|span| {
             let moment = |timestamp| convert::datetime(py, timestamp);
             names::types::TimeSpan.call(py, (moment(span.start)?, moment(span.end)?, span.records))
         });

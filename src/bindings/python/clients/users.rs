@@ -210,6 +210,7 @@ faces! {
             if entity == QuotaEntity::default() {
                 return Err(PyTypeError::new_err("specify a quota entity: user=NAME, client_id=ID or ip=ADDRESS"));
             }
+
             let mut limits = Vec::new();
             for (limit, value) in set.as_deref().into_iter().flatten() {
                 let limit: String = limit.extract()?;
@@ -217,6 +218,7 @@ faces! {
                 limits.push((limit, Some(value)));
             }
             limits.extend(delete.into_iter().flatten().map(|limit| (limit, None)));
+
             let admin = self.source()?.owned_admin()?;
             Ok(Call::new(async move { admin.alter_quotas(&entity, &limits, dry_run).await }, nothing))
         }

@@ -63,6 +63,7 @@ pub(crate) fn registry_config<'py>(
 ) -> PyResult<Bound<'py, PyDict>> {
     let config = PyDict::new(py);
     config.set_item("url", url)?;
+
     if let Some((certificate, key)) = access.certificate(access.protocol, None) {
         config
             .set_item("ssl.certificate.location", write_certificate(data_dir, certificate, key)?.to_string_lossy())?;
@@ -74,6 +75,7 @@ pub(crate) fn registry_config<'py>(
     if let Some((user, password)) = login(access, user)? {
         config.set_item("basic.auth.user.info", format!("{user}:{}", password.reveal()))?;
     }
+
     Ok(config)
 }
 

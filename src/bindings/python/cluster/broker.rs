@@ -335,6 +335,7 @@ impl Network {
                 )));
             }
         }
+
         self.change(py, move |links| links.partition(&groups))
     }
 

@@ -79,6 +79,7 @@ impl Clock {
                 "this cluster uses the system clock: create it with Cluster(clock=\"manual\") to change its time";
             return Err(PyRuntimeError::new_err(message));
         };
+
         let duration = length("duration", duration)?;
         if i64::try_from(duration.as_millis()).is_ok_and(|millis| clock.now() > LAST - millis) {
             return Err(PyValueError::new_err("duration is too long: the time must stay before the year 10000"));
@@ -86,6 +87,7 @@ impl Clock {
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }
+
         runtime::wait(py, clock.pass(duration))
     }
 

@@ -32,6 +32,7 @@ fn rows<'py>(py: Python<'py>, requests: &[RequestLogEntry]) -> PyResult<Bound<'p
         let connection = request.connection;
         let head =
             (number, time, request.client_id.as_str(), connection, api, request.version, group_id, transactional_id);
+
         for part in if request.parts.is_empty() { &whole[..] } else { &request.parts[..] } {
             let error = part.error.or(request.error).map(|code| ErrorCode::from_code(code).name());
             let topic = part.topic.as_deref();

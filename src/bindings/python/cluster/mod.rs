@@ -185,6 +185,7 @@ impl Cluster {
         let brokers = brokers.clone();
         let source = source.clone();
         let callbacks = source.begin_close(py, cause)?;
+
         let closed_source = source.clone();
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;
@@ -238,7 +239,24 @@ impl Cluster {
         log::show(py)?;
         runtime::raise_open_files_limit();
         let time = ClusterTime::named(clock)?;
-        let mut settings = startup::initial_settings(py, isolation, &time)?;
+        let mut settings = BrokerSettings::new().with_metrics();
+        match (isolation, &time) {
+            ("thread", _) => {}
+            ("process", ClusterTime::System) => settings = settings.in_processes(process::command(py)?),
+            ("process", ClusterTime::Manual(_)) => {
+                let message = "clock='manual' does not work with isolation='process', where brokers use the system \
+                                clock: use isolation='thread'";
+                return Err(errors::invalid(message));
+            }
+            (other, _) => {
+                let message = format!("isolation is {other:?}: it must be 'thread' or 'process'");
+                return Err(PyValueError::new_err(message));
+            }
+        }
+        if let ClusterTime::Manual(clock) = &time {
+            settings = settings.with_moved_clock(clock.clone());
+        }
+        settings.set("group.initial.rebalance.delay.ms", "0");
 
         let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
         let users = users.into_iter().flatten().map(|(user, password)| (user, Secret::new(password)));
@@ -250,16 +268,42 @@ impl Cluster {
             has_client_certificates: client_certificates,
         };
         let access = ClusterAccess::protect(&mut settings, host, protection).map_err(errors::invalid)?;
-        startup::set_listeners(&mut settings, &access, listen, schema_registry, iceberg);
+        let further: String = access.further.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
+        settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
+        if schema_registry {
+            settings.set("schema.registry.listener", &format!("{}://{host}:0", access.protocol));
+        }
+        if iceberg {
+            settings.set("iceberg.catalog.listener", &format!("{}://{host}:0", access.protocol));
+        }
 
-        let configs = paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
-        startup::apply_configs(&mut settings, configs, brokers)?;
+        for (key, value) in paths::resolve_configs(convert::configs(config.as_deref(), configs)?)? {
+            if brokers > 1 && PER_BROKER_KEYS.contains(&key.as_str()) {
+                let message = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
+                return Err(errors::invalid(message));
+            }
+            settings.set(&key, &value);
+        }
         if acls.is_some() || settings.is_set("authorizer.class.name") && !access.users.is_empty() {
             access.authorize(&mut settings).map_err(errors::invalid)?;
         }
         access.protect_controllers(&mut settings);
 
-        let (data_dir, temporary) = startup::choose_data_dir(&mut settings, data_dir)?;
+        let has_log_dirs = settings.is_set("log.dirs") || settings.is_set("log.dir");
+        let temporary = match (&data_dir, has_log_dirs) {
+            (None, false) => Some(TemporaryDir::new()?),
+            _ => None,
+        };
+        let data_dir = match (&temporary, data_dir) {
+            (Some(directory), _) => directory.path().to_owned(),
+            (None, Some(directory)) => directory,
+            (None, None) => PathBuf::new(),
+        };
+        if !has_log_dirs {
+            let text = data_dir.to_str().ok_or_else(|| errors::invalid("data_dir is not valid UTF-8"))?;
+            settings.set_data_dir(text.as_ref());
+        }
+
         let url = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir));
         if let Some(url) = url.filter(|_| brokers > 1) {
             return Err(errors::invalid(bucket::only_one_broker(url)));
@@ -272,6 +316,7 @@ impl Cluster {
         if temporary.is_some() {
             settings = settings.without_sync();
         }
+
         let durable_dirs = temporary.is_none().then(|| startup::dirs_with_default_retention(&settings));
         // Some clients need certificate files, which cannot be stored in a bucket.
         let temporary = if is_in_bucket { Some(TemporaryDir::new()?) } else { temporary };

@@ -16,9 +16,11 @@ loader = ExtensionFileLoader('strandline._strandline', sys.argv[1])
 module = module_from_spec(ModuleSpec(loader.name, loader, origin=sys.argv[1]))
 loader.exec_module(module)
 sys.exit(module.main(['strandline', 'serve', '--for-parent']))";
+
     if cfg!(windows) {
         return Err(errors::invalid("isolation='process' does not work on Windows: use isolation='thread'"));
     }
+
     let executable: Option<OsString> = py.import("sys")?.getattr("executable")?.extract()?;
     let executable = executable.filter(|path| !path.is_empty()).ok_or_else(|| {
         errors::invalid("isolation='process' needs the path of this Python, but sys.executable is not set")

@@ -58,6 +58,7 @@ impl Cluster {
     ) -> PyResult<Broker> {
         let brokers = self.running()?;
         let admin = self.source()?.owned_admin()?;
+
         let configs = runtime::paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
         if let Some((key, _)) = configs.iter().find(|(key, _)| PER_BROKER_KEYS.contains(&key.as_str())) {
             return Err(errors::invalid(format!("{key} is a per-broker setting: the cluster assigns it")));
@@ -66,6 +67,7 @@ impl Cluster {
         if local.ids().len() >= MAX_BROKERS as usize {
             return Err(errors::invalid(format!("the cluster has {MAX_BROKERS} brokers, which is the limit")));
         }
+
         // Run this in a task, so that Ctrl-C cannot leave a broker half started.
         let adding = runtime::handle()?.spawn(async move { local.add_broker(&admin, &configs).await });
         let added = runtime::wait(py, adding)?.map_err(|error| PyRuntimeError::new_err(error.to_string()))?;

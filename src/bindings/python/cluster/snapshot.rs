@@ -158,6 +158,7 @@ impl Client {
         let mask = mask.map(self::mask).transpose()?;
         let (values, _) = ConfigValues::broker(std::iter::empty::<(&str, &str)>())
             .map_err(|error| errors::invalid(error.to_string()))?;
+
         let mut work = runtime::apart(move || {
             let now = SystemClock::shared().now();
             fetch_snapshot(&RealFs::shared(), &admin, &path, topics.as_deref(), mask, &values, now)
@@ -169,6 +170,7 @@ impl Client {
             error @ FetchedError::Mask(_) => errors::invalid(error.to_string()),
             error @ FetchedError::Record { .. } => errors::coded(ErrorCode::INVALID_RECORD, error.to_string()),
         })?;
+
         source::warn(py, &written.notes)
     }
 }

@@ -457,6 +457,7 @@ impl FetchReadParams<'_> {
             throttling: FetchThrottle::default(),
             remote: Vec::new(),
         };
+
         for (target, found) in targets.iter().zip(found) {
             let data = match (found, unchanged.next().flatten()) {
                 (_, Some(previous)) if previous.high_watermark == target.fetch_offset => previous,
@@ -660,12 +661,14 @@ pub(super) fn name_leader(
     if ![ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&data.error_code) {
         return;
     }
+
     let topic = match &target.topic {
         FetchTopicKey::Id(id) => TopicRef::Id(*id),
         FetchTopicKey::Name(name) => TopicRef::Name(name),
     };
     let LeaderHint { leader_id, leader_epoch } = metadata.leader_of(topic, target.partition);
     data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
+
     if endpoints.iter().all(|known| known.node_id != leader_id)
         && let Some((host, port, rack)) = metadata.endpoint_of(leader_id, context.listener())
     {

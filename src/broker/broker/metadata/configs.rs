@@ -139,6 +139,7 @@ impl ClusterMetadata {
         if changed.is_empty() {
             return Ok(());
         }
+
         let values =
             self.node.values().with_dynamic(ConfigSource::DynamicBroker, changed).map_err(|error| error.to_string());
         let check_tables = |values: &ConfigValues| self.node.tables.map_or(Ok(()), |tables| (tables.check)(values));
@@ -163,6 +164,7 @@ impl ClusterMetadata {
         {
             return Ok(());
         }
+
         let invalid_request = |message: String| ApiError::new(ErrorCode::INVALID_REQUEST, message);
         let values = self.node.properties.with_dynamic(ConfigSource::DynamicBroker, wanted);
         let values = values.map_err(|error| invalid_request(error.to_string()))?;

@@ -115,6 +115,7 @@ impl SchemaRegistry {
         if !self.content.is_behind(partition) {
             return Ok(());
         }
+
         let content = self.content.clone();
         let replica = partition.clone();
         match self.node.shutdown.blocking(move || content.replay(&replica)).await {

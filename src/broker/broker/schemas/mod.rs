@@ -233,6 +233,7 @@ impl SchemaRegistry {
         } else {
             self.content.clear();
         }
+
         let environment = RegistryEnvironment { cluster_id: self.node.cluster_id.to_string() };
         let content = self.content.clone();
         let operation = operation.clone();

@@ -104,6 +104,7 @@ fn definition<'a>(value: &'a mut Value, namespace: &str, wanted: &Name) -> Optio
         let inner = value.as_object_mut()?.iter_mut().find(|(key, _)| matches!(key.as_str(), "items" | "values"));
         return definition(inner?.1, namespace, wanted);
     }
+
     let name = Name::new(value["name"].as_str()?, value["namespace"].as_str().unwrap_or(namespace));
     if name == *wanted {
         return Some(value);

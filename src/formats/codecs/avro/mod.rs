@@ -78,10 +78,12 @@ impl<'a, 's> Input<'a, 's> {
             if count == 0 {
                 return Ok(());
             }
+
             let count = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
             self.budget.work(count.saturating_sub(self.bytes.rest().len()).saturating_mul(STEP))?;
             self.budget.work(count)?;
             self.budget.grow(count.saturating_mul(width))?;
+
             for _ in 0..count {
                 each(self)?;
             }
@@ -263,11 +265,12 @@ impl<'a, 's> Input<'a, 's> {
 fn push_unscaled_decimal(bytes: &[u8], factor: i128, limit: i256, store: &mut Store) -> Option<()> {
     fn extended<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
         let sign = if bytes.first().is_some_and(|first| first & 0x80 != 0) { 0xff } else { 0 };
-        let (extra, own) = bytes.split_at(bytes.len().saturating_sub(N));
+        let (extra, significant) = bytes.split_at(bytes.len().saturating_sub(N));
         let mut whole = [sign; N];
-        whole[N - own.len()..].copy_from_slice(own);
+        whole[N - significant.len()..].copy_from_slice(significant);
         (extra.iter().all(|byte| *byte == sign) && whole[0] & 0x80 == sign & 0x80).then_some(whole)
     }
+
     match store {
         Store::I128(values) => {
             let number = i128::from_be_bytes(extended(bytes)?).checked_mul(factor)?;

@@ -120,6 +120,7 @@ impl<'a> Targets<'a> {
     {
         let names: HashSet<&'n str> = names.collect();
         let mut by_name: HashMap<&'n str, usize> = self.by_name.clone();
+
         // Maps each matched alias to its rank and column index. The lowest rank wins.
         let mut aliased: HashMap<&'n str, (usize, usize)> = HashMap::new();
         for (index, column) in self.fields.iter().enumerate() {
@@ -131,6 +132,7 @@ impl<'a> Targets<'a> {
                 *known = (*known).min((rank, index));
             }
         }
+
         for (name, (_, index)) in aliased {
             by_name.entry(name).or_insert(index);
         }

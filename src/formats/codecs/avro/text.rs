@@ -35,13 +35,15 @@ impl Input<'_, '_> {
     /// JSON.
     pub(crate) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
         let schema = self.schema;
-        let own = json_kinds(self.schema.get(id));
-        let all = if let (Kind::Union(all), 1..) = (schema.kind(union), own) { all.as_slice() } else { &[] };
-        let similar = all.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & own != 0);
-        self.budget.work(similar.unwrap_or(all.len()))?;
+        let kinds = json_kinds(self.schema.get(id));
+        let branches =
+            if let (Kind::Union(branches), 1..) = (schema.kind(union), kinds) { branches.as_slice() } else { &[] };
+        let similar = branches.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & kinds != 0);
+        self.budget.work(similar.unwrap_or(branches.len()))?;
         if similar.is_none() {
             return self.json(id, out, depth);
         }
+
         let (_, name) = branch_names(schema.kind(id));
         self.budget.grow(name.len() + STEP)?;
         out.push(b'{');

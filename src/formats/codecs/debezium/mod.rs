@@ -214,6 +214,7 @@ impl Plan {
         fn find<'a>(message: &'a Message, name: &str) -> Option<&'a Field> {
             message.fields.iter().find(|field| field.name == name)
         }
+
         let number = |message: &Message, name: &str| find(message, name).map(|field| field.number.unsigned_abs());
         let inner = |field: &str| {
             let kind = Some(&find(message, field)?.kind).filter(|kind| matches!(kind, FieldType::Named(_)))?;
@@ -223,10 +224,12 @@ impl Plan {
                 None
             }
         };
+
         let operation = number(message, OPERATION).ok_or(NO_CHANGE)?;
         let (row_name, row) = inner("after").ok_or(NO_CHANGE)?;
         let [before, after, source] = ["before", "after", "source"].map(|field| number(message, field).unwrap_or(0));
         let time = inner("source").and_then(|(_, source)| number(source, "ts_ms")).unwrap_or(0);
+
         let own = MetadataColumns::find(columns);
         let row = protobuf::plan::Plan::new(schema, row_name, row, &Targets::new(columns), cells, unmapped_fields)?;
         Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, own })
@@ -325,6 +328,7 @@ fn source_time(input: &mut avro::Input<'_, '_>, id: TypeId) -> Decoded<Option<i6
         input.skip(id, 0)?;
         return Ok(None);
     };
+
     let mut time = None;
     for field in &source.fields {
         let id = input.branch(field.schema)?;

@@ -148,6 +148,7 @@ impl DeclaredSchema {
         let named = declaration.format.as_deref().map(|format| language("the format", format)).transpose()?;
         let detected = language_of(&declaration.text);
         let kind = named.map_or(detected, |named| named.unwrap_or(SchemaType::Json));
+
         // Reject a language mismatch. Text detected as Avro may be a JSON Schema, unless it has `fields`: an Avro
         // record would parse as a JSON Schema that accepts anything.
         if kind != detected
@@ -158,10 +159,12 @@ impl DeclaredSchema {
                 "the schema is in {detected}, but the format is {format:?}: omit the format"
             )));
         }
+
         let imports =
             declaration.imports.iter().map(|(path, text)| (path.clone(), Arc::new(Definition::new(kind, text))));
         let parsed = ParsedSchema::read(kind, &declaration.text, &imports.collect::<Vec<_>>())
             .map_err(|problem| format!("the schema is not valid {kind}: {problem}"))?;
+
         let declared = DeclaredSchema::compiled(Arc::new(parsed), kind, declaration)?;
         if named == Some(None) || declared.is_plain() {
             declared.prefix.get_or_init(Vec::new);

@@ -132,9 +132,11 @@ impl RowWriter<'_> {
         if *is_alone && !writes_null && self.cells.is_null(row) {
             return Ok(None);
         }
+
         let out = &mut self.out;
         out.clear();
         out.extend_from_slice(declared.prefix());
+
         let mut found = FieldWarnings::new();
         match (&self.ordered, self.cells.fields()) {
             (Some((record, order)), Some(columns)) => {
@@ -143,6 +145,7 @@ impl RowWriter<'_> {
             }
             _ => self.cells.cell(row, |datum| declared.write(datum, TypeCoercion::Exact, out, &mut found))?,
         }
+
         if !found.is_empty() {
             let mut known = warnings.lock();
             for (field, warning) in found {

@@ -267,6 +267,7 @@ impl<'a> Writer<'a> {
             count += 1;
             Ok(())
         })?;
+
         if self.form == Avro && count > 0 {
             self.insert(start, 2 * count);
         }
@@ -424,12 +425,13 @@ impl<'a> Writer<'a> {
     fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
         let bytes = self.out.split_off(start);
         let mut written = self.written.split_off(first);
-        written.sort_unstable_by_key(|(at, range)| (*at, range.start));
+        written.sort_unstable_by_key(|(index, range)| (*index, range.start));
         let mut written =
-            written.into_iter().map(|(at, span)| (at, &bytes[span.start - start..span.end - start])).peekable();
-        for (at, field) in fields.iter().enumerate() {
-            match written.next_if(|(own, _)| *own == at) {
-                Some(_) if written.peek().is_some_and(|(own, _)| *own == at) => {
+            written.into_iter().map(|(index, span)| (index, &bytes[span.start - start..span.end - start])).peekable();
+
+        for (index, field) in fields.iter().enumerate() {
+            match written.next_if(|(position, _)| *position == index) {
+                Some(_) if written.peek().is_some_and(|(position, _)| *position == index) => {
                     return Err(format!(".{} appears twice", field.name));
                 }
                 Some((_, bytes)) => self.out.extend_from_slice(bytes),

@@ -30,19 +30,20 @@ impl ByteColumns {
     /// # Errors
     /// Returns [`OVERFLOW`] if the object has non-binary values in binary columns, and adds those columns to
     /// `overflows`.
-    pub(crate) fn check(&self, object: &[u8], own: &Fields, overflows: &mut HashSet<Path>) -> Decoded {
+    pub(crate) fn check(&self, object: &[u8], declared: &Fields, overflows: &mut HashSet<Path>) -> Decoded {
         let mut members = None;
         let mut found = Vec::new();
         for (index, column) in &self.0 {
-            let own = own.find(column.name()).map_or(&DataType::Null, |(_, own)| own.data_type());
-            if has_other_bytes(column.data_type(), own) {
+            let declared = declared.find(column.name()).map_or(&DataType::Null, |(_, declared)| declared.data_type());
+            if has_other_bytes(column.data_type(), declared) {
                 let members =
                     members.get_or_insert_with(|| raw::members(strandline_columns::data(object).trim_ascii()));
                 for (_, value) in members.iter().flatten().filter(|(name, _)| name == column.name()) {
-                    find_text(value, column.data_type(), own, &mut vec![*index], &mut found);
+                    find_text(value, column.data_type(), declared, &mut vec![*index], &mut found);
                 }
             }
         }
+
         let checked = if found.is_empty() { Ok(()) } else { Err(OVERFLOW) };
         overflows.extend(found);
         checked

@@ -39,6 +39,7 @@ pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
             json!({"type": ["number", "null"]})
         });
     }
+
     let versions = property[INFERRED].as_u64()?;
     let mut wider = Some(either(property.clone(), &of_kinds(column))).filter(|wider| wider != property)?;
     if versions >= MAX_VERSIONS {

@@ -49,6 +49,7 @@ impl RowLayout {
     /// and no `value` property.
     pub(crate) fn for_columns(schema: &JsonSchema, columns: &[&Field]) -> RowLayout {
         let Some(column) = columns.iter().find(|column| column.name() == VALUE) else { return RowLayout::Object };
+
         let parts = parts(schema, schema.root());
         let mark = Mark::from_column(column);
         let is_declared = declares_value(schema);
@@ -59,6 +60,7 @@ impl RowLayout {
                 RowLayout::Object
             };
         }
+
         let names = || parts.iter().flat_map(|part| types(part.value));
         let lists_values = parts.iter().any(|part| part.value.get("enum").or(part.value.get("const")).is_some());
         let names_others = lists_values || names().any(|name| name != "object");

@@ -190,19 +190,21 @@ fn with_header(schema: &Value, title: String) -> Value {
 /// Computes [`Framing::warning`].
 fn warning(schema: &JsonSchema, columns: &[&Field], top: RowLayout) -> Option<String> {
     let restored = places_by_name(schema, &columns.iter().copied().cloned().collect(), top.is_alone());
+
     // A mixed-type column is only validated, and validation does not check how its strings will be interpreted.
-    let of_strings = |column: &Field| {
+    let mixed_column_warning = |column: &Field| {
         let DataType::Union(kinds, _) = column.data_type() else { return None };
         let known = parts(schema, inner(&parts(schema, schema.root()), |part| &part["properties"][column.name()])?);
-        let made = kinds.iter().filter(|(_, child)| child.name() != TEXT).map(|(_, child)| value_schema(child));
-        let problem = made
+        let generated = kinds.iter().filter(|(_, child)| child.name() != TEXT).map(|(_, child)| value_schema(child));
+        let problem = generated
             .filter(|child_schema| types(child_schema).eq(["string"]))
             .find_map(|child_schema| check_strings(&known, &child_schema).err())?;
         Some(format!("some values of column {:?} will be read with a different type, because {problem}", column.name()))
     };
-    columns
-        .iter()
-        .find_map(|field| warning_unless_restored(field, &restored[field.name()]).or_else(|| of_strings(field)))
+
+    columns.iter().find_map(|field| {
+        warning_unless_restored(field, &restored[field.name()]).or_else(|| mixed_column_warning(field))
+    })
 }
 
 /// Returns whether a column's type was inferred from Python objects instead of declared.
@@ -251,11 +253,12 @@ fn edits(changes: Vec<Change<'_>>) -> DocumentEdits {
     let mut edits = DocumentEdits::new();
     for (object, name, property) in changes {
         let Some(name) = name else {
-            let own = edits.entry(address(object)).or_default();
-            own.insert("type".to_owned(), json!(["null", "boolean", "number", "string", "array", "object"]));
-            own.extend(property.as_object().cloned().unwrap_or_default());
+            let keywords = edits.entry(address(object)).or_default();
+            keywords.insert("type".to_owned(), json!(["null", "boolean", "number", "string", "array", "object"]));
+            keywords.extend(property.as_object().cloned().unwrap_or_default());
             continue;
         };
+
         if object["properties"].is_object() {
             edits.entry(address(&object["properties"])).or_default().insert(name, property);
         } else {
@@ -455,6 +458,7 @@ impl<'a> RowValidator<'a> {
 
     fn repair(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
         let Some(node) = node else { return out.extend_from_slice(json) };
+
         if let Some(members) = raw::members(json).or_else(|| (node.value[EXACT] == MAP).then(|| pairs(json))?) {
             let parts = parts(self.schema, node);
             out.push(b'{');

@@ -94,7 +94,7 @@ pub(crate) async fn choose<E: From<Error>>(
 /// Returns all messages in a file, including nested messages but excluding map entries.
 fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Candidate<'_>> {
     let file = schema.file();
-    let mut all = Vec::new();
+    let mut found = Vec::new();
     let mut parts = HashSet::new();
     let mut pending = vec![(Vec::new(), file.package.clone(), &file.messages)];
     while let Some((parent_path, scope, messages)) = pending.pop() {
@@ -104,11 +104,12 @@ fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Cand
             let types = schema.fields(&name, message).filter_map(|field| message_of(schema, field, &name));
             parts.extend(types.filter(|type_name| *type_name != name));
             pending.push((path.clone(), name.clone(), &message.messages));
-            all.push(Candidate { fits: fits(&path), path, name, message, is_part: false });
+            found.push(Candidate { fits: fits(&path), path, name, message, is_part: false });
         }
     }
-    all.iter_mut().for_each(|candidate| candidate.is_part = parts.contains(candidate.name.as_str()));
-    all
+
+    found.iter_mut().for_each(|candidate| candidate.is_part = parts.contains(candidate.name.as_str()));
+    found
 }
 
 /// Resolves schema IDs and message indexes to full message names.

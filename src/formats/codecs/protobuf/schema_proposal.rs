@@ -286,10 +286,12 @@ impl Place<'_> {
         if let FieldType::Scalar(scalar) = kind {
             return Ok(fits(*scalar, column).then(single));
         }
+
         let (name, found) = schema.type_of(kind, scope).ok_or("its schema lacks a type")?;
         let is_group = matches!(field.kind, FieldType::Group(_))
             || !matches!(field.kind, FieldType::Map(..))
                 && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
+
         Ok(match (found, column) {
             (ResolvedType::Enum(_), Utf8 | LargeUtf8 | Utf8View) => Some(single()),
             (ResolvedType::Enum(_), _) => column.is_integer().then_some(View::Constant),

@@ -153,6 +153,7 @@ impl Parser {
     fn union(&mut self, branches: &[Value], namespace: &str, depth: usize) -> Result<TypeId, String> {
         let ids = branches.iter().map(|branch| self.schema(branch, namespace, depth + 1));
         let ids = ids.collect::<Result<Vec<_>, _>>()?;
+
         let mut seen = HashSet::new();
         for id in &ids {
             let kind = &self.types[id.0].kind;
@@ -165,6 +166,7 @@ impl Parser {
             }
             seen.insert(name);
         }
+
         Ok(self.add(Kind::Union(ids), Map::new()))
     }
 
@@ -227,6 +229,7 @@ impl Parser {
         let is_error = object["type"] == "error";
         // Define the record before its fields, which may refer to it.
         let id = self.define(Kind::Record(Record { named, fields: Vec::new(), is_error }), properties)?;
+
         let Some(Value::Array(list)) = object.get("fields") else {
             return Err(format!("record {name} has no list of \"fields\""));
         };
@@ -239,6 +242,7 @@ impl Parser {
             }
             fields.push(field);
         }
+
         if let Kind::Record(record) = &mut self.types[id.0].kind {
             record.fields = fields;
         }

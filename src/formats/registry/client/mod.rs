@@ -208,6 +208,7 @@ impl RegistryClient {
         let path = format!("/subjects/{}/versions", percent::encode(subject));
         let numbers = self.send("GET", &format!("{path}?deleted=true"), None).await?;
         let numbers: Vec<i64> = numbers.as_array().into_iter().flatten().filter_map(Value::as_i64).collect();
+
         let mut schemas = Vec::new();
         for numbers in numbers.chunks(concurrency(numbers.len())) {
             let mut requests = Vec::new();

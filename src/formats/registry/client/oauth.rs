@@ -30,12 +30,14 @@ impl OAuthTokenSource for Issuer {
             let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
             let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
             let content = HttpRequestSpec { method: "POST", body, largest: 1 << 20 };
+
             let sending =
                 exchange_through(self.proxy.as_ref(), transport, self.tls.as_ref(), &self.url, &headers, content);
             let response = tokio::select! {
                 response = sending => response.map_err(String::from),
                 () = clock.sleep(self.timeout) => Err(format!("{} did not respond within {:?}", self.url.host, self.timeout)),
             };
+
             let temporary =
                 |reason| OAuthTokenError { message: format!("the token endpoint at {reason}"), retriable: true };
             token_of(&self.url.host, &response.map_err(temporary)?.0, clock.now())

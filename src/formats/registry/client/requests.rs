@@ -91,13 +91,19 @@ impl RegistryClient {
         let settings = &self.settings;
         for _ in 0..=MAX_REDIRECTS {
             let mut headers = vec![("accept", format!("{JSON}, application/json; q=0.5"))];
-            if settings.urls.iter().any(|own| own.is_secure == url.is_secure && own.authority() == url.authority()) {
+            if settings
+                .urls
+                .iter()
+                .any(|configured| configured.is_secure == url.is_secure && configured.authority() == url.authority())
+            {
                 headers.extend(settings.headers.iter().map(|(name, value)| (name.as_str(), value.reveal().to_owned())));
                 headers.extend(token.map(|token| ("authorization", token.to_owned())));
             }
+
             let proxy = settings.proxy.as_ref();
             let tls = settings.tls.as_ref();
             let (response, headers) = self.connections.exchange(proxy, tls, &url, &headers, content).await?;
+
             let is_moved =
                 matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();
             let next = header(&headers, "location").filter(|_| is_moved).and_then(|location| {
@@ -110,6 +116,7 @@ impl RegistryClient {
             let Some(next) = next else { return Ok((response, headers)) };
             url = next;
         }
+
         Err(format!("{}: more than {MAX_REDIRECTS} redirects", url.authority()))
     }
 }
@@ -125,12 +132,14 @@ fn is_retriable(status: u16) -> bool {
 
 /// Parses a response's JSON body, converting a failure status into an error.
 fn parse_response(url: &HttpUrl, response: &HttpClientResponse) -> Result<Value> {
-    let at = url.authority();
+    let authority = url.authority();
     let value = serde_json::from_slice::<Value>(&response.body);
     if (200..300).contains(&response.status) {
-        return value
-            .map_err(|_| RegistryError::Unreachable(format!("{at} did not return JSON: is it a schema registry?")));
+        return value.map_err(|_| {
+            RegistryError::Unreachable(format!("{authority} did not return JSON: is it a schema registry?"))
+        });
     }
+
     let value = value.unwrap_or_default();
     let message = match (value.get("message").and_then(Value::as_str), response.status) {
         (Some(message), _) => message.to_owned(),
@@ -140,5 +149,5 @@ fn parse_response(url: &HttpUrl, response: &HttpClientResponse) -> Result<Value>
         (None, status) => format!("it returned HTTP status {status}"),
     };
     let code = value.get("error_code").and_then(Value::as_i64).unwrap_or(i64::from(response.status));
-    Err(RegistryError::Refused { url: at, code, message })
+    Err(RegistryError::Refused { url: authority, code, message })
 }

@@ -427,10 +427,12 @@ fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsCli
     } else {
         own
     };
+
     // `bootstrap.servers` is required by the config parser, but unused here.
     let pairs = pairs.into_iter().chain([("bootstrap.servers", "registry:0")]);
     let (values, _) = ConfigValues::client(ConfigScope::Client, pairs)
         .map_err(|error| SecurityConfigError(format!("schema registry: {error}")))?;
+
     let keys = SecurityConfigReader::of_client(&values);
     let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
     TlsClient::new(&TlsSettings::from_config(&keys)?, verifies)

@@ -101,6 +101,7 @@ impl<'a> Check<'a> {
         if self.left == 0 {
             return Vec::new();
         }
+
         self.depth += 1;
         let found = self.condition(part, written, clipped(path));
         self.depth -= 1;
@@ -204,7 +205,7 @@ impl<'a> Check<'a> {
     }
 
     fn choice(&mut self, schemas: &[Node<'a>], written: &[Part<'a>], path: &str) -> Vec<Difference> {
-        let mut only = Vec::new();
+        let mut last_differences = Vec::new();
         for (index, schema) in schemas.iter().enumerate() {
             let mut found = Vec::new();
             for part in parts(self.reader, *schema) {
@@ -213,10 +214,11 @@ impl<'a> Check<'a> {
             if found.is_empty() {
                 return found;
             }
-            only = found;
+            last_differences = found;
         }
+
         if schemas.len() == 1 {
-            return only;
+            return last_differences;
         }
         let reader = self.roles.reader();
         let writer = self.roles.writer();
@@ -454,6 +456,7 @@ impl<'a> Check<'a> {
             let advice = "describe them as before";
             return vec![self.difference("ITEMS_CHANGED", &format!("{path}/items"), problem, advice, advice)];
         }
+
         let mut found = Vec::new();
         for index in 0..first.len().max(old_first.len()) {
             let ours = first.get(index).unwrap_or(&rest);

@@ -41,6 +41,7 @@ impl<'a> Patterns<'a> {
         if *steps_left == 0 {
             return None;
         }
+
         let key = (pattern, text.is_ascii());
         if !self.known.contains_key(&key) {
             let parts = self.parts(pattern, key.1);
@@ -50,6 +51,7 @@ impl<'a> Patterns<'a> {
             }
             self.known.insert(key, parts);
         }
+
         let parts = self.known.get(&key)?.as_ref()?;
         let size: usize = parts.iter().map(|part| part.size).sum();
         *steps_left = steps_left.saturating_sub(size.saturating_mul(text.len() + 1) >> 14);
@@ -60,6 +62,7 @@ impl<'a> Patterns<'a> {
         if let Some(whole) = self.part(pattern, is_ascii, true) {
             return Some(vec![whole]);
         }
+
         let mut at_start = |part: &str, must| self.part(&format!("^(?:{part})"), is_ascii, must);
         let mut rest = pattern.strip_prefix('^')?;
         let mut parts = Vec::new();
@@ -68,6 +71,7 @@ impl<'a> Patterns<'a> {
             parts.push(at_start(&inner[..end], rest.starts_with("(?="))?);
             rest = &inner[end + 1..];
         }
+
         // The lookaheads would not apply to a second top-level alternative.
         if parts.is_empty() || outermost(rest, b'|').is_some() {
             return None;

@@ -136,6 +136,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             Value::Bool(false) => return Err(Violation { path: Vec::new(), value, condition: None }),
             _ => return Ok(seen),
         };
+
         let ignored = self.validator.ignored;
         for (keyword, wanted) in keywords.iter().filter(|(keyword, _)| !ignored.contains(&keyword.as_str())) {
             let wanted = Node { value: wanted, ..node };
@@ -145,6 +146,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 return Err(Violation { path: Vec::new(), value, condition: Some((keyword.as_str(), wanted)) });
             }
         }
+
         match value {
             Value::Object(fields) => self.fields(node, fields, depth + 1, &mut seen)?,
             Value::Array(items) => self.items(node, items, depth + 1, &mut seen)?,
@@ -334,10 +336,11 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 let others = || self.get(node, "unevaluatedProperties").filter(|_| !seen.contains(&address(field)));
                 schemas.extend(node.value.get("additionalProperties").or_else(others));
             }
+
             for value in schemas {
-                if let Err(mut broken) = self.node(Node { value, ..node }, field, depth) {
-                    broken.path.push(name);
-                    return Err(broken);
+                if let Err(mut violation) = self.node(Node { value, ..node }, field, depth) {
+                    violation.path.push(name);
+                    return Err(violation);
                 }
                 seen.extend(self.validator.collects.then(|| address(field)));
             }

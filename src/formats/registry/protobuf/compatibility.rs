@@ -24,6 +24,7 @@ pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair
         let problem = format!("the package is {ours:?} in {} and {theirs:?} in {}", roles.reader(), roles.writer());
         check.found.push(Difference::new("PACKAGE_CHANGED", "", problem, "keep the package"));
     }
+
     let scopes = (ours.clone(), theirs.clone());
     check.messages(&reader.file().messages, &writer.file().messages, &scopes, "");
     while let Some((scopes, path)) = check.waiting.pop() {
@@ -33,6 +34,7 @@ pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair
             check.message(ours, theirs, &scopes, &path);
         }
     }
+
     check.found
 }
 

@@ -216,6 +216,7 @@ impl Writer<'_> {
     fn service(&self, service: &Service) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, service.name.as_bytes());
+
         for method in &service.methods {
             let mut encoded = Vec::new();
             let package = &self.schema.file().package;
@@ -230,6 +231,7 @@ impl Writer<'_> {
             }
             put_bytes(&mut out, 2, &encoded);
         }
+
         put_options(&mut out, 3, &service.options, OptionTarget::Service);
         out
     }

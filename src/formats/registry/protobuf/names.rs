@@ -111,22 +111,26 @@ impl ProtoSchema {
         &self,
         added: &mut HashMap<String, Vec<Field>>,
         scope: &str,
-        own: &[Extension],
-        inner: &[Message],
+        extensions: &[Extension],
+        messages: &[Message],
     ) {
-        for (extension, field) in own.iter().flat_map(|block| block.fields.iter().map(move |field| (block, field))) {
+        for (extension, field) in
+            extensions.iter().flat_map(|block| block.fields.iter().map(move |field| (block, field)))
+        {
             let Some(extendee) = self.resolve(&extension.extendee, scope) else { continue };
             let mut field = field.clone();
             if let FieldType::Named(name) | FieldType::Group(name) = &mut field.kind {
                 let Some(absolute) = self.resolve(name, scope) else { continue };
                 *name = format!(".{absolute}");
             }
+
             // As in Protobuf's JSON mapping, brackets distinguish extensions from the message's own fields.
             field.name = format!("[{}]", full(scope, &field.name));
             field.label = field.label.or(Some(Label::Optional));
             added.entry(extendee.to_owned()).or_default().push(field);
         }
-        for message in inner {
+
+        for message in messages {
             self.add_extensions(added, &full(scope, &message.name), &message.extensions, &message.messages);
         }
     }
@@ -275,6 +279,7 @@ impl ProtoSchema {
         if let Some(full) = name.strip_prefix('.') {
             return self.types.get_key_value(full).map(|(name, _)| name.as_str());
         }
+
         let mut scope = scope;
         loop {
             let full = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };

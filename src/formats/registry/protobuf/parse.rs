@@ -335,6 +335,7 @@ impl Parser {
         let index = message.oneofs.len();
         message.oneofs.push(Oneof { name: self.name()?, doc, options: Vec::new() });
         self.sign('{')?;
+
         while !self.eat_sign('}') {
             let doc = self.doc();
             if self.eat_sign(';') {
@@ -345,6 +346,7 @@ impl Parser {
                 message.oneofs[index].options.push(option);
                 continue;
             }
+
             let field = self.field(doc, Some(index), &mut message.messages, depth)?;
             if field.label.is_some() {
                 return Err(format!("field {} in a oneof has a label: omit it", field.name));
@@ -553,6 +555,7 @@ fn check(message: &Message) -> Result<(), String> {
     let name = &message.name;
     let mut numbers = HashMap::new();
     let mut names = HashSet::new();
+
     for field in &message.fields {
         if let Some(other) = numbers.insert(field.number, &field.name) {
             let one = &field.name;

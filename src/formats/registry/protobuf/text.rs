@@ -63,6 +63,7 @@ impl<'a> Inner<'a> {
         let mut by_name: HashMap<&String, usize> = messages.iter().map(|message| &message.name).zip(0..).collect();
         let added =
             extensions.iter().zip(0..).flat_map(|(block, at)| block.fields.iter().map(move |field| (field, Some(at))));
+
         let mut groups = HashMap::new();
         let mut bodies = HashMap::new();
         for (field, extension) in fields.iter().map(|field| (field, None)).chain(added) {
@@ -73,6 +74,7 @@ impl<'a> Inner<'a> {
                 bodies.insert(std::ptr::from_ref(field), index);
             }
         }
+
         Inner { messages, extensions, groups, bodies, is_written: vec![false; extensions.len()], next: 0 }
     }
 
@@ -294,6 +296,7 @@ impl Writer {
     fn service(&mut self, service: &Service) -> fmt::Result {
         self.open(&service.doc, &format!("service {}", service.name))?;
         self.options(&service.options)?;
+
         for method in &service.methods {
             self.doc(&method.doc)?;
             let type_text =
@@ -312,6 +315,7 @@ impl Writer {
                 self.close()?;
             }
         }
+
         self.close()
     }
 }

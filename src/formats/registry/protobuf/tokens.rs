@@ -109,8 +109,10 @@ impl Lexer<'_> {
                 (lines.collect::<Vec<_>>().join("\n").trim().to_owned(), end + 2)
             }
         };
+
         self.line += self.rest[..end].matches('\n').count();
         self.rest = &self.rest[end..];
+
         if !doc.text.is_empty() {
             doc.text.push('\n');
         }
@@ -138,22 +140,24 @@ impl Lexer<'_> {
     }
 
     fn text(&mut self, quote: char) -> Result<Vec<u8>, String> {
-        let no_end = || format!("line {}: a string has no closing quote", self.line);
+        let unterminated = || format!("line {}: a string has no closing quote", self.line);
         let bytes = self.rest.as_bytes();
         let mut text = Vec::new();
-        let mut at = 1;
+        let mut position = 1;
+
         loop {
-            match *bytes.get(at).ok_or_else(no_end)? {
-                b'\n' => return Err(no_end()),
+            match *bytes.get(position).ok_or_else(unterminated)? {
+                b'\n' => return Err(unterminated()),
                 byte if byte == quote as u8 => break,
-                b'\\' => at += escape(&bytes[at + 1..], &mut text).ok_or_else(no_end)? + 1,
+                b'\\' => position += escape(&bytes[position + 1..], &mut text).ok_or_else(unterminated)? + 1,
                 byte => {
                     text.push(byte);
-                    at += 1;
+                    position += 1;
                 }
             }
         }
-        self.rest = &self.rest[at + 1..];
+
+        self.rest = &self.rest[position + 1..];
         Ok(text)
     }
 }

@@ -60,18 +60,19 @@ impl ChunkCache {
     /// Splits a range into cached and missing parts, in offset order.
     pub(super) fn split(&self, range: PartitionOffsetRange, read_committed: bool) -> Vec<RangePart> {
         let mut parts = Vec::new();
-        let mut rest = range;
+        let mut remaining = range;
         for (start, chunk) in self.overlapping(range, read_committed) {
-            if rest.start < start {
-                parts.push(RangePart::Missing(PartitionOffsetRange { end: start, ..rest }));
+            if remaining.start < start {
+                parts.push(RangePart::Missing(PartitionOffsetRange { end: start, ..remaining }));
             }
-            if rest.start < chunk.next_offset.min(range.end) {
+            if remaining.start < chunk.next_offset.min(range.end) {
                 parts.push(RangePart::Cached(chunk.clone()));
-                rest.start = chunk.next_offset;
+                remaining.start = chunk.next_offset;
             }
         }
-        if rest.start < rest.end {
-            parts.push(RangePart::Missing(rest));
+
+        if remaining.start < remaining.end {
+            parts.push(RangePart::Missing(remaining));
         }
         parts
     }

@@ -12,6 +12,7 @@ fn char_pattern(letter: char) -> String {
     if letter.is_ascii_alphanumeric() || letter == ' ' {
         return literal;
     }
+
     let mut forms = vec![literal];
     let short = match letter {
         '"' | '\\' | '/' => Some(letter),
@@ -21,6 +22,7 @@ fn char_pattern(letter: char) -> String {
         _ => None,
     };
     forms.extend(short.map(|short| format!(r"\\{}", regex::escape(&short.to_string()))));
+
     // Uppercase and lowercase letters have different escapes, so add both.
     for case in [letter.to_string(), letter.to_lowercase().to_string(), letter.to_uppercase().to_string()] {
         let escapes: String = case.encode_utf16().map(|unit| format!(r"\\u{unit:04x}")).collect();
@@ -28,6 +30,7 @@ fn char_pattern(letter: char) -> String {
             forms.push(escapes);
         }
     }
+
     format!("(?:{})", forms.join("|"))
 }
 

@@ -63,16 +63,18 @@ impl GroupOffsetsByTopic {
     pub fn from_log(source: SharedScanSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
         let scan_schema = ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value]);
         let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
-        let mut last = HashMap::new();
+
+        let mut last_commits = HashMap::new();
         while let Some(batch) = reader.next_batch()? {
             for (key, value) in batch.column(0).as_binary_view().iter().zip(batch.column(1).as_binary_view()) {
                 // The value starts with a 2-byte version, followed by the offset.
                 let offset = value.and_then(|value| value.get(2..)?.first_chunk().copied()).map(Offset::from_be_bytes);
-                last.extend(key.and_then(commit_key).map(|key| (key, offset)));
+                last_commits.extend(key.and_then(commit_key).map(|key| (key, offset)));
             }
         }
+
         let mut groups = GroupOffsetsByTopic::default();
-        for ((id, name), offset) in last.into_iter().filter(|(_, offset)| offset.is_some()) {
+        for ((id, name), offset) in last_commits.into_iter().filter(|(_, offset)| offset.is_some()) {
             groups.add(&id, name, offset);
         }
         Ok(groups)

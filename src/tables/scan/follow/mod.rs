@@ -432,6 +432,7 @@ impl TopicTailReader {
             }
             return Ok(());
         };
+
         self.has_seen_topic = true;
         if self.topic_id.is_zero() {
             self.topic_id = topic.id;
@@ -439,11 +440,12 @@ impl TopicTailReader {
         if !topic.id.is_zero() && topic.id != self.topic_id {
             return Err(self.topic_deleted_error());
         }
-        let known = self.start_offsets.last_key_value().map_or(0, |(partition, _)| partition + 1);
+
+        let known_count = self.start_offsets.last_key_value().map_or(0, |(partition, _)| partition + 1);
         let count = topic.partitions.len() as i32;
-        if self.all && known < count && self.consumer.config().group_id.is_none() {
+        if self.all && known_count < count && self.consumer.config().group_id.is_none() {
             self.consumer.assign_from((0..count).map(|index| (TopicPartition::new(&*self.topic, index), None)))?;
-            self.start_offsets.extend((known..count).map(|partition| (partition, 0)));
+            self.start_offsets.extend((known_count..count).map(|partition| (partition, 0)));
         }
         Ok(())
     }
@@ -454,6 +456,7 @@ impl TopicTailReader {
         let from = last_batch.map(FetchedBatch::next_offset);
         let from = from.or_else(|| self.uncommitted.get(&partition).map(|pending| pending.offset));
         let from = from.or_else(|| self.positions.get(&partition.partition).copied()).unwrap_or(0);
+
         let look_up = async |timestamp| -> Result<Option<Offset>, ClientError> {
             let found = self.consumer.list_offsets(&HashMap::from([(partition.clone(), timestamp)])).await?;
             Ok(found.get(&partition).map(|listed| listed.offset))
@@ -514,6 +517,7 @@ impl TopicTailReader {
         if self.infers {
             self.infer()?;
         }
+
         let mut decoded = self.decode()?;
         if self.widen(&decoded) {
             decoded = self.decode()?;
@@ -522,6 +526,7 @@ impl TopicTailReader {
         if let (0, Some(error)) = (record_batch.num_rows(), failed) {
             return Err(error);
         }
+
         self.notices.add(notices);
         self.returned_at = Some(self.now());
         for batch in self.buffer.take(record_batch.num_rows()) {

@@ -61,6 +61,7 @@ impl FetchedBatchBuffer {
                 }
                 break;
             }
+
             bytes_left -= batch.range().len();
             next.push(batch.clone());
         }

@@ -89,6 +89,7 @@ impl GroupByIndex {
     pub(super) fn collect(&mut self, hash: u64, rows: &mut Vec<RowId>) {
         let Some(id) = self.ids.get(&hash) else { return };
         let group = &mut self.groups[*id as usize];
+
         let mut previous = NONE;
         let mut row = group.first_row;
         while row != NONE {

@@ -112,6 +112,7 @@ impl KeyIndex {
             is_changed: true,
             is_expired: false,
         });
+
         self.bytes.extend_from_slice(key);
         self.changed.push(id);
         self.table.insert_unique(spread(hash), KeyIndexHashEntry { hash, first_head: id }, |slot| spread(slot.hash));
@@ -202,10 +203,12 @@ impl KeyIndex {
                 id = next;
             }
         }
+
         added.sort_unstable();
         for (row, (_, _, id)) in (next_row..).zip(&added) {
             self.heads[*id as usize].row = row;
         }
+
         let (partitions, offsets) = added.into_iter().map(|(partition, offset, _)| (partition, offset)).unzip();
         (partitions, offsets, std::mem::take(&mut self.replaced))
     }
@@ -215,15 +218,18 @@ impl KeyIndex {
         for head in self.heads.iter_mut().filter(|head| head.row != NONE) {
             head.row = new_rows[head.row as usize];
         }
+
         let is_needed = |head: &LatestKeyRecord| !head.is_expired && (keep_tombstones || !head.record.is_tombstone);
         if self.heads.iter().all(is_needed) {
             return;
         }
+
         let old = std::mem::take(self);
         for head in old.heads.iter().filter(|head| is_needed(head)) {
             let id = self.add(old.key(head), head.record);
             self.heads[id as usize].row = head.row;
         }
+
         for first in std::mem::take(&mut self.changed) {
             self.heads[first as usize].is_changed = false;
         }

@@ -85,19 +85,21 @@ impl UpsertRowIndex {
         let timestamps: Option<&Int64Array> = optional_column(records, "timestamp")?;
         let tombstones: Option<&BooleanArray> = optional_column(records, "tombstone")?;
         check_capacity(self.is_live.len() + self.head_count() + keys.len())?;
-        for (at, key) in keys.iter().enumerate() {
+
+        for (row, key) in keys.iter().enumerate() {
             let Some(key) = key else { continue };
             let record = UpsertRecordMetadata {
-                partition: partitions.map_or(0, |column| column.value(at)),
-                offset: offsets.map_or((self.uncommitted + at) as Offset, |column| column.value(at)),
+                partition: partitions.map_or(0, |column| column.value(row)),
+                offset: offsets.map_or((self.uncommitted + row) as Offset, |column| column.value(row)),
                 timestamp: timestamps
-                    .filter(|column| column.is_valid(at))
-                    .map_or(NO_TIMESTAMP, |column| column.value(at)),
-                is_tombstone: tombstones.is_some_and(|column| column.value(at)),
+                    .filter(|column| column.is_valid(row))
+                    .map_or(NO_TIMESTAMP, |column| column.value(row)),
+                is_tombstone: tombstones.is_some_and(|column| column.value(row)),
             };
             self.tombstones += usize::from(record.is_tombstone);
             self.keys.add(key, record);
         }
+
         self.uncommitted += keys.len();
         Ok(())
     }

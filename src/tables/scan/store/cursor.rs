@@ -98,6 +98,7 @@ impl ObjectStoreCursor {
                     (index, self.needed_bytes(self.segment(index))?)
                 }
             };
+
             let end = bytes.end.min(bytes.start + PART_BYTES);
             let files = self.source.files.clone();
             let object = self.segment(segment).object.clone();
@@ -125,6 +126,7 @@ impl ObjectStoreCursor {
         if let Some(ready) = self.ready.take() {
             return Ok(Some(ready));
         }
+
         self.request()?;
         let Some(RemoteSegmentRangeRead { segment, is_last, bytes }) = self.requests.pop_front() else {
             return Ok(None);
@@ -133,6 +135,7 @@ impl ObjectStoreCursor {
         if self.partial.is_empty() {
             return Ok(Some(RemoteSegmentRangeRead { segment, is_last, bytes }));
         }
+
         // Only the batch that spans two parts is copied.
         let (batch, others) = complete_batch(&self.partial, bytes);
         self.ready = (!others.is_empty()).then_some(RemoteSegmentRangeRead { segment, is_last, bytes: others });

@@ -61,6 +61,7 @@ impl DataDirTopicSource {
         let gaps = gaps(dir, topic, &logs)?;
         let Some((local, damage)) = LocalLogSource::from_logs(topic, logs) else { return Ok(None) };
         let remote = remote_parts(dir, &gaps, options, runtime).map_err(StorageError::io("reading", dir.root()))?;
+
         let mut omissions = unreachable_records(dir, &gaps, &remote)?;
         for (partition, log) in local.partitions() {
             let stable = log.reader.last_stable_below(log.end);
@@ -72,6 +73,7 @@ impl DataDirTopicSource {
                 ));
             }
         }
+
         Ok(Some(DataDirTopicSource { source: TieredLogScanSource { local, remote }, damage, omissions }))
     }
 
@@ -111,6 +113,7 @@ fn gaps(
 ) -> Result<Vec<RemoteOffsetRange>, StorageError> {
     let mut gaps = Vec::new();
     let Some(meta) = dir.meta() else { return Ok(gaps) };
+
     for (&partition, log) in logs {
         let offsets = log.saved_start..log.reader.log_start_offset();
         let path = dir.root().join(TopicPartition::new(topic, partition).to_string());
@@ -140,14 +143,17 @@ fn remote_parts(
     if gaps.is_empty() || dir.fs().remote().is_none() {
         return Ok(parts);
     }
+
     let url = format!("{}/store", dir.root().display());
     // Opening the store would create its directory.
     if local_dir_from_url(&url).is_some_and(|store_dir| !store_dir.exists()) {
         return Ok(parts);
     }
+
     let files = RemoteSegmentStore::new(Store::open(&url, options).map_err(io::Error::other)?);
     let reads = stream::iter(gaps).map(|gap| files.newest_state(&gap.name)).buffered(CONCURRENT_STATES);
     let states: Vec<_> = runtime.block_on(reads.try_collect()).map_err(io::Error::other)?;
+
     for (RemoteOffsetRange { name, offsets }, state) in gaps.iter().zip(states) {
         let Some((_, state)) = state.filter(|(_, state)| state.reach() >= offsets.end) else { continue };
         let offsets = state.log_start.clamp(offsets.start, offsets.end)..offsets.end;
@@ -168,9 +174,11 @@ fn unreachable_records(
     if gaps.len() == found.len() {
         return Ok(notes);
     }
+
     let path = dir.root().join(STORE_CHECKPOINT);
     let checkpoint = read_file(dir.fs(), &path, MAX_CHECKPOINT_BYTES).map_err(StorageError::io("reading", &path))?;
     let checkpoint = String::from_utf8_lossy(checkpoint.as_deref().unwrap_or_default());
+
     for RemoteOffsetRange { name, offsets } in gaps {
         if !found.contains_key(&name.partition) && checkpoint.contains(&name.states()) {
             notes.push(format!(

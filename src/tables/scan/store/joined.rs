@@ -59,10 +59,12 @@ impl ObjectStoreThenBrokerSource {
         let topic_id = self.brokers.topic_id();
         let cluster_id = self.brokers.cluster_id().unwrap_or_default();
         let name = RemotePartitionDir { cluster_id, topic, topic_id, partition };
+
         let files = self.files.clone();
         let wanted = name.clone();
         let reading = self.runtime.spawn(async move { files.newest_state(&wanted).await });
         let found = self.runtime.block_on(reading).map_err(|error| ScanError::Store(error.to_string()))?;
+
         let failed = |reason: &dyn std::fmt::Display| ScanError::Store(format!("{}: {reason}", self.files.url()));
         match found.map_err(|error: RemoteStorageError| failed(&error))? {
             Some((_, state)) if state.end().is_some_and(|stored| stored >= end) => {

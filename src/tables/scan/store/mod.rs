@@ -129,6 +129,7 @@ impl ScanSource for ObjectStoreSource {
             })
         };
         let lookups: Vec<JoinHandle<_>> = partitions.iter().map(spawn_lookup).collect();
+
         let mut offsets = BTreeMap::new();
         for found in lookups {
             let (partition, found) =
