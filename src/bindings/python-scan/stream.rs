@@ -352,8 +352,8 @@ fn new_consumer(
     is_strict: bool,
     isolation: &str,
 ) -> PyResult<Consumer> {
-    // If retention has removed the next records, a group member logs a warning and resets its position. A strict stream,
-    // or one without a group, returns an error.
+    // If retention has removed the next records, a group member logs a warning and resets its position. A strict
+    // stream, or one without a group, returns an error.
     let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
     let overrides = [
         ("enable.auto.commit", "false"),

@@ -188,7 +188,9 @@ impl ClusterSource {
         // confluent-kafka clients take their settings as the first argument.
         if let Some(first) = bootstrap_servers.filter(|first| first.cast::<PyMapping>().is_ok()) {
             let all = kinds::mapping("bootstrap_servers", first)?.copy()?;
-            config.map(|config| all.update(config.as_mapping())).transpose()?;
+            if let Some(config) = config {
+                all.update(config.as_mapping())?;
+            }
             return ClusterSource::with_services(py, scope, None, services, Some(&all), keywords);
         }
 

@@ -237,7 +237,9 @@ impl SchemaBuilder {
         match read.decode(&plan.schema, data, cells, row) {
             Ok(grown) => self.grown += grown,
             Err(reason) => {
-                cells.iter_mut().for_each(|cells| cells.truncate(row));
+                for cells in cells.iter_mut() {
+                    cells.truncate(row);
+                }
                 return Err(reason.to_owned());
             }
         }
@@ -455,7 +457,9 @@ impl SchemaBuilder {
 
         let mut left_out = self.left_out;
         for plan in self.plans.iter().filter(|plan| plan.rows > 0) {
-            plan.left_out.iter().for_each(|field| count(&mut left_out, field.clone(), plan.rows));
+            for field in &plan.left_out {
+                count(&mut left_out, field.clone(), plan.rows);
+            }
         }
 
         self.bad.sort_by_key(|bad| bad.row);

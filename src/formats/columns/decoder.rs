@@ -191,11 +191,8 @@ impl JsonBuilder {
         if let Err(reason) = read {
             self.discard();
             self.object.fill(row);
-            self.bad.push(BadValue {
-                row,
-                bytes: value.to_vec(),
-                reason: MismatchReason::Value(explained(value, reason)),
-            });
+            let reason = MismatchReason::Value(explained(value, reason));
+            self.bad.push(BadValue { row, bytes: value.to_vec(), reason });
         }
 
         // Only a value's first mismatch carries its bytes, so that memory usage does not grow with value size times
@@ -205,7 +202,9 @@ impl JsonBuilder {
             self.bad.push(BadValue { row, bytes: take(&mut bytes).to_vec(), reason: MismatchReason::Field(misfit) });
         }
 
-        self.notes.left_out.drain(..).for_each(|field| count(&mut self.left_out, field, 1));
+        for field in self.notes.left_out.drain(..) {
+            count(&mut self.left_out, field, 1);
+        }
     }
 
     /// Returns the columns.

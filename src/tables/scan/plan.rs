@@ -412,7 +412,9 @@ fn object(
 
     let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
     if what == "value" {
-        names_in_value(&fields).into_iter().zip(&mut fields).for_each(|(name, field)| field.set_name(name));
+        for (name, field) in names_in_value(&fields).into_iter().zip(&mut fields) {
+            field.set_name(name);
+        }
     }
 
     let found: Vec<_> = found.iter().map(|(index, _)| *index).zip(&fields).collect();

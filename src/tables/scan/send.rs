@@ -174,8 +174,8 @@ impl<'a> ArrowTableProducer<'a> {
             }
 
             let slice = batch.slice(0, rows.min(SLICE_ROWS));
-            self.slice =
-                Some((RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(data_error(self.sent))?, 0));
+            let encoder = RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(data_error(self.sent))?;
+            self.slice = Some((encoder, 0));
             self.batch = (rows > SLICE_ROWS).then(|| batch.slice(SLICE_ROWS, rows - SLICE_ROWS));
             return Ok(true);
         }

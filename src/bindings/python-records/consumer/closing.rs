@@ -80,11 +80,9 @@ impl Inner {
         let ended = move |has_run| {
             inner.revoking.send_replace(if has_run { Revoking::Idle } else { Revoking::Failed });
         };
-        Ok(Some(LastCallback::new(
-            callback.clone_ref(py),
-            types::partitions(py, &partitions)?.into_any().unbind(),
-            ended,
-        )))
+        let callback = callback.clone_ref(py);
+        let partitions = types::partitions(py, &partitions)?.into_any().unbind();
+        Ok(Some(LastCallback::new(callback, partitions, ended)))
     }
 
     fn is_revoke_due(&self) -> bool {

@@ -138,10 +138,9 @@ impl Inner {
         }
         match runtime::wait_for(py, self.claim(), Some(READER_LOCK_TIMEOUT))? {
             Some(reader) => Ok(reader),
-            None => Err(errors::invalid(
-                "another task is closing or unsubscribing this consumer: await that task \
-                                         first",
-            )),
+            None => {
+                Err(errors::invalid("another task is closing or unsubscribing this consumer: await that task first"))
+            }
         }
     }
 
@@ -195,11 +194,8 @@ impl Inner {
             && let Some(topic) = missing.first()
         {
             let code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-            return Err(ClientError::with_message(
-                code,
-                format!("topic {topic}"),
-                Some("stop_at_end requires an existing topic"),
-            ));
+            let message = Some("stop_at_end requires an existing topic");
+            return Err(ClientError::with_message(code, format!("topic {topic}"), message));
         }
 
         self.ends.lock().shared = true;
@@ -277,10 +273,8 @@ impl Inner {
                 self.resolve(&mut reader).await?;
                 if to_end && self.is_empty() && self.at_end(&mut reader).await? {
                     for topic in reader.check_subscription().await? {
-                        log::soon(
-                            log::Level::Warning,
-                            format!("stop_at_end skipped topic {topic:?}, which does not exist"),
-                        );
+                        let message = format!("stop_at_end skipped topic {topic:?}, which does not exist");
+                        log::soon(log::Level::Warning, message);
                     }
                     self.explain_end(&reader);
                     return Ok(Advanced::AtEnd);
@@ -420,7 +414,11 @@ impl Inner {
 
             for name in &partitions {
                 let announced = &mut self.buffer.lock().announced;
-                let _ = if change == "assigned" { announced.insert(name.clone()) } else { announced.remove(name) };
+                if change == "assigned" {
+                    announced.insert(name.clone());
+                } else {
+                    announced.remove(name);
+                }
             }
 
             let partitions = types::partitions(py, &partitions)?;

@@ -226,9 +226,8 @@ pub fn group_offsets(
         consumer.get().0.inner()?.clone()
     } else {
         let kind = consumer.get_type().name()?;
-        return Err(PyTypeError::new_err(format!(
-            "consumer is {kind}: it must be a Consumer, an AsyncConsumer or a Stream"
-        )));
+        let message = format!("consumer is {kind}: it must be a Consumer, an AsyncConsumer or a Stream");
+        return Err(PyTypeError::new_err(message));
     };
     let offsets = inner.offsets_to_send(consumer.py(), offsets)?;
     Ok(async move {

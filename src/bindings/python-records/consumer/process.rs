@@ -55,7 +55,10 @@ impl Polling {
 
         let messages = self.inner.buffer.lock().read_ahead(py);
         if !messages.is_empty() {
-            return messages.into_iter().try_for_each(|message| inbox.bind(py).append(message)).map(|()| None);
+            for message in messages {
+                inbox.bind(py).append(message)?;
+            }
+            return Ok(None);
         }
 
         let remaining = self.deadline.saturating_duration_since(Instant::now());
@@ -510,7 +513,8 @@ impl AsyncConsumer {
             }
 
             let Some(waiting) = polling.step(py)? else { return false.into_py_any(py).map(CoroutineStep::Done) };
-            Ok(CoroutineStep::Await(running.insert(RunningFuture::start(py, waiting, false)?).awaited(py)))
+            let started = running.insert(RunningFuture::start(py, waiting, false)?);
+            Ok(CoroutineStep::Await(started.awaited(py)))
         }))
     }
 

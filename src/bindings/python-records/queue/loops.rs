@@ -138,7 +138,9 @@ impl Current {
                 None => self.end_without_error(job.bind(py)),
             };
             let ended = ended.map_err(|error| handle_drop_error(py, error)).ok();
-            error.into_iter().for_each(|error| error.restore(py));
+            if let Some(error) = error {
+                error.restore(py);
+            }
             ended
         });
 

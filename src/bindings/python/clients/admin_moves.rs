@@ -71,7 +71,8 @@ impl MoveArguments {
                 Ok(()) = changes.changed() => None,
                 report = &mut moves => Some(report?),
                 () = &mut timeout_timer, if self.within.is_some() => {
-                    let (within, progress) = (self.within.unwrap_or_default(), changes.borrow().clone());
+                    let within = self.within.unwrap_or_default();
+                    let progress = changes.borrow().clone();
                     let message = format!("partitions are still moving after {within:?} (repeat the call to keep \
                                             waiting): {progress}");
                     return Err(errors::coded(ErrorCode::REQUEST_TIMED_OUT, message));
@@ -105,15 +106,8 @@ impl MoveArguments {
 
 fn plan(py: Python<'_>, report: &BalanceReport) -> PyResult<Py<PyAny>> {
     let moves = list(py, &report.moves, |replica_move| {
-        names::types::Move.call(
-            py,
-            (
-                types::partition(py, &replica_move.partition)?,
-                &replica_move.before,
-                &replica_move.after,
-                replica_move.bytes,
-            ),
-        )
+        let partition = types::partition(py, &replica_move.partition)?;
+        names::types::Move.call(py, (partition, &replica_move.before, &replica_move.after, replica_move.bytes))
     })?;
 
     let before = PyDict::new(py);

@@ -65,8 +65,8 @@ pub(crate) fn registry_config<'py>(
     config.set_item("url", url)?;
 
     if let Some((certificate, key)) = access.certificate(access.protocol, None) {
-        config
-            .set_item("ssl.certificate.location", write_certificate(data_dir, certificate, key)?.to_string_lossy())?;
+        let path = write_certificate(data_dir, certificate, key)?;
+        config.set_item("ssl.certificate.location", path.to_string_lossy())?;
     }
     if let Some(authority) = access.authority.as_ref().filter(|_| access.protocol.has_tls()) {
         let path = write_client_file(data_dir, "schema-registry-authority.pem", authority)?;

@@ -310,8 +310,8 @@ impl Cluster {
         }
         let is_in_bucket = settings.is_in_bucket();
         if iceberg && !settings.is_set("object.store.url") && !is_in_bucket {
-            let root = if data_dir.as_os_str().is_empty() { ".".as_ref() } else { data_dir.as_path() };
-            settings = settings.with_store_in(&paths::resolve(root)?);
+            let store_dir: &std::path::Path = if data_dir.as_os_str().is_empty() { ".".as_ref() } else { &data_dir };
+            settings = settings.with_store_in(&paths::resolve(store_dir)?);
         }
         if temporary.is_some() {
             settings = settings.without_sync();

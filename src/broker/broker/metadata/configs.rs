@@ -159,9 +159,9 @@ impl ClusterMetadata {
             pairs.map(|(key, value)| (key.clone(), value.clone())).collect::<Vec<_>>()
         };
         let wanted = listener_configs(wanted);
-        if self.read(|image| image.configs(ResourceType::Broker, name).map(listener_configs).unwrap_or_default())
-            == wanted
-        {
+        let current =
+            self.read(|image| image.configs(ResourceType::Broker, name).map(listener_configs).unwrap_or_default());
+        if current == wanted {
             return Ok(());
         }
 

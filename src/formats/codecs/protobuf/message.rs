@@ -108,7 +108,9 @@ fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Cand
         }
     }
 
-    found.iter_mut().for_each(|candidate| candidate.is_part = parts.contains(candidate.name.as_str()));
+    for candidate in &mut found {
+        candidate.is_part = parts.contains(candidate.name.as_str());
+    }
     found
 }
 

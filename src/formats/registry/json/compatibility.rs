@@ -93,11 +93,12 @@ impl<'a> Check<'a> {
     fn part(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
         // Charge extra budget for long paths, which are copied for each part, and for deep recursion, which indicates a
         // combinatorial explosion of alternatives.
-        self.spend(if self.depth < MAX_DEPTH {
+        let cost = if self.depth < MAX_DEPTH {
             written.len().max(1) + path.len() / 256 + self.depth.saturating_sub(20) / 2
         } else {
             MAX_PAIRS
-        });
+        };
+        self.spend(cost);
         if self.left == 0 {
             return Vec::new();
         }
