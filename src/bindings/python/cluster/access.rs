@@ -145,15 +145,7 @@ pub(crate) fn client_config<'py>(
                 config.set_item("security_protocol", protocol)?;
             }
             if let Some(authority) = authority {
-                let trusted = PyDict::new(py);
-                trusted.set_item("cadata", authority)?;
-                let context = py.import("ssl")?.call_method("create_default_context", (), Some(&trusted))?;
-                if let Some((certificate, key)) = certificate {
-                    let directory = TemporaryDir::new()?;
-                    context
-                        .call_method1("load_cert_chain", (write_certificate(directory.path(), certificate, key)?,))?;
-                }
-                config.set_item("ssl_context", context)?;
+                config.set_item("ssl_context", ssl_context(py, authority, certificate)?)?;
             }
             if let Some((user, password)) = login {
                 config.set_item("sasl_mechanism", "PLAIN")?;
@@ -171,4 +163,22 @@ pub(crate) fn client_config<'py>(
     }
 
     Ok(config)
+}
+
+/// Returns an `ssl.SSLContext` that trusts `authority`, and presents `certificate` with its key if there is one.
+fn ssl_context<'py>(
+    py: Python<'py>,
+    authority: &str,
+    certificate: Option<(&str, &Secret)>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let trusted = PyDict::new(py);
+    trusted.set_item("cadata", authority)?;
+    let context = py.import("ssl")?.call_method("create_default_context", (), Some(&trusted))?;
+
+    if let Some((certificate, key)) = certificate {
+        let directory = TemporaryDir::new()?;
+        let path = write_certificate(directory.path(), certificate, key)?;
+        context.call_method1("load_cert_chain", (path,))?;
+    }
+    Ok(context)
 }

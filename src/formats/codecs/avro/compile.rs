@@ -216,21 +216,7 @@ impl<'a> Compiler<'a> {
         let mut fitting = Vec::new();
         let mut fewest_changes = None::<Vec<Change>>;
         let mut field_misfit = None;
-        let choices = || {
-            branch_ids
-                .iter()
-                .map(|branch| schema.kind(*branch))
-                .filter(|branch| matches!(branch, Kind::Record(_) | Kind::Map(_)))
-        };
-        let has_field = |column: &FieldRef| {
-            choices().any(|kind| match kind {
-                Kind::Record(record) => record.fields.iter().any(|field| field.name == *column.name()),
-                _ => true,
-            })
-        };
-        let has_choice =
-            choices().count() > 1 && matches!(column, DataType::Struct(columns) if columns.iter().all(has_field));
-
+        let has_choice = has_several_candidates(schema, branch_ids, column);
         for (index, branch) in branch_ids.iter().enumerate() {
             let mut compiler = Compiler { changes: Vec::new(), ..*self };
             let view = match (schema.kind(*branch), column) {
@@ -381,4 +367,20 @@ fn conversion_cost(schema: &AvroSchema, branch: TypeId, column: &DataType, view:
         (Kind::Bytes | Kind::Map(_), ..) | (.., View::Text(_)) => 1,
         _ => 0,
     }
+}
+
+/// Returns whether a union has several record or map branches, and each field of the struct `column` occurs in at least
+/// one of them.
+fn has_several_candidates(schema: &AvroSchema, branch_ids: &[TypeId], column: &DataType) -> bool {
+    let DataType::Struct(columns) = column else { return false };
+
+    let kinds = || branch_ids.iter().map(|branch| schema.kind(*branch));
+    let candidates = || kinds().filter(|kind| matches!(kind, Kind::Record(_) | Kind::Map(_)));
+    let has_field = |column: &FieldRef| {
+        candidates().any(|kind| match kind {
+            Kind::Record(record) => record.fields.iter().any(|field| field.name == *column.name()),
+            _ => true,
+        })
+    };
+    candidates().count() > 1 && columns.iter().all(has_field)
 }

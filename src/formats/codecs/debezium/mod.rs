@@ -281,29 +281,7 @@ impl Plan {
                 input.budget.end()
             }
             (Plan::Protobuf { numbers, row: plan, own }, ParsedSchema::Protobuf(schema)) => {
-                let mut before = None;
-                let mut after = None;
-                let mut operation = None;
-                let mut time = None;
-                let mut reader = Reader::new(data);
-                while let Some((number, value)) = reader.field()? {
-                    match value {
-                        Wire::Bytes(bytes) if number == numbers.before => before = Some(bytes),
-                        Wire::Bytes(bytes) if number == numbers.after => after = Some(bytes),
-                        Wire::Bytes(bytes) if number == numbers.operation => operation = Some(bytes),
-                        Wire::Bytes(bytes) if number == numbers.source => {
-                            let mut source = Reader::new(bytes);
-                            while let Some((number, value)) = source.field()? {
-                                if number == numbers.time
-                                    && let Wire::Varint(millis) = value
-                                {
-                                    time = Some(millis as i64);
-                                }
-                            }
-                        }
-                        _ => {}
-                    }
-                }
+                let ProtobufEnvelope { before, after, operation, time } = ProtobufEnvelope::read(data, numbers)?;
 
                 let input = protobuf::Input::new(schema, data);
                 if let Some(bytes) = after.or(before.filter(|_| operation != Some(UPDATE))) {
@@ -317,6 +295,41 @@ impl Plan {
 
         cells.iter_mut().filter(|cells| cells.len() == row).for_each(Cells::push_null);
         Ok(grown)
+    }
+}
+
+/// The fields of a Protobuf change event, with its rows still encoded.
+#[derive(Default)]
+struct ProtobufEnvelope<'a> {
+    before: Option<&'a [u8]>,
+    after: Option<&'a [u8]>,
+    operation: Option<&'a [u8]>,
+    time: Option<i64>,
+}
+
+impl<'a> ProtobufEnvelope<'a> {
+    fn read(data: &'a [u8], numbers: &Numbers) -> Decoded<ProtobufEnvelope<'a>> {
+        let mut envelope = ProtobufEnvelope::default();
+        let mut reader = Reader::new(data);
+        while let Some((number, value)) = reader.field()? {
+            match value {
+                Wire::Bytes(bytes) if number == numbers.before => envelope.before = Some(bytes),
+                Wire::Bytes(bytes) if number == numbers.after => envelope.after = Some(bytes),
+                Wire::Bytes(bytes) if number == numbers.operation => envelope.operation = Some(bytes),
+                Wire::Bytes(bytes) if number == numbers.source => {
+                    let mut source = Reader::new(bytes);
+                    while let Some((number, value)) = source.field()? {
+                        if number == numbers.time
+                            && let Wire::Varint(millis) = value
+                        {
+                            envelope.time = Some(millis as i64);
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(envelope)
     }
 }
 

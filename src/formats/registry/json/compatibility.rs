@@ -354,23 +354,25 @@ impl<'a> Check<'a> {
             }
         }
 
+        found.extend(self.additional_properties(ours, theirs, path));
+        found
+    }
+
+    /// Compares the schemas that apply to properties that neither side names.
+    fn additional_properties(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let ours = others(ours);
         let theirs = others(theirs);
-        let differences = self.nodes(ours, theirs, &format!("{path}/additionalProperties"));
-        if ours.value.as_bool() == Some(false) && !differences.is_empty() {
-            let problem = format!("{reader} allows no other properties, and {writer} does");
-            let path = format!("{path}/additionalProperties");
-            found.push(self.difference(
-                "ADDITIONAL_PROPERTIES_REMOVED",
-                &path,
-                problem,
-                "keep it open",
-                "close it too",
-            ));
-        } else {
-            found.extend(differences);
+        let path = format!("{path}/additionalProperties");
+
+        let differences = self.nodes(ours, theirs, &path);
+        if ours.value.as_bool() != Some(false) || differences.is_empty() {
+            return differences;
         }
-        found
+
+        let reader = self.roles.reader();
+        let writer = self.roles.writer();
+        let problem = format!("{reader} allows no other properties, and {writer} does");
+        vec![self.difference("ADDITIONAL_PROPERTIES_REMOVED", &path, problem, "keep it open", "close it too")]
     }
 
     /// Returns the schema for an undeclared property: a matching `patternProperties` entry, or the schema for

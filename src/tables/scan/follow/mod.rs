@@ -249,31 +249,36 @@ impl TopicTailReader {
                 let wait =
                     [batch_wait, time_left, end_check].into_iter().flatten().fold(TOPIC_CHECK_INTERVAL, Duration::min);
                 let wait = wait.min(metadata_ttl.max(Duration::from_millis(100)));
-                let max_rows = self.limits.batch_rows - self.buffer.rows;
-                let PollResult { events, batches } = match self.consumer.poll(Some(max_rows), wait).await {
-                    Err(ClientError::NoOffset(name)) => {
-                        self.check_topic_metadata()?;
-                        return Err(self.out_of_range_error(name).await);
-                    }
-                    polled => polled?,
-                };
-
-                let now = self.now();
-                for batch in batches {
-                    if let Some(batch) = self.before_end(batch) {
-                        self.buffer.push(batch, now);
-                    }
-                }
-                for event in events {
-                    self.handle_rebalance(event);
-                }
-
-                self.check_topic_metadata()?;
+                self.poll_consumer(wait).await?;
                 if time_left == Some(Duration::ZERO) && self.buffer.batches.is_empty() {
                     return Ok(None);
                 }
             }
         })
+    }
+
+    /// Polls the consumer for at most `wait`, buffers the fetched batches and handles the rebalance events.
+    async fn poll_consumer(&mut self, wait: Duration) -> Result<(), ScanError> {
+        let max_rows = self.limits.batch_rows - self.buffer.rows;
+        let PollResult { events, batches } = match self.consumer.poll(Some(max_rows), wait).await {
+            Err(ClientError::NoOffset(name)) => {
+                self.check_topic_metadata()?;
+                return Err(self.out_of_range_error(name).await);
+            }
+            polled => polled?,
+        };
+
+        let now = self.now();
+        for batch in batches {
+            if let Some(batch) = self.before_end(batch) {
+                self.buffer.push(batch, now);
+            }
+        }
+        for event in events {
+            self.handle_rebalance(event);
+        }
+
+        self.check_topic_metadata()
     }
 
     /// Commits the offsets of the returned rows for the group.
