@@ -79,13 +79,13 @@ impl Retention {
             return None;
         }
 
-        let age_text = match age / HOUR {
+        let span = match age / HOUR {
             0..2 => format!("{} s", age / 1000),
             hours @ 2..48 => format!("{hours} hours"),
             hours => format!("{} days", hours / 24),
         };
         Some(format!(
-            "a record for topic {topic} has a timestamp that is {age_text} old, and retention.ms of the topic {setting}: \
+            "a record for topic {topic} has a timestamp that is {span} old, and retention.ms of the topic {setting}: \
              retention may delete it within minutes. To keep such records, create the topic with retention_ms=-1, or \
              call admin.alter_configs(topic={topic:?}, set={{\"retention.ms\": -1}}). Timestamps are in milliseconds."
         ))

@@ -322,7 +322,7 @@ impl ClusterSource {
         self.admin().map(|_| SourceAdmin(self.clone()))
     }
 
-    /// Builds a client's configuration. From highest to lowest precedence: `keywords`, `config`, `own`, and the
+    /// Builds a client's configuration. From highest to lowest precedence: `keywords`, `config`, `overrides`, and the
     /// settings common to all clients.
     pub fn values(
         &self,

@@ -460,8 +460,8 @@ impl Object {
         Some(())
     }
 
-    /// Reads a field name that differs from the prediction, and caches the bytes since `before` as the prediction for
-    /// the next object. Returns the field's column, if any.
+    /// Reads a field name that differs from the prediction, and caches the bytes since `name_start` as the prediction
+    /// for the next object. Returns the field's column, if any.
     fn read_name(
         &mut self,
         json: &mut Reader<'_>,

@@ -68,9 +68,9 @@ impl PartitionBatchRange {
         rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
     }
 
-    /// Keeps enough record batches to fill `room`, and returns the rest, with the aborted transactions that are open or
-    /// still to come at that point. If a corrupt batch is reached before `room` is full, the whole range is kept, so
-    /// that decoding reports the corruption.
+    /// Keeps enough record batches to fill `capacity`, and returns the rest, with the aborted transactions that are
+    /// open or still to come at that point. If a corrupt batch is reached before `capacity` is full, the whole range is
+    /// kept, so that decoding reports the corruption.
     pub(super) fn split_off(
         &mut self,
         capacity: &mut ParallelDecodeCapacity,

@@ -25,7 +25,7 @@ impl ByteColumns {
         self.0.is_empty()
     }
 
-    /// Checks a JSON object whose schema declares the fields `own`.
+    /// Checks a JSON object whose schema declares the fields `declared`.
     ///
     /// # Errors
     /// Returns [`OVERFLOW`] if the object has non-binary values in binary columns, and adds those columns to
