@@ -195,31 +195,7 @@ impl Table {
         };
         let schemas = [schema(key)?, schema(value)?];
 
-        let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
-        let read = match &schemas[1] {
-            Schema::Declared(declared) => {
-                let fields = declared.fields().unwrap_or_default();
-                if spec.options.value == KeyOrValueColumnMapping::Rest
-                    && key_format != "binary"
-                    && spec.options.key.names().iter().any(|column| fields.contains(column))
-                {
-                    spec.options.value = KeyOrValueColumnMapping::RestAndKey;
-                }
-                // Unlike with plain JSON, each object in a column keeps its own type.
-                (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
-                let read = if is_list { encode_object_rows(data, &spec, declared, TypeCoercion::Exact)? } else { None };
-                read.map(Rows::Read)
-            }
-            Schema::OfTopic(kind)
-                if is_list
-                    && *kind != SchemaType::Json
-                    && !matches!(spec.options.value, KeyOrValueColumnMapping::Column(_)) =>
-            {
-                let rows = if waits { Some(data.clone()) } else { objects::copied(data, 0) };
-                rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
-            }
-            _ => None,
-        };
+        let read = rows_for_schema(data, &schemas[1], &mut spec, key_format, waits)?;
 
         // Skip the check if the topic's schema is used: it may accept the scan's reported column types but not the
         // widened types.

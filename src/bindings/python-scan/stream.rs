@@ -256,14 +256,7 @@ pub fn make<'py>(
     }
 
     let has_callbacks = following.callbacks.iter().any(Option::is_some);
-    if has_callbacks && group_id.is_none() {
-        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost require a consumer group: pass group_id"));
-    }
-    if let Some(invalid) = following.callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
-        return Err(PyTypeError::new_err(format!(
-            "a callback is {invalid:?}: it must be a function that accepts the partitions"
-        )));
-    }
+    check_callbacks(&following.callbacks, group_id)?;
 
     let max_wait = match following.max_wait {
         None => MAX_WAIT,
@@ -315,25 +308,8 @@ pub fn make<'py>(
         follow.report_rebalances();
     }
 
-    let inner = Arc::new(Inner {
-        positions: Mutex::new(follow.positions().clone()),
-        follow: Arc::new(tokio::sync::Mutex::new(follow)),
-        on_revoke: following.callbacks[1].clone().map(Bound::unbind),
-        announced: Mutex::default(),
-        taker: MessageRecipient::default(),
-        is_unfinished: AtomicBool::new(false),
-        is_ending: AtomicBool::new(false),
-        is_revoking: watch::Sender::new(false),
-        scan_schema: Mutex::new(scan_schema),
-        is_at_end: AtomicBool::new(false),
-        closed: AtomicBool::new(false),
-        left: AtomicBool::new(false),
-        closing: Notify::new(),
-        failure: source.failure().clone(),
-        warned: Mutex::default(),
-        named: columns.filter(|_| lacks_fields),
-        as_text: Mutex::default(),
-    });
+    let on_revoke = following.callbacks[1].clone().map(Bound::unbind);
+    let inner = Arc::new(Inner::new(source, follow, scan_schema, on_revoke, columns.filter(|_| lacks_fields)));
     source.register(&inner)?;
 
     let native = NativeStream {
@@ -342,6 +318,18 @@ pub fn make<'py>(
         group_id: group_id.map(ToOwned::to_owned),
     };
     names::stream::Stream.call(py, (native, following.callbacks))
+}
+
+fn check_callbacks(callbacks: &[Option<Bound<'_, PyAny>>], group_id: Option<&str>) -> PyResult<()> {
+    if callbacks.iter().any(Option::is_some) && group_id.is_none() {
+        return Err(PyValueError::new_err("on_assign, on_revoke and on_lost require a consumer group: pass group_id"));
+    }
+    if let Some(invalid) = callbacks.iter().flatten().find(|callback| !callback.is_callable()) {
+        return Err(PyTypeError::new_err(format!(
+            "a callback is {invalid:?}: it must be a function that accepts the partitions"
+        )));
+    }
+    Ok(())
 }
 
 /// Creates the consumer that a stream reads from.

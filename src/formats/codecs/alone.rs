@@ -162,6 +162,7 @@ pub fn by_schema<'a>(
                 groups.push(Group::Json(rows.into_iter().filter_map(object).collect(), fields));
                 continue;
             }
+
             let rows = rows.into_iter().map(|(row, _)| row).collect();
             push_typed_groups(schemas, values, headers, rows, fields, &mut groups)?;
         }

@@ -275,8 +275,8 @@ impl Sample<'_> {
             schemas.get(key).map_err(Error::from)?;
         }
 
-        let (observed, untyped) =
-            self.objects.finish(rows, &declared.clone().unwrap_or_default()).map_err(Error::Invalid)?;
+        let inferred = self.objects.finish(rows, &declared.clone().unwrap_or_default());
+        let (observed, untyped) = inferred.map_err(|error| Error::Invalid(error.0))?;
         self.marks.untyped = untyped;
         let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.fields)) {
             Some(row) if form == ColumnForm::Debezium => debezium::with_metadata_columns(&row),

@@ -64,9 +64,10 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
         let start = *start as usize;
         let end = start + length;
         for index in (start..end).rev().filter(|index| keys.is_valid(*index)) {
-            is_kept[index] = match length < HASH_LOOKUP_THRESHOLD {
-                true => (index + 1..end).all(|other| keys.value(other) != keys.value(index)),
-                false => seen_keys.insert(keys.value(index)),
+            is_kept[index] = if length < HASH_LOOKUP_THRESHOLD {
+                (index + 1..end).all(|other| keys.value(other) != keys.value(index))
+            } else {
+                seen_keys.insert(keys.value(index))
             };
         }
         if length >= HASH_LOOKUP_THRESHOLD {

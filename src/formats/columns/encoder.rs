@@ -162,8 +162,8 @@ macro_rules! with {
 fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
     use DataType::*;
     let options = format.options;
-    let check_finite = move |is_infinite: bool| match is_infinite && format.refuses_infinity {
-        true => {
+    let check_finite = move |is_infinite: bool| {
+        if is_infinite && format.refuses_infinity {
             Err("a number is infinite, which JSON does not support: replace it, or send Avro or Protobuf".to_owned())
         } else {
             Ok(())

@@ -63,9 +63,10 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     let bits = 8 * kind.primitive_width()?.min(8);
     let utc = "+00:00".parse::<Tz>().ok()?;
 
-    let (mut first, mut last) = match kind.is_unsigned_integer() {
-        true => (0, (1i128 << bits) - 1),
-        false => (-(1i128 << (bits - 1)), (1i128 << (bits - 1)) - 1),
+    let (mut first, mut last) = if kind.is_unsigned_integer() {
+        (0, (1i128 << bits) - 1)
+    } else {
+        (-(1i128 << (bits - 1)), (1i128 << (bits - 1)) - 1)
     };
     if rules.has_schema && kind.is_temporal() {
         let range = range_of(kind);

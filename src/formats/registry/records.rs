@@ -107,7 +107,9 @@ impl Record {
         Ok(match key.text("keytype").as_deref().unwrap_or_default() {
             "SCHEMA" => Some(Record::Schema {
                 subject: required_subject()?,
-                version: key.number("version").ok_or("its key has no version")?,
+                version: key
+                    .number("version")
+                    .ok_or_else(|| InvalidRegistryRecord("its key has no version".to_owned()))?,
                 schema: value.as_ref().map(StoredSchema::read).transpose()?,
             }),
             "CONFIG" => {

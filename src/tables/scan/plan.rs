@@ -274,38 +274,6 @@ impl ArrowProducePlan {
     }
 }
 
-fn resolve_partitioning(
-    columns: &ColumnIndexByName<'_>,
-    strategy: &PartitioningStrategy,
-) -> Result<ResolvedPartitioning, ArrowProduceError> {
-    Ok(match strategy {
-        PartitioningStrategy::ByKey => ResolvedPartitioning::ByKey,
-        PartitioningStrategy::At(partition) => ResolvedPartitioning::At(*partition),
-        PartitioningStrategy::Column(name) => {
-            let (index, field) = columns.find("partition", name)?;
-            let kind = flat(field.data_type());
-            if !(kind.is_integer() || kind.is_null()) {
-                return Err(invalid_column("partition", field, "it must contain integers"));
-            }
-            ResolvedPartitioning::Column(index)
-        }
-    })
-}
-
-/// Returns the index of the column that provides the record timestamps.
-fn timestamp_column(columns: &ColumnIndexByName<'_>, name: &str) -> Result<usize, ArrowProduceError> {
-    let (index, field) = columns.find("timestamp", name)?;
-    match flat(field.data_type()) {
-        DataType::Timestamp(..) | DataType::Date32 | DataType::Date64 | DataType::Int64 | DataType::Null => Ok(index),
-        kind if kind.is_string() => Ok(index),
-        _ => Err(invalid_column(
-            "timestamp",
-            field,
-            "it must contain timestamps, dates, ISO 8601 strings, or milliseconds since 1970 as int64",
-        )),
-    }
-}
-
 /// Appends a copy of the column at `index` as the field `key`, cast to that field's type. UUIDs are formatted as text.
 /// The original column is removed unless `keep_original` is set.
 pub fn with_key(

@@ -400,31 +400,9 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut notices = DecodeWarnings::default();
 
         if let Some((projected, json)) = self.json.take() {
-            let mut decoded = json.finish()?;
-            notices.warnings.extend(decoded.warnings.into_iter().chain(self.scan_schema.text_warnings()));
-            for bad in &mut decoded.bad {
-                if let MismatchReason::Field(misfit) = &mut bad.reason
-                    && self.scan_schema.inferred != SchemaOrigin::No
-                    && !misfit.is_unreadable
-                {
-                    misfits = true;
-                    match self.scan_schema.on_error {
-                        DecodeErrorPolicy::Raise => {
-                            misfit.problem = format!("{}: {INFERRED_TYPE_HINT}", misfit.problem)
-                        }
-                        DecodeErrorPolicy::Null => {
-                            let warning = format!("values of {} are read as null: {INFERRED_TYPE_HINT}", misfit.field);
-                            notices.warnings.insert(warning);
-                        }
-                        DecodeErrorPolicy::Column => {}
-                    }
-                }
-            }
-
-            notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad));
-            problems.note("value", "json", decoded.bad);
-            fields = projected.into_iter().zip(decoded.columns).collect();
-            notices.left_out = decoded.left_out;
+            let (columns, has_misfits) = self.finish_json_values(json, &mut problems, &mut notices)?;
+            fields = projected.into_iter().zip(columns).collect();
+            misfits = has_misfits;
         }
         if let Some((projected, values)) = self.schema_values.take() {
             let (columns, has_misfits) = self.finish_schema_values(values, &mut problems, &mut notices)?;

@@ -239,24 +239,7 @@ impl Cluster {
         log::show(py)?;
         runtime::raise_open_files_limit();
         let time = ClusterTime::named(clock)?;
-        let mut settings = BrokerSettings::new().with_metrics();
-        match (isolation, &time) {
-            ("thread", _) => {}
-            ("process", ClusterTime::System) => settings = settings.in_processes(process::command(py)?),
-            ("process", ClusterTime::Manual(_)) => {
-                let message = "clock='manual' does not work with isolation='process', where brokers use the system \
-                                clock: use isolation='thread'";
-                return Err(errors::invalid(message));
-            }
-            (other, _) => {
-                let message = format!("isolation is {other:?}: it must be 'thread' or 'process'");
-                return Err(PyValueError::new_err(message));
-            }
-        }
-        if let ClusterTime::Manual(clock) = &time {
-            settings = settings.with_moved_clock(clock.clone());
-        }
-        settings.set("group.initial.rebalance.delay.ms", "0");
+        let mut settings = startup::initial_settings(py, isolation, &time)?;
 
         let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
         let users = users.into_iter().flatten().map(|(user, password)| (user, Secret::new(password)));
@@ -268,49 +251,23 @@ impl Cluster {
             has_client_certificates: client_certificates,
         };
         let access = ClusterAccess::protect(&mut settings, host, protection).map_err(errors::invalid)?;
-        let further: String = access.further.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
-        settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
-        if schema_registry {
-            settings.set("schema.registry.listener", &format!("{}://{host}:0", access.protocol));
-        }
-        if iceberg {
-            settings.set("iceberg.catalog.listener", &format!("{}://{host}:0", access.protocol));
-        }
+        startup::set_listeners(&mut settings, &access, listen, schema_registry, iceberg);
 
-        for (key, value) in paths::resolve_configs(convert::configs(config.as_deref(), configs)?)? {
-            if brokers > 1 && PER_BROKER_KEYS.contains(&key.as_str()) {
-                let message = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
-                return Err(errors::invalid(message));
-            }
-            settings.set(&key, &value);
-        }
+        let configs = paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
+        startup::apply_configs(&mut settings, configs, brokers)?;
         if acls.is_some() || settings.is_set("authorizer.class.name") && !access.users.is_empty() {
             access.authorize(&mut settings).map_err(errors::invalid)?;
         }
         access.protect_controllers(&mut settings);
 
-        let has_log_dirs = settings.is_set("log.dirs") || settings.is_set("log.dir");
-        let temporary = match (&data_dir, has_log_dirs) {
-            (None, false) => Some(TemporaryDir::new()?),
-            _ => None,
-        };
-        let data_dir = match (&temporary, data_dir) {
-            (Some(directory), _) => directory.path().to_owned(),
-            (None, Some(directory)) => directory,
-            (None, None) => PathBuf::new(),
-        };
-        if !has_log_dirs {
-            let text = data_dir.to_str().ok_or_else(|| errors::invalid("data_dir is not valid UTF-8"))?;
-            settings.set_data_dir(text.as_ref());
-        }
-
+        let (data_dir, temporary) = startup::choose_data_dir(&mut settings, data_dir)?;
         let url = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir));
         if let Some(url) = url.filter(|_| brokers > 1) {
             return Err(errors::invalid(bucket::only_one_broker(url)));
         }
         let is_in_bucket = settings.is_in_bucket();
         if iceberg && !settings.is_set("object.store.url") && !is_in_bucket {
-            let store_dir: &std::path::Path = if data_dir.as_os_str().is_empty() { ".".as_ref() } else { &data_dir };
+            let store_dir = if data_dir.as_os_str().is_empty() { ".".as_ref() } else { data_dir.as_path() };
             settings = settings.with_store_in(&paths::resolve(store_dir)?);
         }
         if temporary.is_some() {

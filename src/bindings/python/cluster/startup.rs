@@ -80,8 +80,8 @@ pub(super) fn choose_data_dir(
     settings: &mut BrokerSettings,
     data_dir: Option<PathBuf>,
 ) -> PyResult<(PathBuf, Option<TemporaryDir>)> {
-    let named = settings.is_set("log.dirs") || settings.is_set("log.dir");
-    let temporary = match (&data_dir, named) {
+    let has_log_dirs = settings.is_set("log.dirs") || settings.is_set("log.dir");
+    let temporary = match (&data_dir, has_log_dirs) {
         (None, false) => Some(TemporaryDir::new()?),
         _ => None,
     };
@@ -91,7 +91,7 @@ pub(super) fn choose_data_dir(
         (None, None) => PathBuf::new(),
     };
 
-    if !named {
+    if !has_log_dirs {
         let text = data_dir.to_str().ok_or_else(|| errors::invalid("data_dir is not valid UTF-8"))?;
         settings.set_data_dir(text.as_ref());
     }

@@ -113,6 +113,7 @@ pub(super) async fn handle(
     {
         return outcome;
     }
+
     let targets = fetch_targets(&request, by_id);
     let forgotten = forgotten_partitions(&request, by_id);
     let session = (request.session_id, request.session_epoch);
@@ -129,53 +130,8 @@ pub(super) async fn handle(
             }
         }
     }
-
-    fn topic_key(name: &strandline_protocol::Str, id: strandline_common::ids::Uuid, by_id: bool) -> FetchTopicKey {
-        if by_id { FetchTopicKey::Id(id) } else { FetchTopicKey::Name(name.clone()) }
-    }
-
-    /// Returns the partitions that `request` lists.
-    fn requested_targets(request: &FetchRequest, by_id: bool) -> Vec<PartitionFetchTarget> {
-        let targets = request.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|partition| PartitionFetchTarget {
-                topic: topic_key(&topic.topic, topic.topic_id, by_id),
-                partition: partition.partition,
-                current_leader_epoch: partition.current_leader_epoch,
-                fetch_offset: partition.fetch_offset,
-                last_fetched_epoch: partition.last_fetched_epoch,
-                max_bytes: partition.partition_max_bytes,
-                log_start_offset: partition.log_start_offset,
-                high_watermark: partition.high_watermark,
-                sent: None,
-            })
-        });
-        targets.collect()
-    }
-
-    /// Returns the partitions that `request` removes from its session.
-    fn forgotten_partitions(request: &FetchRequest, by_id: bool) -> Vec<(FetchTopicKey, i32)> {
-        let mut forgotten = Vec::new();
-        for topic in &request.forgotten_topics_data {
-            let key = topic_key(&topic.topic, topic.topic_id, by_id);
-            forgotten.extend(topic.partitions.iter().map(|partition| (key.clone(), *partition)));
-        }
-        forgotten
-    }
-
-    /// Fails the partitions that a broker without a lease must not serve to a consumer.
-    fn reject_stale_reads(
-        context: &RequestContext,
-        targets: &[PartitionFetchTarget],
-        found: &mut [Result<Arc<Partition>, ErrorCode>],
-        read_committed: bool,
-    ) {
-        for (target, found) in targets.iter().zip(found) {
-            if let Ok(partition) = found
-                && stale_leader::rejects_fetch(context, partition, target.fetch_offset, read_committed)
-            {
-                *found = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-            }
-        }
+    if node < 0 && !partitions.node.has_lease() {
+        reject_stale_reads(context, &fetch_context.targets, &mut found, request.isolation_level == 1);
     }
 
     turn.as_mut().await;
@@ -269,6 +225,22 @@ fn forgotten_partitions(request: &FetchRequest, by_id: bool) -> Vec<(FetchTopicK
         }
     }
     forgotten
+}
+
+/// Fails the partitions that a broker without a lease must not serve to a consumer.
+fn reject_stale_reads(
+    context: &RequestContext,
+    targets: &[PartitionFetchTarget],
+    found: &mut [Result<Arc<Partition>, ErrorCode>],
+    read_committed: bool,
+) {
+    for (target, found) in targets.iter().zip(found) {
+        if let Ok(partition) = found
+            && stale_leader::rejects_fetch(context, partition, target.fetch_offset, read_committed)
+        {
+            *found = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+    }
 }
 
 /// Finds the partition of each target. Consecutive targets in the same topic share one topic lookup.

@@ -116,7 +116,7 @@ async fn find(
         _ => {
             check_can_register(registry, &subject, "it does not exist")?;
             let text = generate(&Name::new(&record_name(topic), ""))?.to_string();
-            let schema = AvroSchema::parse(&text, &[]).map_err(Error::Invalid)?;
+            let schema = AvroSchema::parse(&text, &[])?;
             (Definition::new(SchemaType::Avro, schema.text()), ParsedSchema::Avro(schema))
         }
     };

@@ -185,7 +185,7 @@ impl<'a> Cells<'a> {
                 } else {
                     take(Datum::Other("false, and a message without fields must be true, or null if it is missing"))
                 }
-            },
+            }
             (View::Text(source_type), _) => match as_text(column, row, source_type) {
                 Ok(text) => take(text.as_deref().map_or(Datum::Null, Datum::Text)),
                 Err(problem) => take(Datum::Other(&format!("a value that cannot be converted to text ({problem})"))),

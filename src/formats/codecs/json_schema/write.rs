@@ -137,7 +137,7 @@ pub async fn framing(
         }
     }
     let generated = with_header(&generated, title);
-    let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json).map_err(Error::Invalid)?;
+    let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json)?;
 
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let framing_for = |id: i32, reader: Arc<ParsedSchema>| {

@@ -368,7 +368,8 @@ impl RegistryClient {
             pending.extend(references);
         }
 
-        let parsed = ParsedSchema::read(definition.kind, &definition.text, &found).map_err(unusable)?;
+        let parsed =
+            ParsedSchema::read(definition.kind, &definition.text, &found).map_err(|error| unusable(error.0))?;
         Ok(LatestVersion { id, parsed: Arc::new(parsed), definition, referenced: found })
     }
 }

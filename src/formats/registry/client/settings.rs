@@ -188,19 +188,8 @@ impl Settings {
         keys.extend(own.into_iter().map(|(key, value)| (key.strip_prefix(PREFIX).unwrap_or(key), value)));
 
         let Some(url) = keys.get("url").filter(|url| !url.trim().is_empty()) else { return Ok(None) };
-        let mut urls = Vec::new();
-        let mut user_info = None;
-        for text in url.split(',').map(str::trim).filter(|text| !text.is_empty()) {
-            let (plain, user) = without_user(text);
-            user_info = user_info.or(user);
-            urls.push(HttpUrl::parse(&plain).ok_or_else(|| invalid_url(url, &plain))?);
-        }
-        let source = keys.get("basic.auth.credentials.source").copied().unwrap_or("USER_INFO");
-        let user_info = match source {
-            "SASL_INHERIT" => Some(inherited_user_info(kafka)?),
-            _ => keys.get("basic.auth.user.info").map(|info| (*info).to_owned()).or(user_info),
-        };
-        let mut headers = auth_headers(&keys, user_info)?;
+        let (urls, user_info) = parse_urls(url)?;
+        let mut headers = credential_headers(&keys, kafka, user_info)?;
 
         let mut notices: Vec<String> = keys.keys().filter_map(|key| unknown(key)).collect();
         let proxy = proxy(&keys)?;
@@ -317,45 +306,6 @@ fn credential_headers(
 }
 
 type Keys<'a> = BTreeMap<&'a str, &'a str>;
-
-/// Returns the error for `url`, one of the comma-separated addresses in `urls`.
-fn invalid_url(urls: &str, url: &str) -> SecurityConfigError {
-    // A comma in a password splits the URL, so no single part is safe to show.
-    if urls.contains('@') {
-        return SecurityConfigError(format!(
-            "the schema registry is {:?}: it must be http://HOST:PORT or https://HOST:PORT. Percent-encode any \
-             credentials, with %2F for / and %2C for a comma, or pass them as basic.auth.user.info",
-            redact_url(urls)
-        ));
-    }
-    SecurityConfigError(format!("the schema registry is {url:?}: it must be http://HOST:PORT or https://HOST:PORT"))
-}
-
-/// Returns the HTTP headers that identify the client to the registry.
-fn auth_headers(keys: &Keys<'_>, user_info: Option<String>) -> Result<Vec<(String, Secret)>, SecurityConfigError> {
-    let mut headers = Vec::new();
-    if let Some(info) = user_info.filter(|info| !info.is_empty()) {
-        let value = Secret::new(format!("Basic {}", STANDARD.encode(info)));
-        headers.push(("authorization".to_owned(), value));
-    } else if let Some(token) = keys.get("bearer.auth.token") {
-        headers.push(("authorization".to_owned(), Secret::new(format!("Bearer {token}"))));
-    }
-
-    for (key, header) in [
-        ("bearer.auth.logical.cluster", "target-sr-cluster"),
-        ("bearer.auth.identity.pool.id", "confluent-identity-pool-id"),
-    ] {
-        headers.extend(keys.get(key).map(|value| (header.to_owned(), Secret::new(*value))));
-    }
-
-    if let Some((_, value)) = headers.iter().find(|(_, value)| value.reveal().contains(['\r', '\n'])) {
-        // The value is secret, so only its length is shown.
-        let length = value.reveal().len();
-        let message = format!("a schema registry credential ({length} characters) contains a line break");
-        return Err(SecurityConfigError(message));
-    }
-    Ok(headers)
-}
 
 /// Returns a warning if `key` is unknown.
 fn unknown(key: &str) -> Option<String> {

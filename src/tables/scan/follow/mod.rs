@@ -488,7 +488,7 @@ impl TopicTailReader {
                 self.scan_schema.infer_from_value(&mut inference, value);
             }
         }
-        let json = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?.0;
+        let json = inference.finish(0, &Fields::empty())?.0;
 
         if self.scan_schema.is_json_list && self.scan_schema.lacks_json_fields(&json) {
             return Ok(());
