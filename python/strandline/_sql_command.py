@@ -22,23 +22,25 @@ def of_command(
     """Yield the result of ``strandline sql`` once, or after each change with ``--watch``. `keywords` is JSON."""
     warnings.showwarning = lambda message, *_details, **_more: print(f"strandline: {message}", file=sys.stderr)
     client = connect(config=dict(options)) if data_dir is None else open_log(data_dir, **dict(options))
-    given = json.loads(keywords)
-    start = given.pop("start")
-    end = given.pop("end")
+
+    arguments = json.loads(keywords)
+    start = arguments.pop("start")
+    end = arguments.pop("end")
     for part in ("key", "value"):
-        if (declared := given.pop(f"{part}_declaration")) is not None:
+        if (declared := arguments.pop(f"{part}_declaration")) is not None:
             text, form, message, imports, defaults, model = declared
-            given[f"{part}_format"] = PlainFormat.of((text, form, message, [*map(tuple, imports)], defaults, model))
-    if given.pop("watch"):
+            arguments[f"{part}_format"] = PlainFormat.of((text, form, message, [*map(tuple, imports)], defaults, model))
+
+    if arguments.pop("watch"):
         needs("duckdb", "sql", refuses_older=True)
         needs("pyarrow", "sql")
         from strandline.view._specs import QuerySpec
         from strandline.view._watch import results_of
 
         assert not isinstance(client, DataDir), "the parser rejects --watch with --data-dir"
-        params = given.pop("params")
-        yield from results_of(client, QuerySpec(query, start, given, params=params), limit)
-    elif (relation := sql(client, query, start, end, given, limit)) is None:
+        params = arguments.pop("params")
+        yield from results_of(client, QuerySpec(query, start, arguments, params=params), limit)
+    elif (relation := sql(client, query, start, end, arguments, limit)) is None:
         # A statement such as COPY has no rows.
         yield needs("pyarrow", "sql").table({})
     else:

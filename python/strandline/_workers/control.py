@@ -85,12 +85,13 @@ class _Termination:
         self.controls: list[Control] = []
         self.has_arrived = False
 
-    def _keep_deadline(self, signalled: float) -> None:
+    def _keep_deadline(self, signal_time: float) -> None:
         """Abandon the handlers shortly before the deadline, and force the process to exit at the deadline."""
-        time.sleep(max(signalled + DEADLINE - GRACE - monotonic(), 0))
+        time.sleep(max(signal_time + DEADLINE - GRACE - monotonic(), 0))
         if self.controls:
             self(signal.SIGTERM, None)
-        time.sleep(max(signalled + DEADLINE - monotonic(), 0))
+
+        time.sleep(max(signal_time + DEADLINE - monotonic(), 0))
         if self.controls:
             try:
                 LOG.warning("exiting %g s after SIGTERM: uncommitted work will be redelivered", DEADLINE)
@@ -108,6 +109,7 @@ class _Termination:
                 control.abandon()
             else:
                 control.stop()
+
         if not self.has_arrived:
             self.has_arrived = True
             # Unlike `threading.Thread`, this acquires no lock that the interrupted code might hold.
@@ -145,6 +147,7 @@ def terminable(control: Control) -> Iterator[None]:
         finally:
             _IN_THREADS.discard(control)
         return
+
     try:
         handler.controls.append(control)
         if handler.has_arrived:
@@ -186,7 +189,7 @@ class _Call:
         self.has_begun = False
         self.error: BaseException | None = None
         self.has_ended = False
-        self.news: SimpleQueue[None] = SimpleQueue()
+        self.wakeups: SimpleQueue[None] = SimpleQueue()
 
 
 class Supervisor:
@@ -199,7 +202,7 @@ class Supervisor:
         # The loop thread acquires this lock before starting. If an interrupted caller acquires it first, the loop never
         # runs.
         self._start = threading.Lock()
-        self._news: SimpleQueue[None] = SimpleQueue()
+        self._wakeups: SimpleQueue[None] = SimpleQueue()
         self._call: _Call | None = None
         self._has_ended = False
 
@@ -212,7 +215,7 @@ class Supervisor:
                 control.caller = threading.get_ident()
                 thread.start()
                 self._serve(None)
-            except BaseException as interrupt:  # it is raised after the messages in work
+            except BaseException as interrupt:  # it is raised after the messages in flight
                 control.stop(interrupt)
                 LOG.info("stopping after the messages in flight: %r", interrupt)
                 if not self._start.acquire(blocking=False):
@@ -223,23 +226,27 @@ class Supervisor:
             raise
         finally:
             control.caller = None
+
         if control.error is not None and not isinstance(control.error, KeyboardInterrupt):
             raise control.error
 
     def relay(self, function: Callable[[], object]) -> None:
         """From the loop's thread, run a function in the waiting caller's thread and propagate its exception."""
         call = self._call = _Call(function)
-        self._news.put(None)
+        self._wakeups.put(None)
+
         while self._control.caller is not None and not call.has_ended:
             with suppress(Empty):
-                call.news.get(timeout=TICK)
+                call.wakeups.get(timeout=TICK)
         self._call = None
+
         if call.error is not None:
             raise call.error
 
     def _run(self, loop: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if not self._start.acquire(blocking=False):
             return
+
         CURRENT.set(self._control)
         try:
             complete(loop())
@@ -247,7 +254,7 @@ class Supervisor:
             self._control.stop(error)
         finally:
             self._has_ended = True
-            self._news.put(None)
+            self._wakeups.put(None)
 
     def _serve(self, deadline: float | None) -> None:
         """Execute relayed calls until the loop ends. Safe to call again after an interrupt."""
@@ -260,7 +267,8 @@ class Supervisor:
                     except Exception as error:  # the loop raises it
                         call.error = error
                 call.has_ended = True
-                call.news.put(None)
+                call.wakeups.put(None)
+
             self._watch()
             with suppress(Empty):
-                self._news.get(timeout=TICK)
+                self._wakeups.get(timeout=TICK)

@@ -39,38 +39,38 @@ class DeadLetters:
 
     async def check(self) -> None:
         """Raise if the topic is missing, so that the problem surfaces before the first message fails."""
-        found = self._producer.partitions_for(self._topic)
+        partitions = self._producer.partitions_for(self._topic)
         if self._is_async:
-            await found
+            await partitions
 
     async def write(self, message: Message, group_id: str, deliveries: int, reason: Exception | str) -> None:
         """Write a message with its origin and failure reason, omitting parts if the record is too large."""
-        place = location(message)
+        origin = location(message)
         if message.topic == self._topic and not self._has_reported_loop:
             self._has_reported_loop = True
             LOG.warning(
                 "dead_letter=%r is also an input topic, so %s is redelivered for as long as it fails: "
                 "use a separate dead-letter topic",
                 self._topic,
-                place,
+                origin,
             )
 
         *larger, smallest = _letters(message, group_id, deliveries, reason)
         for letter in larger:
             try:
-                return await self._send_keyed(letter, place)
+                return await self._send_keyed(letter, origin)
             except (MessageTooLargeError, RecordListTooLargeError) as error:
-                LOG.warning("the dead-letter record of %s is too large, so part of it is omitted: %s", place, error)
+                LOG.warning("the dead-letter record of %s is too large, so part of it is omitted: %s", origin, error)
         return await self._send(smallest)
 
-    async def _send_keyed(self, letter: dict[str, Any], place: str) -> None:
+    async def _send_keyed(self, letter: dict[str, Any], origin: str) -> None:
         """Send a record. If a compacted topic rejects it for having no key, resend it with its origin as the key."""
         try:
             await self._send(letter)
         except InvalidRecordError:
             if letter["key"] is not None:
                 raise
-            await self._send({**letter, "key": place, "headers": [*letter["headers"], (PREFIX + "keyless", b"true")]})
+            await self._send({**letter, "key": origin, "headers": [*letter["headers"], (PREFIX + "keyless", b"true")]})
 
     async def _send(self, letter: dict[str, Any]) -> None:
         while True:
@@ -98,7 +98,7 @@ class DeadLetters:
 
 def _letters(message: Message, group_id: str, deliveries: int, reason: Exception | str) -> Iterator[dict[str, Any]]:
     """Yield `Producer.send` arguments for the full dead-letter record, then for progressively smaller versions."""
-    reasons = {
+    details = {
         "topic": message.topic,
         "partition": str(message.partition),
         "offset": str(message.offset),
@@ -107,14 +107,16 @@ def _letters(message: Message, group_id: str, deliveries: int, reason: Exception
         "message": reason if isinstance(reason, str) else describe(reason)[:MAX_ERROR_LENGTH],
     }
     added: list[tuple[str, bytes | None]] = [
-        (PREFIX + name, text.encode(errors="backslashreplace")) for name, text in reasons.items()
+        (PREFIX + name, text.encode(errors="backslashreplace")) for name, text in details.items()
     ]
+
     headers, omitted = [*message.headers, *added], PREFIX + "omitted"
     # For an empty or truncated record, `redrive` reads the original message, and uses this timestamp to verify it.
-    stamp = (PREFIX + "timestamp", str(message.timestamp).encode())
+    timestamp = (PREFIX + "timestamp", str(message.timestamp).encode())
     is_empty = message.key is None and message.value is None
-    yield {"key": message.key, "value": message.value, "headers": [*headers, stamp] if is_empty else headers}
+
+    yield {"key": message.key, "value": message.value, "headers": [*headers, timestamp] if is_empty else headers}
     # Use an empty value, because a null value would be a tombstone.
-    yield {"key": message.key, "value": b"", "headers": [*headers, stamp, (omitted, b"value")]}
-    yield {"key": message.key, "value": b"", "headers": [*added, stamp, (omitted, b"value,headers")]}
-    yield {"key": b"", "value": b"", "headers": [*added[:-1], stamp, (omitted, b"value,headers,key,message")]}
+    yield {"key": message.key, "value": b"", "headers": [*headers, timestamp, (omitted, b"value")]}
+    yield {"key": message.key, "value": b"", "headers": [*added, timestamp, (omitted, b"value,headers")]}
+    yield {"key": b"", "value": b"", "headers": [*added[:-1], timestamp, (omitted, b"value,headers,key,message")]}

@@ -49,6 +49,7 @@ def check(handler: Any, *, is_async: bool, is_batched: bool) -> None:
     if not callable(handler):
         error_message = f"handler is {handler!r}: it must be a function that takes a {argument}"
         raise TypeError(error_message)
+
     function = handler
     while isinstance(function, partial):
         function = function.func
@@ -59,6 +60,7 @@ def check(handler: Any, *, is_async: bool, is_batched: bool) -> None:
         if inspect.iscoroutinefunction(called) and not is_async:
             error_message = f"handler {handler!r} is an async def: {_NEEDS_LOOP}"
             raise TypeError(error_message)
+
     try:
         signature = inspect.signature(handler, follow_wrapped=False)
     except (TypeError, ValueError):
@@ -98,7 +100,7 @@ def wait_for(result: object) -> None:
         error_message = f"the handler has returned {result!r}: {_NEEDS_LOOP}"
         raise WrongHandler(error_message)
     else:
-        _refuse_generator(result)
+        _reject_generator(result)
 
 
 async def await_for(result: object) -> None:
@@ -118,10 +120,10 @@ async def await_for(result: object) -> None:
         if (returned := await result) is not None:
             await await_for(returned)
     else:
-        _refuse_generator(result)
+        _reject_generator(result)
 
 
-def _refuse_generator(result: object) -> None:
+def _reject_generator(result: object) -> None:
     if isinstance(result, GeneratorType | AsyncGeneratorType):
         error_message = f"the handler has returned {result!r}: {_YIELDS}"
         raise WrongHandler(error_message)

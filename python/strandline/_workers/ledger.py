@@ -57,6 +57,7 @@ class _Progress:
         # done early.
         inherited, end, epoch = self.inherited[::-1], self.next, self.epoch
         holes = sorted(offset for offset in self.open.copy() if offset < end and offset not in also_done)
+
         done = [(hole + 1, after - 1) for hole, after in pairwise([*holes, end]) if after > hole + 1]
         done += [(max(first, end), last) for first, last in inherited if last >= end]
         offset = holes[0] if holes else end
@@ -107,12 +108,14 @@ class Ledger:
             if offset < progress.next:
                 # The consumer has rewound to reprocess these messages.
                 inherited.clear()
+
             while inherited and inherited[-1][1] < offset:
                 inherited.pop()
             if not inherited or offset < inherited[-1][0]:
                 progress.open.add(offset)
                 admitted.append(message)
             progress.next, progress.epoch = offset + 1, message.leader_epoch
+
         self.inbox.clear()
         return admitted
 
@@ -179,8 +182,9 @@ def listing(offset: int, done: list[Range]) -> str:
     ranges = [(first - offset, last - offset) for first, last in done]
     text = ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
     text = text and PLAIN + text
+
     while len(text) > MAX_METADATA_LENGTH:
-        bounds = [0, *(bound for both in ranges for bound in both)]
+        bounds = [0, *(bound for pair in ranges for bound in pair)]
         distances = ",".join(str(after - before) for before, after in pairwise(bounds))
         text = DEFLATED + base64.b64encode(zlib.compress(distances.encode(), 9)).decode()
         ranges = ranges[: len(ranges) * 7 // 8]
@@ -202,6 +206,7 @@ def listed(committed: CommittedOffset) -> list[Range]:
             bounds = list(accumulate(map(int, distances.split(b","))))
         except (ValueError, zlib.error):
             return []
+
     if len(bounds) % 2 or any(after < before for before, after in pairwise([0, *bounds])):
         return []
     offsets = [committed.offset + bound for bound in bounds]

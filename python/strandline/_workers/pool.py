@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 # Maximum number of failed messages or batches awaiting a retry, per worker.
-PATIENCE = 10
+MAX_RETRYING_PER_WORKER = 10
 # How long a task whose handler never suspends may block the event loop before yielding, in seconds.
 TIME_SLICE = 0.02
 
@@ -60,11 +60,13 @@ class Rules(NamedTuple):
         minimums = {"workers": 1, "retries": 0, "backoff": 0}
         if self.max_records is not None:
             minimums.update(max_records=1, max_wait=0)
+
         for name, minimum in minimums.items():
-            given = getattr(self, name)
-            if not given >= minimum:
-                error_message = f"{name} is {given}: it must be at least {minimum}"
+            value = getattr(self, name)
+            if not value >= minimum:
+                error_message = f"{name} is {value}: it must be at least {minimum}"
                 raise ValueError(error_message)
+
         check(self.handler, is_async=is_async, is_batched=self.max_records is not None)
 
 
@@ -114,13 +116,15 @@ class Pool(Generic[M]):
         self.schedule: Schedule[M] = Schedule(rules.backoff, rules.batch_size, rules.max_wait)
         self._is_batched = rules.max_records is not None
         self._failures = FailureLog(rules.retries + 1)
+
         self.done = self.failed = 0
         # Called with the `done` and `failed` counts after each message or batch.
         self.report: Callable[[int, int], object] | None = None
-        self._most = rules.workers * rules.batch_size + ahead
-        self._max_retrying = PATIENCE * rules.workers
+
+        self._capacity = rules.workers * rules.batch_size + ahead
+        self._max_retrying = MAX_RETRYING_PER_WORKER * rules.workers
         # Low watermark. After waiting, the loop can add several messages at once, which amortizes the cost of the wait.
-        self._low = self._most - ahead // 4
+        self._low_watermark = self._capacity - ahead // 4
 
     def start(self) -> None:
         """Start the workers."""
@@ -185,18 +189,18 @@ class Pool(Generic[M]):
 
     def is_full(self) -> bool:
         """Return whether the loop must wait before it adds messages."""
-        return self._has(self._most)
+        return self._has_reached(self._capacity)
 
     def has_room(self) -> bool:
         """Return whether a loop that was waiting for capacity can resume."""
-        return not self._has(self._low) or self.control.is_stopping
+        return not self._has_reached(self._low_watermark) or self.control.is_stopping
 
     def is_idle(self) -> bool:
         """Return whether the pool is finished: no messages remain, or it is stopping and no attempt is running."""
         control, schedule = self.control, self.schedule
         return not schedule.size or (control.is_stopping and not schedule.running) or control.is_abandoned
 
-    def _has(self, messages: int) -> bool:
+    def _has_reached(self, messages: int) -> bool:
         """Return whether this many messages are pending, or another limit keeps the pool from accepting more."""
         schedule = self.schedule
         return (
@@ -213,24 +217,25 @@ class Pool(Generic[M]):
         """
         error = self._attempt_error(task, error)
         messages = task.messages
-        place = batch_location(messages)
+        location = batch_location(messages)
         if await self.outcomes.is_committed(messages):
             text = "%s was committed by its handler's transaction, and the handler then raised: %r"
-            LOG.warning(text, place, error, exc_info=error)
+            LOG.warning(text, location, error, exc_info=error)
             await self._finish(messages, task)
             return True
 
-        decided = [message for message in messages if self.outcomes.is_decided(message)]
-        if len(decided) == len(messages):
-            LOG.warning("%s was acknowledged by its handler, which then raised: %r", place, error, exc_info=error)
+        acknowledged = [message for message in messages if self.outcomes.is_decided(message)]
+        if len(acknowledged) == len(messages):
+            LOG.warning("%s was acknowledged by its handler, which then raised: %r", location, error, exc_info=error)
             if self._is_batched:
                 await self._finish(messages, task)
                 return True
         else:
-            await self._finish(decided, task)
-            task.settled = decided
+            await self._finish(acknowledged, task)
+            task.settled = acknowledged
             if self._plan_retry(task, error):
                 return None
+
         await self.outcomes.give_up(messages[0], error, task.failures + 1)
         return False
 
@@ -244,6 +249,7 @@ class Pool(Generic[M]):
             raise error.error
         if isinstance(error, Exception):
             return error
+
         if not isinstance(error, KeyboardInterrupt):
             for message in task.messages:
                 self.outcomes.crashed(message)
@@ -274,6 +280,7 @@ class Pool(Generic[M]):
             self._count(task.settled, is_done=True)
             self.schedule.again(task, monotonic())
             return
+
         if task.is_reclaimed:
             # The worker may have reported these messages just before they were reclaimed.
             for message in task.messages:
@@ -288,6 +295,7 @@ class Pool(Generic[M]):
                 self.done += counted
                 self.failed += not counted
                 has_changed = True
+
         if has_changed and self.report is not None:
             self._report()
 
@@ -339,6 +347,7 @@ class Threads(Pool[M]):
         CURRENT.set(self.control)
         handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=False)
         outcomes = self.outcomes
+
         task, is_done = None, None
         while (task := self._next(task, is_done)) is not None:
             messages = task.messages
@@ -346,6 +355,7 @@ class Threads(Pool[M]):
             try:
                 if task is self.schedule.alone:
                     complete(outcomes.isolate())
+
                 call = self._meter.begin(messages)
                 try:
                     # The handler gets a copy of the list, which it may change.
@@ -355,6 +365,7 @@ class Threads(Pool[M]):
                     self._meter.end(call, True)
                     is_done = complete(self._after_failure(task, error))
                     continue
+
                 self._meter.end(call, False)
                 for message in messages:
                     if not outcomes.finish(message):
@@ -374,6 +385,7 @@ class Threads(Pool[M]):
                 if is_done is None or was_alone:
                     # Wake idle workers so that they recompute when the next attempt is due.
                     self._idle.notify_all()
+
             while True:
                 is_stopping = self.control.is_stopping
                 now = monotonic()
@@ -384,13 +396,14 @@ class Threads(Pool[M]):
                 if task is not None or is_stopping:
                     break
                 self._idle.wait(schedule.rest(now))
+
             if self._is_batched and schedule.ready:
                 # The end of a batch can unblock more messages than this worker has taken.
                 self._wake(1)
             return task
 
 
-class _Bell:
+class _AsyncCondition:
     """A minimal condition variable for tasks in one event loop."""
 
     def __init__(self) -> None:
@@ -407,12 +420,12 @@ class _Bell:
             if timer is not None:
                 timer.cancel()
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         while self._waiting:
             if self._wake(self._waiting.popleft()):
                 return
 
-    def ring_all(self) -> None:
+    def notify_all(self) -> None:
         while self._waiting:
             self._wake(self._waiting.popleft())
 
@@ -437,8 +450,8 @@ class Tasks(Pool[M]):
         """Create a pool in which `ahead` messages may wait for a worker."""
         super().__init__(rules, ahead, outcomes, control, meter)
         self._lock = nullcontext()
-        self._idle = _Bell()
-        self._loop = _Bell()
+        self._idle = _AsyncCondition()
+        self._loop = _AsyncCondition()
         self._awaited: Callable[[], object] | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._is_closed = False
@@ -451,7 +464,7 @@ class Tasks(Pool[M]):
 
     def _wake(self, count: int) -> None:
         for _ in range(min(count, self.rules.workers)):
-            self._idle.ring()
+            self._idle.notify()
 
     async def wait(self, condition: Callable[[], object]) -> bool:
         """Wait until the condition holds, for at most one `TICK`."""
@@ -481,21 +494,22 @@ class Tasks(Pool[M]):
         if not worker.cancelled():
             worker.exception()
         self.control.stop()
-        self._loop.ring()
+        self._loop.notify()
 
     async def _work(self) -> None:
         task = None
         try:
             CURRENT.set(self.control)
             handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=True)
-            schedule, suspended = self.schedule, monotonic()
+
+            schedule, last_yield = self.schedule, monotonic()
             while not self.control.is_stopping:
                 now = monotonic()
-                if now - suspended > TIME_SLICE:
+                if now - last_yield > TIME_SLICE:
                     # The loop must poll and commit, even if no handler ever suspends.
                     self._wake_loop()
                     await asyncio.sleep(0)
-                    suspended = monotonic()
+                    last_yield = monotonic()
                     continue
 
                 task = schedule.next(now)
@@ -503,17 +517,17 @@ class Tasks(Pool[M]):
                 self._wake_loop()
                 if task is None:
                     await self._idle.wait(schedule.rest(now))
-                    suspended = monotonic()
+                    last_yield = monotonic()
                     continue
                 if self._is_batched and schedule.ready:
                     # The end of a batch can unblock more messages than this worker has taken.
-                    self._idle.ring()
+                    self._idle.notify()
 
                 was_alone = task is schedule.alone
                 is_done = await self._try(task, handler)
                 self._end(task, is_done)
                 if is_done is None or was_alone:
-                    self._idle.ring_all()
+                    self._idle.notify_all()
         except BaseException as error:  # the caller raises it
             self.control.stop(None if self._is_closed and isinstance(error, asyncio.CancelledError) else error)
             if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
@@ -525,13 +539,14 @@ class Tasks(Pool[M]):
         """Wake the loop if the condition that it awaits holds."""
         if self._awaited is not None and self._awaited():
             self._awaited = None
-            self._loop.ring()
+            self._loop.notify()
 
     async def _try(self, task: Task[M], handler: Callable[[Any], object]) -> bool | None:
         messages = task.messages
         CURRENT_MESSAGES.set(messages)
         if task is self.schedule.alone:
             await self.outcomes.isolate()
+
         call = self._meter.begin(messages)
         try:
             await await_for(handler(messages[:] if self._is_batched else messages[0]))
@@ -543,6 +558,7 @@ class Tasks(Pool[M]):
                 # Treat the handler as cancelled, regardless of what it raised.
                 raise asyncio.CancelledError from error
             return await self._after_failure(task, error)
+
         self._meter.end(call, False)
         for message in messages:
             if not self.outcomes.finish(message):

@@ -42,9 +42,9 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 # Offset commit interval, in seconds.
-INTERVAL = 1.0
+COMMIT_INTERVAL = 1.0
 # How long to retry the final commit while the group is rebalancing, in seconds.
-PATIENCE = 30.0
+FINAL_COMMIT_TIMEOUT = 30.0
 # The number of messages that may wait for a worker: enough to keep all workers busy even when many share a key.
 READ_AHEAD = 1000
 # The part of `max.poll.interval.ms` that a rebalance reserves for committing and rejoining, in seconds.
@@ -67,22 +67,26 @@ class Processor(Runner[Message]):
         if order not in ("key", "partition", "none"):
             error_message = f"order is {order!r}: it must be 'key', 'partition' or 'none'"
             raise ValueError(error_message)
+
         is_async = isinstance(consumer, AsyncConsumer)
         super().__init__(
             rules, Control(), consumer._handler_meter(), is_async=is_async, ahead=max(READ_AHEAD, rules.batch_size)
         )
+
         self.consumer = consumer
         self.client_identity = consumer._identity()
         self.order = order
         self.ledger = Ledger()
         self.overdue = Overdue()
+
         self.group_id: str | None = None
         self.committed: dict[TopicPartition, CommittedOffset] = {}
         # Assigned partitions that have delivered no message yet, but already have a committed offset.
-        self.placed: set[TopicPartition] = set()
-        self.next_commit = monotonic() + INTERVAL
+        self.has_offset: set[TopicPartition] = set()
+        self.next_commit = monotonic() + COMMIT_INTERVAL
+
         self.has_begun = False
-        self.closes = False
+        self.must_close = False
         # The messages of the last handler that has sent offsets to a transaction, by partition.
         self.transacted: dict[tuple[str, int], Sequence[Message]] = {}
         # The offsets that those handlers sent to their transactions.
@@ -93,6 +97,7 @@ class Processor(Runner[Message]):
         pool, ledger = self.pool, self.ledger
         self.group_id = self.consumer._begin_processing(self)
         self.has_begun = True
+
         while not self.control.is_stopping:
             if ledger.inbox or pool.is_full():
                 await self._wait(pool.has_room)
@@ -108,31 +113,40 @@ class Processor(Runner[Message]):
         """Wait for the in-flight attempts, then commit."""
         if not self.has_begun:
             return
+
         while not await self.pool.wait(self.pool.is_idle):
             try:
                 await self._keep_alive()
                 await self._commit_if_due()
-            except Exception as wrong:  # the caller raises it, after the handlers have ended
-                self.fail(wrong)
+            except Exception as keep_alive_error:  # the caller raises it, after the handlers have ended
+                self.fail(keep_alive_error)
+
         # A handler may have been cancelled after its transaction.
         for messages in list(self.transacted.values()):
             if self._has_open(messages) and not self.control.is_abandoned and await self.is_committed(messages):
                 for message in messages:
                     self.finish(message)
-        deadline = monotonic() + PATIENCE
+
+        deadline = monotonic() + FINAL_COMMIT_TIMEOUT
         warn_at = monotonic() + FIRST_WARNING
         while error := await self._commit():
             if self.control.is_abandoned or not isinstance(error, REBALANCING) or monotonic() > deadline:
                 raise error
             if monotonic() >= warn_at:
                 warn_at += WARNING_INTERVAL
-                LOG.warning("retrying the final commit for group %s for up to %g s: %s", self.group_id, PATIENCE, error)
+                LOG.warning(
+                    "retrying the final commit for group %s for up to %g s: %s",
+                    self.group_id,
+                    FINAL_COMMIT_TIMEOUT,
+                    error,
+                )
             await self._wait(lambda: False)
+
         await self._preserve_done_ranges()
 
     def fail(self, error: BaseException) -> None:
         """Stop because of an error, ignoring the `ClosedError` that occurs when `close` gives up waiting."""
-        if not (self.closes and isinstance(error, errors.ClosedError)):
+        if not (self.must_close and isinstance(error, errors.ClosedError)):
             super().fail(error)
 
     def detach(self) -> None:
@@ -141,12 +155,12 @@ class Processor(Runner[Message]):
 
     async def close(self) -> None:
         """Close the consumer if `close` was called during processing."""
-        if self.closes:
+        if self.must_close:
             await self.pool.result(self.consumer.close())
 
     def close_requested(self) -> bool:
         """Stop, and close the consumer afterwards. Returns whether the caller can wait for that."""
-        self.closes = True
+        self.must_close = True
         self.control.stop()
         return not self.control.is_inside
 
@@ -159,6 +173,7 @@ class Processor(Runner[Message]):
         messages = CURRENT_MESSAGES.get()
         if not messages or CURRENT.get() is not self.control:
             return self.ledger.offsets()
+
         for message in messages:
             if message in self.overdue.tasks:
                 # The member is still in its group, so the coordinator would not fence this transaction.
@@ -171,7 +186,7 @@ class Processor(Runner[Message]):
         for message in messages:
             self.transacted[message.topic, message.partition] = messages
         # Postpone the periodic commit, which could otherwise overwrite the transaction's offsets.
-        self.next_commit = monotonic() + INTERVAL
+        self.next_commit = monotonic() + COMMIT_INTERVAL
         offsets = self.ledger.offsets_with(messages)
         self.sent.update(offsets)
         return offsets
@@ -197,6 +212,7 @@ class Processor(Runner[Message]):
         if change == "assigned":
             await self._call(callback, partitions)
             return
+
         names = set(partitions)
         self._prune_overdue(names)
         running = self.pool.drop(lambda message: (message.topic, message.partition) in names)
@@ -215,7 +231,7 @@ class Processor(Runner[Message]):
             for task in overdue:
                 self.overdue.add(task)
             self.ledger.forget(names)
-            self.placed -= names
+            self.has_offset -= names
             self.committed = {name: offset for name, offset in self.committed.items() if name not in names}
 
     async def _wait_for_revoked(self, tasks: list[Task[Message]]) -> list[Task[Message]]:
@@ -227,6 +243,7 @@ class Processor(Runner[Message]):
 
         if not tasks:
             return []
+
         poll_interval = self.consumer._max_poll_interval()
         timeout = max(poll_interval - REJOIN_TIME, poll_interval / 2)
         deadline = monotonic() + timeout
@@ -262,6 +279,7 @@ class Processor(Runner[Message]):
         if self.supervisor is not None:
             self.supervisor.relay(lambda: callback(partitions))
             return
+
         token = CURRENT.set(self.control)
         try:
             if inspect.isawaitable(returned := callback(partitions)):
@@ -279,17 +297,18 @@ class Processor(Runner[Message]):
 
     async def _admit(self) -> None:
         """Move the inbox's messages to the pool. They stay in the inbox if the committed offsets cannot be read yet."""
-        if new := self.ledger.new_partitions():
+        if untracked := self.ledger.new_partitions():
             try:
-                known = await self.pool.result(self.consumer.committed(list(new))) if self.group_id else {}
+                committed = await self.pool.result(self.consumer.committed(list(untracked))) if self.group_id else {}
             except errors.KafkaError as error:
                 if not error.retriable:
                     raise
                 LOG.warning("could not read the offsets of group %s, trying again: %s", self.group_id, error)
                 await self._wait(lambda: False)
                 return
-            for partition, first in new.items():
-                self.ledger.begin(partition, first, known.get(partition))
+            for partition, first in untracked.items():
+                self.ledger.begin(partition, first, committed.get(partition))
+
         messages = self.ledger.admit()
         if self.overdue.tasks:
             messages = [message for message in messages if not self._reclaim(message)]
@@ -325,48 +344,52 @@ class Processor(Runner[Message]):
     async def _commit_if_due(self) -> None:
         if monotonic() >= self.next_commit:
             # A transaction may have committed a message whose handler has not returned yet.
-            ahead = {name for name, messages in self.transacted.copy().items() if self._has_open(messages)}
-            error = await self._commit(ahead) or await self._commit_quiet_partitions()
-            self.next_commit = monotonic() + INTERVAL
+            in_transaction = {name for name, messages in self.transacted.copy().items() if self._has_open(messages)}
+            error = await self._commit(in_transaction) or await self._commit_quiet_partitions()
+            self.next_commit = monotonic() + COMMIT_INTERVAL
             if error is not None:
                 LOG.warning("could not commit for group %s, trying again: %s", self.group_id, error)
 
     async def _commit_quiet_partitions(self) -> errors.KafkaError | None:
         """Commit the position of each partition that has no commit and no message, so that a restart skips nothing."""
         consumer, result = self.consumer, self.pool.result
-        quiet = [name for name in consumer.assignment() if name not in self.ledger and name not in self.placed]
+        quiet = [name for name in consumer.assignment() if name not in self.ledger and name not in self.has_offset]
         # Lag is known only after a partition's first fetch. Before that, querying its position would block.
         quiet = [name for name in quiet if consumer.lag(name) is not None]
         if self.group_id is None or self.ledger.inbox or not quiet:
             return None
+
         try:
-            known = await result(consumer.committed(quiet))
-            if offsets := {name: await result(consumer.position(name)) for name in quiet if name not in known}:
+            committed = await result(consumer.committed(quiet))
+            if offsets := {name: await result(consumer.position(name)) for name in quiet if name not in committed}:
                 await result(consumer.commit(offsets))
         except errors.KafkaError as error:
             if not error.retriable and not isinstance(error, REBALANCING):
                 raise
             return error
-        self.placed.update(quiet)
+
+        self.has_offset.update(quiet)
         return None
 
     async def _commit(self, without: Container[tuple[str, int]] = ()) -> errors.KafkaError | None:
         """Commit finished work, except in the `without` partitions. Return the error if it is transient."""
-        offsets = {name: new for name, new in self.ledger.offsets().items() if name not in without}
-        offsets = {name: new for name, new in offsets.items() if new != self.committed.get(name)}
+        offsets = {name: offset for name, offset in self.ledger.offsets().items() if name not in without}
+        offsets = {name: offset for name, offset in offsets.items() if offset != self.committed.get(name)}
         if self.group_id is None or not offsets:
             return None
+
         try:
             try:
                 await self.pool.result(self.consumer.commit(offsets))
             except errors.OffsetMetadataTooLargeError as error:
                 LOG.warning("a restart will redeliver everything after the first unfinished message: %s", error)
-                plain = {name: offset._replace(metadata="") for name, offset in offsets.items()}
-                await self.pool.result(self.consumer.commit(plain))
+                without_metadata = {name: offset._replace(metadata="") for name, offset in offsets.items()}
+                await self.pool.result(self.consumer.commit(without_metadata))
         except errors.KafkaError as error:
             if not error.retriable and not isinstance(error, REBALANCING):
                 raise
             return error
+
         self.committed.update(offsets)
         return None
 
@@ -383,11 +406,13 @@ class Processor(Runner[Message]):
         names = [name for name in names if name in self.sent and name not in self.ledger.sought]
         if not names:
             return False
+
         try:
             committed = await self.pool.result(self.consumer.committed(names))
         except errors.KafkaError as error:
             LOG.warning("could not check whether a transaction committed a message, so it is retried: %s", error)
             return False
+
         return any(
             known[:2] == self.sent[name][:2] and covers(known, samples[name].offset)
             for name, known in committed.items()
@@ -407,6 +432,7 @@ class Processor(Runner[Message]):
                 text = "process() is stopping because %s failed %d time(s) and no dead_letter topic is set: %s"
                 LOG.error(text, location(message), tries, describe(error))
             raise error
+
         await self.dead_letters.write(message, self.group_id or "", tries, error)
         self.finish(message)
 

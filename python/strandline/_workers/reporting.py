@@ -64,6 +64,7 @@ class FailureLog:
         if attempt > 1 or (count := self._count(error)) > MAX_TRACEBACKS:
             LOG.info("%s: %s", text, describe(error))
             return
+
         note = "; similar errors are logged at INFO level for up to a minute" if count == MAX_TRACEBACKS else ""
         LOG.warning("%s: %s%s", text, describe(error), note, exc_info=error)
 
@@ -109,9 +110,11 @@ class HandlerWait:
         running = list(schedule.running)
         if running:
             self._last_busy = now
+
         if now < self._next_warning:
             return
         self._next_warning = now + WARNING_INTERVAL
+
         if not running:
             text = "%s has been waiting %d s for the cluster to confirm finished work"
             LOG.warning(text, self._waiter, now - self._began)

@@ -53,9 +53,11 @@ class Runner(Generic[M]):
         rules.check(is_async=is_async)
         self.control = control
         self.meter = meter
+
         outcomes: Any = self
         self.pool: Pool[M] = (Tasks if is_async else Threads)(rules, ahead, outcomes, control, meter)
         self.supervisor = None if is_async else Supervisor(control, self._watch)
+
         self._shutdown: HandlerWait | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.dead_letters: DeadLetters | None = None
@@ -124,9 +126,11 @@ class Runner(Generic[M]):
         suspend_if_overdue(control)
         if not control.is_stopping or control.is_abandoned:
             return
+
         if self._shutdown is None:
             self._shutdown = HandlerWait("shutdown")
         self._shutdown.warn_if_due(self.pool.schedule)
+
         # In asyncio, Ctrl-C cancels the pending request instead.
         is_interrupted = isinstance(control.error, KeyboardInterrupt) and not self.pool.is_async
         if is_interrupted and self._shutdown.idle_seconds > DEADLINE:

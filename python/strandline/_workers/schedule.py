@@ -93,6 +93,7 @@ class Schedule(Generic[M]):
         """
         self.size += 1
         self.waiting_bytes += size
+
         entry = (message, ordering_key, size)
         if alone:
             self.alone = Task([entry], [message])
@@ -123,6 +124,7 @@ class Schedule(Generic[M]):
             self.waiting_bytes -= _bytes(task.entries)
         else:
             return None
+
         self.running.add(task)
         return task
 
@@ -159,6 +161,7 @@ class Schedule(Generic[M]):
         self.running.discard(task)
         if task is self.alone:
             self.alone = None
+
         if task.settled or task.dropped:
             # A queue can deliver a message again while its earlier delivery is unfinished, and the two are equal.
             settled_ids = {id(message) for message in task.settled}
@@ -219,6 +222,7 @@ class Schedule(Generic[M]):
         can_grow = not self.is_flushing and self.alone is None and self.waiting_bytes < MAX_BYTES
         if not can_grow or self._is_batch_full():
             return True
+
         if self._batch_deadline is None:
             self._batch_deadline = now + self._max_wait
         return now >= self._batch_deadline
@@ -283,6 +287,7 @@ class Schedule(Generic[M]):
             (removed if which(entry[0]) else kept).append(entry)
         if not removed:
             return removed
+
         task.entries = kept
         task.messages = [message for message, _, _ in kept]
         self.size -= len(removed)
