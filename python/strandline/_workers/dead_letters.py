@@ -70,7 +70,8 @@ class DeadLetters:
         except InvalidRecordError:
             if letter["key"] is not None:
                 raise
-            await self._send({**letter, "key": origin, "headers": [*letter["headers"], (PREFIX + "keyless", b"true")]})
+            headers = [*letter["headers"], (PREFIX + "keyless", b"true")]
+            await self._send({**letter, "key": origin, "headers": headers})
 
     async def _send(self, letter: dict[str, Any]) -> None:
         while True:
@@ -110,7 +111,8 @@ def _letters(message: Message, group_id: str, deliveries: int, reason: Exception
         (PREFIX + name, text.encode(errors="backslashreplace")) for name, text in details.items()
     ]
 
-    headers, omitted = [*message.headers, *added], PREFIX + "omitted"
+    headers = [*message.headers, *added]
+    omitted = PREFIX + "omitted"
     # For an empty or truncated record, `redrive` reads the original message, and uses this timestamp to verify it.
     timestamp = (PREFIX + "timestamp", str(message.timestamp).encode())
     is_empty = message.key is None and message.value is None

@@ -103,7 +103,8 @@ class Ledger:
         """Drain the inbox, and return the messages that are not already done."""
         admitted = []
         for message in self.inbox:
-            progress, offset = self._partitions[message.topic, message.partition], message.offset
+            progress = self._partitions[message.topic, message.partition]
+            offset = message.offset
             inherited = progress.inherited
             if offset < progress.next:
                 # The consumer has rewound to reprocess these messages.
@@ -114,6 +115,7 @@ class Ledger:
             if not inherited or offset < inherited[-1][0]:
                 progress.open.add(offset)
                 admitted.append(message)
+            # One statement, so that an interrupt cannot separate the offset from its epoch.
             progress.next, progress.epoch = offset + 1, message.leader_epoch
 
         self.inbox.clear()
@@ -193,16 +195,16 @@ def listing(offset: int, done: list[Range]) -> str:
 
 def listed(committed: CommittedOffset) -> list[Range]:
     """Decode the done ranges from commit metadata. Return an empty list if another application wrote the metadata."""
-    text, bounds = committed.metadata, []
+    text = committed.metadata
+    bounds: list[int] = []
     if re.fullmatch(rf"{PLAIN}\d{{1,18}}(-\d{{1,18}})?(,\d{{1,18}}(-\d{{1,18}})?)*", text):
         for part in text.removeprefix(PLAIN).split(","):
             first, _, last = part.partition("-")
             bounds += [int(first), int(last or first)]
     elif text.startswith(DEFLATED):
         try:
-            distances = zlib.decompressobj().decompress(
-                base64.b64decode(text.removeprefix(DEFLATED)), MAX_INFLATED_BYTES
-            )
+            compressed = base64.b64decode(text.removeprefix(DEFLATED))
+            distances = zlib.decompressobj().decompress(compressed, MAX_INFLATED_BYTES)
             bounds = list(accumulate(map(int, distances.split(b","))))
         except (ValueError, zlib.error):
             return []

@@ -117,7 +117,8 @@ class Pool(Generic[M]):
         self._is_batched = rules.max_records is not None
         self._failures = FailureLog(rules.retries + 1)
 
-        self.done = self.failed = 0
+        self.done = 0
+        self.failed = 0
         # Called with the `done` and `failed` counts after each message or batch.
         self.report: Callable[[int, int], object] | None = None
 
@@ -197,7 +198,8 @@ class Pool(Generic[M]):
 
     def is_idle(self) -> bool:
         """Return whether the pool is finished: no messages remain, or it is stopping and no attempt is running."""
-        control, schedule = self.control, self.schedule
+        control = self.control
+        schedule = self.schedule
         return not schedule.size or (control.is_stopping and not schedule.running) or control.is_abandoned
 
     def _has_reached(self, messages: int) -> bool:
@@ -348,7 +350,8 @@ class Threads(Pool[M]):
         handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=False)
         outcomes = self.outcomes
 
-        task, is_done = None, None
+        task: Task[M] | None = None
+        is_done: bool | None = None
         while (task := self._next(task, is_done)) is not None:
             messages = task.messages
             CURRENT_MESSAGES.set(messages)
@@ -502,7 +505,8 @@ class Tasks(Pool[M]):
             CURRENT.set(self.control)
             handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=True)
 
-            schedule, last_yield = self.schedule, monotonic()
+            schedule = self.schedule
+            last_yield = monotonic()
             while not self.control.is_stopping:
                 now = monotonic()
                 if now - last_yield > TIME_SLICE:

@@ -69,9 +69,8 @@ class Processor(Runner[Message]):
             raise ValueError(error_message)
 
         is_async = isinstance(consumer, AsyncConsumer)
-        super().__init__(
-            rules, Control(), consumer._handler_meter(), is_async=is_async, ahead=max(READ_AHEAD, rules.batch_size)
-        )
+        read_ahead = max(READ_AHEAD, rules.batch_size)
+        super().__init__(rules, Control(), consumer._handler_meter(), is_async=is_async, ahead=read_ahead)
 
         self.consumer = consumer
         self.client_identity = consumer._identity()
@@ -94,7 +93,8 @@ class Processor(Runner[Message]):
 
     async def feed(self) -> None:
         """Feed messages to the pool until the consumer reaches its end and all messages are done."""
-        pool, ledger = self.pool, self.ledger
+        pool = self.pool
+        ledger = self.ledger
         self.group_id = self.consumer._begin_processing(self)
         self.has_begun = True
 
@@ -220,7 +220,8 @@ class Processor(Runner[Message]):
 
         # The consumer keeps these partitions until its next poll, and would commit their positions if closed before
         # then.
-        self.consumer._rewind({name: offset for name, offset in self.ledger.positions().items() if name in names})
+        positions = {name: offset for name, offset in self.ledger.positions().items() if name in names}
+        self.consumer._rewind(positions)
         try:
             if change == "revoked" and (error := await self._commit()):
                 LOG.warning(
@@ -352,7 +353,8 @@ class Processor(Runner[Message]):
 
     async def _commit_quiet_partitions(self) -> errors.KafkaError | None:
         """Commit the position of each partition that has no commit and no message, so that a restart skips nothing."""
-        consumer, result = self.consumer, self.pool.result
+        consumer = self.consumer
+        result = self.pool.result
         quiet = [name for name in consumer.assignment() if name not in self.ledger and name not in self.has_offset]
         # Lag is known only after a partition's first fetch. Before that, querying its position would block.
         quiet = [name for name in quiet if consumer.lag(name) is not None]
