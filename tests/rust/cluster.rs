@@ -53,7 +53,7 @@ impl ClusterFixture {
         settings.set("broker.session.timeout.ms", "3000");
         settings.set("replica.lag.time.max.ms", "2000");
         overrides.iter().for_each(|(key, value)| settings.set(key, value));
-        let cluster = LocalCluster::start(&settings, 3, ("127.0.0.1", 0), Path::new("/data")).await.unwrap();
+        let cluster = LocalCluster::start(&settings, 3, "127.0.0.1", 0, Path::new("/data")).await.unwrap();
         let runtime = tokio::runtime::Handle::current();
         let connector = ConnectionFactory {
             transport: TcpTransport::shared(),
@@ -422,7 +422,7 @@ fn cluster_can_run_brokers_in_separate_processes() {
         let command = [env!("CARGO_BIN_EXE_strandline"), "serve", "--for-parent"].map(Into::into);
         let mut settings = BrokerSettings::new().in_processes(command.to_vec());
         settings.set("broker.session.timeout.ms", "3000");
-        let cluster = LocalCluster::start(&settings, 3, ("127.0.0.1", 0), data.path()).await.unwrap();
+        let cluster = LocalCluster::start(&settings, 3, "127.0.0.1", 0, data.path()).await.unwrap();
         cluster.wait_healthy(PATIENCE).await.unwrap();
         assert!(cluster.is_apart() && cluster.running().is_empty());
         let pid = cluster.pid(1).unwrap().unwrap();

@@ -154,7 +154,8 @@ impl Table {
     /// Validates the arguments and starts reading the data. `waits` is true for a blocking caller, which cannot modify
     /// the data before it is sent and can afford to read a whole scan. It is false on an event loop.
     pub(crate) fn new(
-        (inner, schemas): (&Arc<ProducerState>, &Schemas),
+        inner: &Arc<ProducerState>,
+        schemas: &Schemas,
         data: &Bound<'_, PyAny>,
         arguments: Arguments<'_, '_>,
         waits: bool,

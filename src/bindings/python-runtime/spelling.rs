@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 ///
 /// # Errors
 /// A `TypeError` if both were given.
-pub fn one_of<T>((name, value): (&str, Option<T>), (other, older): (&str, Option<T>)) -> PyResult<Option<T>> {
+pub fn one_of<T>(name: &str, value: Option<T>, other: &str, older: Option<T>) -> PyResult<Option<T>> {
     if value.is_some() && older.is_some() {
         return Err(PyTypeError::new_err(format!(
             "{name} and {other} are aliases for the same argument: pass only {name}"
@@ -34,6 +34,6 @@ macro_rules! either {
         $crate::either!($name, $other).and_then(|value| $crate::spelling::required(stringify!($name), value))
     };
     ($name:ident, $other:ident) => {
-        $crate::spelling::one_of((stringify!($name), $name), (stringify!($other), $other))
+        $crate::spelling::one_of(stringify!($name), $name, stringify!($other), $other)
     };
 }

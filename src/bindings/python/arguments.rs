@@ -20,7 +20,7 @@ impl Convert {
     fn either<'py>(names: Option<&Bound<'py, PyDict>>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let names = spelling::required("names", names)?.items();
         let [(name, value), (other, older)] = names.extract::<[(String, Option<Bound<'py, PyAny>>); 2]>()?;
-        spelling::one_of((&name, value), (&other, older))
+        spelling::one_of(&name, value, &other, older)
     }
 
     /// Return a duration in seconds, which may be negative or infinite.

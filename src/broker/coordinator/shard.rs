@@ -389,7 +389,8 @@ impl GroupCoordinatorShard {
         &mut self,
         token: TypedPendingRequestId<CommitOffsetsReply>,
         request: CommitOffsetsRequest,
-        (producer, guard): (ProducerIdAndEpoch, TxnVerificationGuard),
+        producer: ProducerIdAndEpoch,
+        guard: TxnVerificationGuard,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();

@@ -140,7 +140,7 @@ impl Simulation {
         };
 
         simulation.coordinate();
-        let created = simulation.ask(|shard, token, now| shard.initialize(token, key(), (STATE_EPOCH, 0), now));
+        let created = simulation.ask(|shard, token, now| shard.initialize(token, key(), STATE_EPOCH, 0, now));
         assert_eq!(created, Some(ShareStateChangeResult(Ok(()))));
         simulation
     }

@@ -59,7 +59,7 @@ impl Console {
             admin.network().any().await?;
 
             let options = Options { can_change: self.allow_changes, registry, ..Options::default() };
-            let served = console::serve(admin, options, (host, port)).await;
+            let served = console::serve(admin, options, host, port).await;
             let served = served.map_err(|error| format!("--http {}: {error}", self.http))?;
             println!("console at {}", served.url());
             std::io::stdout().flush()?;

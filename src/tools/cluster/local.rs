@@ -244,7 +244,8 @@ impl LocalCluster {
     pub async fn start(
         settings: &BrokerSettings,
         count: NodeId,
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         data_dir: &Path,
     ) -> Result<LocalCluster, LocalError> {
         let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());

@@ -161,7 +161,7 @@ impl SharedDir {
         let settings = self.settings([0, 0]);
         let cluster = match NodeId::try_from(brokers).unwrap_or(NodeId::MAX) {
             1 => self.start_single(&settings).await?,
-            count => LocalCluster::start(&settings, count, (HOST, 0), &self.path).await?,
+            count => LocalCluster::start(&settings, count, HOST, 0, &self.path).await?,
         };
 
         if is_unconfigured {

@@ -30,7 +30,7 @@ pub struct ConsoleServer {
 ///
 /// # Errors
 /// The address cannot be bound.
-pub async fn serve(admin: Admin, options: Options, (host, port): (&str, u16)) -> io::Result<ConsoleServer> {
+pub async fn serve(admin: Admin, options: Options, host: &str, port: u16) -> io::Result<ConsoleServer> {
     let connector = admin.network().connector().clone();
     let listener = connector.transport.bind(host, port).await?;
     let url = format!("http://{}/", shown(host, listener.local_addr()?));

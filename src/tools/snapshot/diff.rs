@@ -110,7 +110,8 @@ struct Topic {
 /// # Errors
 /// [`DiffError`].
 pub fn diff(
-    (here, there): (&Admin, &Admin),
+    here: &Admin,
+    there: &Admin,
     options: &DiffOptions,
     shared: SharedOffsets<'_>,
 ) -> Result<Vec<Difference>, DiffError> {

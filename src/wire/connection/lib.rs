@@ -168,22 +168,22 @@ impl Connection {
     ) -> BoxFuture<'a, Result<Arc<Connection>>> {
         if let Some(proxy) = &connector.security.proxy {
             return Box::pin(async move {
-                let stream =
-                    connector.connect_through(proxy, (host, port), options.connect_timeout, on_progress).await?;
+                let stream = connector.connect_through(proxy, host, port, options.connect_timeout, on_progress).await?;
                 let connected = Box::pin(std::future::ready(Ok(stream)));
-                Connection::establish(connector, (host, port), connected, None, options, on_progress).await
+                Connection::establish(connector, host, port, connected, None, options, on_progress).await
             });
         }
 
         let connecting = Box::pin(async move { connector.transport.connect(host, port).await });
-        Connection::establish(connector, (host, port), connecting, None, options, on_progress)
+        Connection::establish(connector, host, port, connecting, None, options, on_progress)
     }
 
     /// Awaits the stream and performs the handshakes. Every connection to a broker is opened here. A peer other than the
     /// `expected` cluster and node responds with REBOOTSTRAP_REQUIRED, before it receives any credentials.
     fn establish<'a>(
         connector: &'a ConnectionFactory,
-        (host, port): (&'a str, u16),
+        host: &'a str,
+        port: u16,
         connecting: IoFuture<'a, BoxStream>,
         expected: Option<(Str, NodeId)>,
         options: ConnectionOptions,

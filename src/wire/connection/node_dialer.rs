@@ -85,7 +85,7 @@ impl NodeDialer {
             let addresses = self.resolve(host).await.map_err(|error| not_found(&address, error.0))?;
             let connecting = self.connect(addresses, port);
             let expected = self.cluster_id.clone().zip(node);
-            match Connection::establish(&self.connector, (host, port), connecting, expected, options, &|_| {}).await {
+            match Connection::establish(&self.connector, host, port, connecting, expected, options, &|_| {}).await {
                 Ok(connection) => {
                     self.wrong_routes.lock().remove(&route);
                     Ok(connection)

@@ -23,7 +23,8 @@ impl ConnectionFactory {
     pub(crate) async fn connect_through(
         &self,
         proxy: &Socks5Proxy,
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         timeout: Duration,
         on_progress: &(dyn Fn(ConnectStage) + Sync),
     ) -> Result<BoxStream> {
@@ -43,7 +44,7 @@ impl ConnectionFactory {
         on_progress(ConnectStage::ReachingProxy);
         let mut stream = proxy.open(&self.transport, &self.clock, timeout).await.map_err(to_client_error)?;
         on_progress(ConnectStage::Tunneling);
-        proxy.tunnel(&mut stream, (host, port), &self.clock, timeout).await.map_err(to_client_error)?;
+        proxy.tunnel(&mut stream, host, port, &self.clock, timeout).await.map_err(to_client_error)?;
         Ok(stream)
     }
 }

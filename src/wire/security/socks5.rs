@@ -130,7 +130,8 @@ impl Socks5Proxy {
     pub async fn tunnel(
         &self,
         stream: &mut BoxStream,
-        (host, port): (&str, u16),
+        host: &str,
+        port: u16,
         clock: &SharedClock,
         timeout: Duration,
     ) -> Result<(), Socks5Error> {
@@ -258,7 +259,7 @@ impl Transport for Socks5Transport {
         Box::pin(async move {
             let Socks5Transport { proxy, direct, clock } = self;
             let mut stream = proxy.open(direct, clock, HTTP_CONNECT_TIMEOUT).await.map_err(io::Error::other)?;
-            proxy.tunnel(&mut stream, (host, port), clock, HTTP_CONNECT_TIMEOUT).await.map_err(io::Error::other)?;
+            proxy.tunnel(&mut stream, host, port, clock, HTTP_CONNECT_TIMEOUT).await.map_err(io::Error::other)?;
             Ok(stream)
         })
     }

@@ -126,7 +126,7 @@ pub fn with_start<'py>(
     let Some(start) = start else { return Ok(keywords) };
     for name in ["auto_offset_reset", "auto.offset.reset"] {
         let given = keywords.get_item(name)?.filter(|value| !value.is_none());
-        spelling::one_of(("start", Some(())), (name, given.map(drop)))?;
+        spelling::one_of("start", Some(()), name, given.map(drop))?;
     }
     keywords.set_item("auto_offset_reset", start)?;
     Ok(keywords)

@@ -145,8 +145,9 @@ impl Producer {
         let key = Encoding::key(key_format, key_schema);
         let value = Encoding::value(value_format, schema);
         let arguments = Arguments { topic, options, keep_key, key, value, pace };
-        let producer = (self.0.inner()?, &*self.0.schemas);
-        signals::watched(py, |raised| Table::new(producer, data, arguments, true)?.send_now(py, raised))
+        let producer = self.0.inner()?;
+        let schemas = &*self.0.schemas;
+        signals::watched(py, |raised| Table::new(producer, schemas, data, arguments, true)?.send_now(py, raised))
     }
 }
 
@@ -276,7 +277,8 @@ impl AsyncProducer {
         let key = Encoding::key(key_format, key_schema);
         let value = Encoding::value(value_format, schema);
         let arguments = Arguments { topic, options, keep_key, key, value, pace };
-        let producer = (slf.get().0.inner()?, &*slf.get().0.schemas);
-        Ok(Table::new(producer, data, arguments, false)?.send_later().later("AsyncProducer.send_table", slf))
+        let producer = slf.get().0.inner()?;
+        let schemas = &*slf.get().0.schemas;
+        Ok(Table::new(producer, schemas, data, arguments, false)?.send_later().later("AsyncProducer.send_table", slf))
     }
 }

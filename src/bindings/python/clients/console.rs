@@ -69,7 +69,7 @@ impl Console {
             pushed: control.map(|control| control as Arc<dyn PushedMetrics>),
         };
 
-        let served = runtime::wait(py, async move { serve(admin, options, (&host, port)).await })??;
+        let served = runtime::wait(py, async move { serve(admin, options, &host, port).await })??;
         let open = Arc::new(OpenConsole { url: served.url().to_owned(), served: Mutex::new(Some(served)) });
         source.keep(&open)?;
         Ok(Console { inner: ProcessLocal::new("console", (open, source.clone())) })

@@ -58,7 +58,7 @@ pub(crate) fn diff<'py>(
             (Some(ours), Some(theirs)) => ours.local().shared_offsets(theirs.local(), partition, leaders),
             _ => Vec::new(),
         };
-        let found = strandline_snapshot::diff((&our_admin, &their_admin), &options, &shared)?;
+        let found = strandline_snapshot::diff(&our_admin, &their_admin, &options, &shared)?;
         let first: Vec<Vec<String>> = found.iter().take(MAX_PRINTED_ROWS).map(texts).collect();
         Ok::<_, DiffError>((diff_table(&found)?, first))
     })?;

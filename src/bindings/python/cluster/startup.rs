@@ -109,7 +109,7 @@ pub(super) async fn start_brokers(
         return LocalCluster::alone(settings).await;
     }
     let (host, port) = listen.rsplit_once(':').unwrap_or((listen, "0"));
-    LocalCluster::start(&settings, count, (host, port.parse().unwrap_or(0)), data_dir).await
+    LocalCluster::start(&settings, count, host, port.parse().unwrap_or(0), data_dir).await
 }
 
 /// Returns the data directories, unless the settings configure retention.

@@ -152,8 +152,7 @@ impl ShareStatePersister {
         start: Offset,
     ) -> Result<(), ErrorCode> {
         let index = state_partition_for(&self.metadata, &key)?;
-        let ask =
-            |shard: &mut ShareCoordinatorShard, token, now| shard.initialize(token, key, (state_epoch, start), now);
+        let ask = |shard: &mut ShareCoordinatorShard, token, now| shard.initialize(token, key, state_epoch, start, now);
         self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
     }
 

@@ -247,7 +247,8 @@ impl FetchSessions {
     /// Fails with FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH. The client then starts a new session.
     pub(crate) fn next_context(
         &self,
-        (session_id, epoch): (i32, i32),
+        session_id: i32,
+        epoch: i32,
         targets: Vec<PartitionFetchTarget>,
         forgotten: &[(FetchTopicKey, i32)],
         now: Duration,
@@ -407,12 +408,12 @@ mod tests {
     #[test]
     fn first_fetch_is_full_and_later_fetches_are_incremental() {
         let sessions = FetchSessions::new(10);
-        let full = sessions.next_context((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
+        let full = sessions.next_context(0, 0, vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
         assert!(full.session_id != 0 && !full.incremental);
         assert_eq!(sessions.reply(&full, &[(sent(5), true), (sent(0), false)]), [true, true]);
 
         // Partition 0 had records, so it is last now.
-        let next = sessions.next_context((full.session_id, 1), vec![target(0, 5)], &[], NOW).unwrap();
+        let next = sessions.next_context(full.session_id, 1, vec![target(0, 5)], &[], NOW).unwrap();
         let knowing = |target: PartitionFetchTarget, high_watermark| PartitionFetchTarget {
             sent: sent(high_watermark),
             ..target
@@ -421,55 +422,49 @@ mod tests {
         assert!(next.targets[1].is_behind(sent(6).unwrap()) && !next.targets[1].is_behind(sent(5).unwrap()));
         assert_eq!(sessions.reply(&next, &[(sent(0), false), (sent(5), false)]), [false, false]);
 
-        let next = sessions.next_context((full.session_id, 2), vec![], &[], NOW).unwrap();
+        let next = sessions.next_context(full.session_id, 2, vec![], &[], NOW).unwrap();
         assert_eq!(sessions.reply(&next, &[(sent(1), false), (None, false)]), [true, true]);
     }
 
     #[test]
     fn forgotten_partition_is_not_fetched() {
         let sessions = FetchSessions::new(10);
-        let full = sessions.next_context((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
+        let full = sessions.next_context(0, 0, vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
         let forgotten = [(FetchTopicKey::Name(Str::from("t")), 0)];
-        let next = sessions.next_context((full.session_id, 1), vec![], &forgotten, NOW).unwrap();
+        let next = sessions.next_context(full.session_id, 1, vec![], &forgotten, NOW).unwrap();
         assert_eq!(next.targets.iter().map(|target| target.partition).collect::<Vec<_>>(), [1]);
     }
 
     #[test]
     fn session_rejects_wrong_epoch_or_id() {
         let sessions = FetchSessions::new(10);
-        let id = sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id;
+        let id = sessions.next_context(0, 0, vec![target(0, 0)], &[], NOW).unwrap().session_id;
+        assert_eq!(sessions.next_context(id, 2, vec![], &[], NOW).unwrap_err(), ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         assert_eq!(
-            sessions.next_context((id, 2), vec![], &[], NOW).unwrap_err(),
-            ErrorCode::INVALID_FETCH_SESSION_EPOCH
-        );
-        assert_eq!(
-            sessions.next_context((id ^ 1, 1), vec![], &[], NOW).unwrap_err(),
+            sessions.next_context(id ^ 1, 1, vec![], &[], NOW).unwrap_err(),
             ErrorCode::FETCH_SESSION_ID_NOT_FOUND
         );
-        sessions.next_context((id, -1), vec![target(0, 0)], &[], NOW).unwrap();
-        assert_eq!(
-            sessions.next_context((id, 1), vec![], &[], NOW).unwrap_err(),
-            ErrorCode::FETCH_SESSION_ID_NOT_FOUND
-        );
+        sessions.next_context(id, -1, vec![target(0, 0)], &[], NOW).unwrap();
+        assert_eq!(sessions.next_context(id, 1, vec![], &[], NOW).unwrap_err(), ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
     }
 
     #[test]
     fn a_full_cache_evicts_only_idle_sessions() {
         let sessions = FetchSessions::new(1);
-        let first = sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id;
-        assert_eq!(sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id, 0);
+        let first = sessions.next_context(0, 0, vec![target(0, 0)], &[], NOW).unwrap().session_id;
+        assert_eq!(sessions.next_context(0, 0, vec![target(0, 0)], &[], NOW).unwrap().session_id, 0);
         let later = NOW + EVICTABLE_AFTER + Duration::from_secs(1);
-        let second = sessions.next_context((0, 0), vec![target(0, 0)], &[], later).unwrap().session_id;
+        let second = sessions.next_context(0, 0, vec![target(0, 0)], &[], later).unwrap().session_id;
         assert!(second != 0 && second != first);
     }
 
     #[test]
     fn next_request_in_session_wakes_waiting_fetch() {
         let sessions = FetchSessions::new(10);
-        let full = sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap();
+        let full = sessions.next_context(0, 0, vec![target(0, 0)], &[], NOW).unwrap();
         let waiter = PartitionWaiter::new();
         assert!(!sessions.is_overtaken(&full, &waiter));
-        let next = sessions.next_context((full.session_id, 1), vec![target(1, 0)], &[], NOW).unwrap();
+        let next = sessions.next_context(full.session_id, 1, vec![target(1, 0)], &[], NOW).unwrap();
         assert!(waiter.woken().now_or_never().is_some() && sessions.is_overtaken(&full, &waiter));
         // The new request does not assume that the client received the old response.
         assert_eq!(sessions.reply(&full, &[(sent(5), false)]), [true]);
@@ -483,25 +478,23 @@ mod tests {
         let frame = bytes::Bytes::from(b"tide and a long frame after it".to_vec());
         let topic = FetchTopicKey::Name(Str::from_utf8_lossy(frame.slice(..4)));
         let named = PartitionFetchTarget { topic, ..target(0, 0) };
-        let id = sessions.next_context((0, 0), vec![named.clone()], &[], NOW).unwrap().session_id;
-        drop(
-            sessions.next_context((id, 1), vec![PartitionFetchTarget { fetch_offset: 9, ..named }], &[], NOW).unwrap(),
-        );
+        let id = sessions.next_context(0, 0, vec![named.clone()], &[], NOW).unwrap().session_id;
+        drop(sessions.next_context(id, 1, vec![PartitionFetchTarget { fetch_offset: 9, ..named }], &[], NOW).unwrap());
         assert!(frame.is_unique());
-        assert_eq!(sessions.next_context((id, 2), vec![], &[], NOW).unwrap().targets[0].fetch_offset, 9);
+        assert_eq!(sessions.next_context(id, 2, vec![], &[], NOW).unwrap().targets[0].fetch_offset, 9);
     }
 
     #[test]
     fn the_total_number_of_partitions_in_sessions_is_limited() {
         let sessions = FetchSessions { max_partitions: 5, ..FetchSessions::new(10) };
         let many = |count| (0..count).map(|n| target(n, 0)).collect::<Vec<_>>();
-        assert_eq!(sessions.next_context((0, 0), many(6), &[], NOW).unwrap().session_id, 0);
-        let first = sessions.next_context((0, 0), many(3), &[], NOW).unwrap().session_id;
-        assert_eq!(sessions.next_context((0, 0), many(3), &[], NOW).unwrap().session_id, 0);
-        assert_eq!(sessions.next_context((first, 1), vec![], &[], NOW).unwrap().targets.len(), 3);
-        let error = sessions.next_context((first, 2), many(4), &[], NOW).unwrap_err();
+        assert_eq!(sessions.next_context(0, 0, many(6), &[], NOW).unwrap().session_id, 0);
+        let first = sessions.next_context(0, 0, many(3), &[], NOW).unwrap().session_id;
+        assert_eq!(sessions.next_context(0, 0, many(3), &[], NOW).unwrap().session_id, 0);
+        assert_eq!(sessions.next_context(first, 1, vec![], &[], NOW).unwrap().targets.len(), 3);
+        let error = sessions.next_context(first, 2, many(4), &[], NOW).unwrap_err();
         assert_eq!(error, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
-        assert!(sessions.next_context((0, 0), many(5), &[], NOW).unwrap().session_id != 0);
+        assert!(sessions.next_context(0, 0, many(5), &[], NOW).unwrap().session_id != 0);
     }
 
     #[test]
@@ -510,22 +503,22 @@ mod tests {
         let targets = |count| (0..count).map(|n| target(n, 0)).collect::<Vec<_>>();
         let client = || {
             for _ in 0..500 {
-                let opened = sessions.next_context((0, 0), targets(2), &[], NOW).unwrap();
+                let opened = sessions.next_context(0, 0, targets(2), &[], NOW).unwrap();
                 assert_eq!(opened.targets.len(), 2);
-                match sessions.next_context((opened.session_id, 1), targets(3), &[], NOW) {
+                match sessions.next_context(opened.session_id, 1, targets(3), &[], NOW) {
                     Ok(grown) => assert_eq!(grown.targets.len(), 3),
                     Err(code) => assert_eq!(code, ErrorCode::FETCH_SESSION_ID_NOT_FOUND),
                 }
-                sessions.next_context((opened.session_id, -1), Vec::new(), &[], NOW).unwrap();
+                sessions.next_context(opened.session_id, -1, Vec::new(), &[], NOW).unwrap();
             }
         };
         std::thread::scope(|scope| (0..6).for_each(|_| drop(scope.spawn(client))));
         assert_eq!(sessions.cache.lock().partitions(), 0);
 
-        assert_ne!(sessions.next_context((0, 0), targets(5), &[], NOW).unwrap().session_id, 0);
+        assert_ne!(sessions.next_context(0, 0, targets(5), &[], NOW).unwrap().session_id, 0);
         let later = NOW + 2 * EVICTABLE_AFTER;
         assert_ne!(
-            sessions.next_context((0, 0), targets(5), &[], later).unwrap().session_id,
+            sessions.next_context(0, 0, targets(5), &[], later).unwrap().session_id,
             0,
             "the idle session is evicted"
         );

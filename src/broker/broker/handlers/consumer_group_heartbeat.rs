@@ -42,8 +42,8 @@ pub(super) async fn handle(
         return ApiHandlerOutcome::Reply(error_response(error));
     }
 
-    let client = (context.client_id(), context.client_host());
-    let heartbeat = to_coordinator(request, context.version, client, Uuid::random());
+    let heartbeat =
+        to_coordinator(request, context.version, context.client_id(), context.client_host(), Uuid::random());
     let group_id = heartbeat.group_id.clone();
     let member_id = Str::from(heartbeat.member_id.as_str());
 
@@ -62,7 +62,8 @@ pub(super) async fn handle(
 pub fn to_coordinator(
     request: ConsumerGroupHeartbeatRequest,
     version: i16,
-    (client_id, client_host): (String, String),
+    client_id: String,
+    client_host: String,
     fresh_id: Uuid,
 ) -> ConsumerHeartbeat {
     let member_id = match &*request.member_id {

@@ -14,7 +14,7 @@ use strandline_protocol::messages::delete_acls::{
     DeleteAclsFilter, DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
 };
 
-use super::describe_acls::{check_enabled, filter};
+use super::describe_acls::{AclFilterCodes, check_enabled, filter};
 use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::access::AccessControl;
 
@@ -24,12 +24,12 @@ pub(super) async fn handle(
     request: DeleteAclsRequest,
 ) -> ControllerHandlerResult<DeleteAclsResponse> {
     let read = |requested: DeleteAclsFilter| {
-        let codes = (
-            requested.resource_type_filter,
-            requested.pattern_type_filter,
-            requested.operation,
-            requested.permission_type,
-        );
+        let codes = AclFilterCodes {
+            kind: requested.resource_type_filter,
+            pattern: requested.pattern_type_filter,
+            operation: requested.operation,
+            permission: requested.permission_type,
+        };
         let texts = [requested.resource_name_filter, requested.principal_filter, requested.host_filter];
         check_enabled(access).and_then(|()| filter(codes, texts))
     };

@@ -25,7 +25,12 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: DescribeAclsRequest,
 ) -> ApiHandlerOutcome<DescribeAclsResponse> {
-    let codes = (request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type);
+    let codes = AclFilterCodes {
+        kind: request.resource_type_filter,
+        pattern: request.pattern_type_filter,
+        operation: request.operation,
+        permission: request.permission_type,
+    };
     let texts = [request.resource_name_filter, request.principal_filter, request.host_filter];
     let filter = match check_enabled(access).and_then(|()| filter(codes, texts)) {
         Ok(filter) => filter,
@@ -72,11 +77,17 @@ pub(super) fn check_enabled(access: &AccessControl) -> Result<(), ApiError> {
     }
 }
 
+/// The numeric fields of an ACL filter in a request.
+#[derive(Clone, Copy)]
+pub(super) struct AclFilterCodes {
+    pub(super) kind: i8,
+    pub(super) pattern: i8,
+    pub(super) operation: i8,
+    pub(super) permission: i8,
+}
+
 /// Builds an ACL filter from a request's numeric codes and string fields.
-pub(super) fn filter(
-    (kind, pattern, operation, permission): (i8, i8, i8, i8),
-    [name, principal, host]: [Option<Str>; 3],
-) -> Result<AclFilter, ApiError> {
+pub(super) fn filter(codes: AclFilterCodes, [name, principal, host]: [Option<Str>; 3]) -> Result<AclFilter, ApiError> {
     fn code<T>(code: i8, known: Option<T>, what: &str) -> Result<Option<T>, ApiError> {
         match known {
             None if code != ANY => {
@@ -87,6 +98,7 @@ pub(super) fn filter(
         }
     }
 
+    let AclFilterCodes { kind, pattern, operation, permission } = codes;
     Ok(AclFilter {
         kind: code(kind, ResourceKind::from_code(kind), "the resource type")?,
         name: name.map(String::from),

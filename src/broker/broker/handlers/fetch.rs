@@ -116,8 +116,9 @@ pub(super) async fn handle(
 
     let targets = fetch_targets(&request, by_id);
     let forgotten = forgotten_partitions(&request, by_id);
-    let session = (request.session_id, request.session_epoch);
-    let fetch_context = match sessions.next_context(session, targets, &forgotten, clock.monotonic()) {
+    let now = clock.monotonic();
+    let fetch_context = match sessions.next_context(request.session_id, request.session_epoch, targets, &forgotten, now)
+    {
         Ok(fetch_context) => fetch_context,
         Err(code) => return ApiHandlerOutcome::Reply(FetchResponse { error_code: code, ..Default::default() }),
     };

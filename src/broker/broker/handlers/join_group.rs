@@ -23,7 +23,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<JoinGroupResponse> {
     let group_id = request.group_id.to_string();
     let member_id = request.member_id.to_string();
-    let join = to_coordinator(request, context.version, (context.client_id(), context.client_host()), Uuid::random());
+    let join = to_coordinator(request, context.version, context.client_id(), context.client_host(), Uuid::random());
 
     let pending =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));
@@ -35,7 +35,8 @@ pub(super) async fn handle(
 pub fn to_coordinator(
     request: JoinGroupRequest,
     version: i16,
-    (client_id, client_host): (String, String),
+    client_id: String,
+    client_host: String,
     fresh_id: Uuid,
 ) -> ClassicJoinRequest {
     let protocols = request.protocols.into_iter().map(|protocol| ClassicMemberProtocol {

@@ -104,7 +104,7 @@ async fn commit(
     };
 
     let commit = |shard: &mut strandline_coordinator::GroupCoordinatorShard, token, now| {
-        shard.commit_in_transaction(token, commit, (producer, guard), now)
+        shard.commit_in_transaction(token, commit, producer, guard, now)
     };
     groups.ask(&group_id, commit).await
 }

@@ -119,7 +119,8 @@ impl ShareCoordinatorShard {
         &mut self,
         token: TypedPendingRequestId<ShareStateChangeResult>,
         key: SharePartitionKey,
-        (state_epoch, start): (i32, Offset),
+        state_epoch: i32,
+        start: Offset,
         now: Timestamp,
     ) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();

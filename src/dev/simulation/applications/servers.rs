@@ -185,7 +185,7 @@ impl Simulation {
         let member_id = request.member_id.to_string();
         let fresh_id = self.fresh_id();
         let image = self.cluster.image.clone();
-        let join = join_group::to_coordinator(request, version, ("client".into(), "/client".into()), fresh_id);
+        let join = join_group::to_coordinator(request, version, "client".into(), "/client".into(), fresh_id);
         let pending = self.ask_groups(node, |groups, token, now| groups.join(token.into(), join, &image, now));
         map(pending, move |reply: Result<JoinGroupReply, _>| {
             join_group::to_client(reply.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code)), version)
@@ -233,8 +233,8 @@ impl Simulation {
         let member_id = request.member_id.clone();
         let fresh_id = self.fresh_id();
         let image = self.cluster.image.clone();
-        let client = ("client".into(), "/client".into());
-        let beat = consumer_group_heartbeat::to_coordinator(request, version, client, fresh_id);
+        let beat =
+            consumer_group_heartbeat::to_coordinator(request, version, "client".into(), "/client".into(), fresh_id);
         let topics = TopicResolver { image: &image, may_describe: &|_| true };
         let pending =
             self.ask_groups(node, |groups, token, now| groups.consumer_heartbeat(token.into(), &beat, topics, now));
@@ -557,7 +557,7 @@ impl Simulation {
 
         let pending: Later<Result<CommitOffsetsReply, ErrorCode>> = match guard {
             Ok(guard) => self.ask_groups(node, |groups, token, now| {
-                groups.commit_in_transaction(token.into(), commit, (producer, guard), now)
+                groups.commit_in_transaction(token.into(), commit, producer, guard, now)
             }),
             Err(ErrorCode::NETWORK_EXCEPTION) => ready(Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)),
             Err(code) => ready(Err(code)),

@@ -232,10 +232,9 @@ impl Simulation {
             topics: vec![TopicOffsetCommit { name: TOPIC.into(), topic_id: Uuid::ZERO, partitions: vec![partition] }],
         };
 
-        let commit = (producer, guard);
-        let mut reply = self
-            .cluster
-            .ask_groups(|groups, token, now| groups.commit_in_transaction(token.into(), request, commit, now))?;
+        let mut reply = self.cluster.ask_groups(|groups, token, now| {
+            groups.commit_in_transaction(token.into(), request, producer, guard, now)
+        })?;
         let reply: CommitOffsetsReply = reply.try_recv().unwrap().try_into().unwrap();
         match reply.topics[0].1[0].1 {
             ErrorCode::NONE => {

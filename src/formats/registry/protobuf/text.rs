@@ -167,7 +167,7 @@ impl Writer {
 
     fn message_body(&mut self, message: &Message) -> fmt::Result {
         self.options(&message.options)?;
-        self.reserved(&message.reserved, &message.reserved_names, ((1 << 29) - 1, "max"))?;
+        self.reserved(&message.reserved, &message.reserved_names, (1 << 29) - 1)?;
 
         let mut next = 0;
         let mut with_options = message.range_options.iter().peekable();
@@ -175,8 +175,7 @@ impl Writer {
             let with_shared_options = with_options.next_if(|(indexes, _)| indexes.start == next);
             let (end, options) = with_shared_options
                 .map_or((next + 1, String::new()), |(indexes, shared_options)| (indexes.end, inline(shared_options)));
-            let ranges =
-                message.extension_ranges[next..end].iter().map(|bounds| range(*bounds, ((1 << 29) - 1, "max")));
+            let ranges = message.extension_ranges[next..end].iter().map(|bounds| range(*bounds, (1 << 29) - 1));
             writeln!(self.line(), "extensions {}{options};", ranges.collect::<Vec<_>>().join(", "))?;
             next = end;
         }
@@ -257,7 +256,7 @@ impl Writer {
         writeln!(self.line(), "{label}{kind} {name} = {number}{options};")
     }
 
-    fn reserved(&mut self, ranges: &[(i32, i32)], names: &[String], max: (i32, &str)) -> fmt::Result {
+    fn reserved(&mut self, ranges: &[(i32, i32)], names: &[String], max: i32) -> fmt::Result {
         if !ranges.is_empty() {
             let ranges: Vec<String> = ranges.iter().map(|one| range(*one, max)).collect();
             writeln!(self.line(), "reserved {};", ranges.join(", "))?;
@@ -272,7 +271,7 @@ impl Writer {
     fn enum_type(&mut self, enum_def: &Enum) -> fmt::Result {
         self.open(&enum_def.doc, &format!("enum {}", enum_def.name))?;
         self.options(&enum_def.options)?;
-        self.reserved(&enum_def.reserved, &enum_def.reserved_names, (i32::MAX, "max"))?;
+        self.reserved(&enum_def.reserved, &enum_def.reserved_names, i32::MAX)?;
         for value in &enum_def.values {
             self.doc(&value.doc)?;
             writeln!(self.line(), "{} = {}{};", value.name, value.number, inline(&value.options))?;
@@ -320,10 +319,10 @@ impl Writer {
     }
 }
 
-fn range((first, last): (i32, i32), (max, word): (i32, &str)) -> String {
+fn range((first, last): (i32, i32), max: i32) -> String {
     match last {
         last if last == first => first.to_string(),
-        last if last == max => format!("{first} to {word}"),
+        last if last == max => format!("{first} to max"),
         last => format!("{first} to {last}"),
     }
 }

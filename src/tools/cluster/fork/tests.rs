@@ -42,7 +42,7 @@ async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
         settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
         return LocalCluster::alone(settings).await.unwrap();
     }
-    LocalCluster::start(&settings, brokers, ("127.0.0.1", 0), Path::new("/data")).await.unwrap()
+    LocalCluster::start(&settings, brokers, "127.0.0.1", 0, Path::new("/data")).await.unwrap()
 }
 
 fn connector() -> ConnectionFactory {

@@ -259,7 +259,7 @@ impl World {
         let request = self.commit_of("g", "", -1, "t", offset);
         let producer = ProducerIdAndEpoch { id: producer, epoch: 0 };
         let step =
-            self.shard.commit_in_transaction(token.into(), request, (producer, TxnVerificationGuard::Open), self.now);
+            self.shard.commit_in_transaction(token.into(), request, producer, TxnVerificationGuard::Open, self.now);
         self.take(step);
         match &self.replies[&token] {
             Reply::Commit(reply) => reply.topics[0].1[0].1,

@@ -80,7 +80,7 @@ fn offset_with_unreplicated_transactional_commit_does_not_expire() {
     let request = world.commit_of("g", "", -1, "t", 10);
     let producer = ProducerIdAndEpoch { id: 1, epoch: 0 };
     let step =
-        world.shard.commit_in_transaction(token.into(), request, (producer, TxnVerificationGuard::Open), world.now);
+        world.shard.commit_in_transaction(token.into(), request, producer, TxnVerificationGuard::Open, world.now);
     world.take(step);
     world.wait(2 * CHECK);
     world.replicate();

@@ -54,7 +54,7 @@ impl World {
     }
 
     fn initialize(&mut self, partition: i32, epoch: i32, start: Offset) -> Result<(), ErrorCode> {
-        let step = self.shard.initialize(PendingRequestId(0).into(), key(partition), (epoch, start), 0);
+        let step = self.shard.initialize(PendingRequestId(0).into(), key(partition), epoch, start, 0);
         self.follow(step);
         self.changed()
     }
