@@ -378,19 +378,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         debug_assert_eq!(self.timestamps.len(), rows, "every row has a timestamp slot");
 
         let mut problems = DecodeFailures::new(rows);
-        let mut key = self.key.take().map(ColumnBuilder::finish).transpose()?;
-        let mut value = self.value.take().map(ColumnBuilder::finish).transpose()?;
-        for (column, decoding, finished) in
-            [("key", self.scan_schema.key, &mut key), ("value", self.scan_schema.value, &mut value)]
-        {
-            let reason = || match decoding.width() {
-                Some(width) => format!("it must be {width} bytes long"),
-                None => "its bytes are not UTF-8".to_owned(),
-            };
-            let bad = finished.iter_mut().flat_map(|finished| finished.bad.drain(..));
-            let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
-            problems.note(column, decoding.name(), bad);
-        }
+        let (raw_key, value) = self.finish_key_and_value(&mut problems)?;
 
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
         let mut misfits = false;
@@ -443,8 +431,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         };
 
         let offsets = ScalarBuffer::from(std::mem::take(&mut self.offsets));
-        let key = keys.or(key.map(|key| key.array));
-        let value = value.map(|value| value.array);
+        let key = keys.or(raw_key);
         let arrays = self.output_columns(FinishedColumns { key, value, fields, header_values }, &offsets, &problems)?;
 
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
@@ -456,6 +443,28 @@ impl<'a> ArrowRowsBuilder<'a> {
         let partition_runs = self.partition_runs.iter().map(|(name, end)| (name.partition, *end)).collect();
         let positions = RowPositions { partition_runs, offsets };
         Ok(DecodedArrowRows { batch, failed, misfits, has_loose_values, notices, positions })
+    }
+
+    /// Returns the key and value columns that are read as bytes, text or numbers.
+    fn finish_key_and_value(
+        &mut self,
+        problems: &mut DecodeFailures,
+    ) -> Result<(Option<ArrayRef>, Option<ArrayRef>), ScanError> {
+        let mut key = self.key.take().map(ColumnBuilder::finish).transpose()?;
+        let mut value = self.value.take().map(ColumnBuilder::finish).transpose()?;
+        for (column, decoding, finished) in
+            [("key", self.scan_schema.key, &mut key), ("value", self.scan_schema.value, &mut value)]
+        {
+            let reason = || match decoding.width() {
+                Some(width) => format!("it must be {width} bytes long"),
+                None => "its bytes are not UTF-8".to_owned(),
+            };
+            let bad = finished.iter_mut().flat_map(|finished| finished.bad.drain(..));
+            let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
+            problems.note(column, decoding.name(), bad);
+        }
+
+        Ok((key.map(|key| key.array), value.map(|value| value.array)))
     }
 
     /// Returns the columns of the JSON values, and whether a value does not match its inferred type.

@@ -116,24 +116,14 @@ pub(super) async fn handle(
 
     let targets = fetch_targets(&request, by_id);
     let forgotten = forgotten_partitions(&request, by_id);
-    let now = clock.monotonic();
-    let fetch_context = match sessions.next_context(request.session_id, request.session_epoch, targets, &forgotten, now)
-    {
+    let next = sessions.next_context(request.session_id, request.session_epoch, targets, &forgotten, clock.monotonic());
+    let fetch_context = match next {
         Ok(fetch_context) => fetch_context,
         Err(code) => return ApiHandlerOutcome::Reply(FetchResponse { error_code: code, ..Default::default() }),
     };
 
-    let mut found = find_all(partitions, &fetch_context.targets).await;
-    if !context.allows_all() {
-        for (target, found) in fetch_context.targets.iter().zip(&mut found) {
-            if is_denied || (node < 0 && !may_read(metadata, context, &target.topic)) {
-                *found = Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
-            }
-        }
-    }
-    if node < 0 && !partitions.node.has_lease() {
-        reject_stale_reads(context, &fetch_context.targets, &mut found, request.isolation_level == 1);
-    }
+    let read_committed = request.isolation_level == 1;
+    let found = find_readable(partitions, context, &fetch_context.targets, node, is_denied, read_committed).await;
 
     turn.as_mut().await;
     let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
@@ -148,51 +138,81 @@ pub(super) async fn handle(
         sessions,
         reader,
         limit: (request.max_bytes.clamp(0, config.max_bytes) as usize).min(burst),
-        read_committed: request.isolation_level == 1,
+        read_committed,
         near: (!request.rack_id.is_empty()).then_some(&*request.rack_id),
         now: clock.monotonic(),
         skips_remote: false,
     };
 
-    // Take the versions before the read, so that a concurrent change is detected.
-    let versions = found.iter().map(|found| found.as_deref().map_or(0, Partition::commit_version)).collect();
-    let read = read_params.read_all(&fetch_context.targets, &found, std::iter::empty());
-    let mut fetch = ConsumerFetch {
-        read_params,
-        fetch_context: &fetch_context,
-        found,
-        versions,
-        is_watching: false,
-        waiter: PartitionWaiter::new(),
-        read,
-    };
+    let mut fetch = ConsumerFetch::start(read_params, &fetch_context, found);
+    wait_for_records(partitions, context, &request, &mut fetch).await;
+    ApiHandlerOutcome::Reply(charge_and_respond(context, fetch, quota))
+}
 
-    if !fetch_context.targets.is_empty() {
+/// Finds the partition of each target, and fails those that the sender may not read. `node` is negative for a consumer,
+/// and `is_denied` is whether a follower lacks ClusterAction.
+async fn find_readable(
+    partitions: &LocalPartitions,
+    context: &RequestContext,
+    targets: &[PartitionFetchTarget],
+    node: NodeId,
+    is_denied: bool,
+    read_committed: bool,
+) -> Vec<Result<Arc<Partition>, ErrorCode>> {
+    let mut found = find_all(partitions, targets).await;
+    if !context.allows_all() {
+        for (target, found) in targets.iter().zip(&mut found) {
+            if is_denied || (node < 0 && !may_read(&partitions.metadata, context, &target.topic)) {
+                *found = Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+            }
+        }
+    }
+    if node < 0 && !partitions.node.has_lease() {
+        reject_stale_reads(context, targets, &mut found, read_committed);
+    }
+    found
+}
+
+/// Long-polls for enough records, then reads those that exist only in the object store.
+async fn wait_for_records(
+    partitions: &LocalPartitions,
+    context: &RequestContext,
+    request: &FetchRequest,
+    fetch: &mut ConsumerFetch<'_>,
+) {
+    if !fetch.fetch_context.targets.is_empty() {
         // With a larger `min_bytes`, an early response could contain less data than the consumer asked to wait for.
         let may_yield = request.min_bytes <= 1;
         tokio::select! {
             biased;
-            () = long_poll::wait(partitions, &mut fetch, request.min_bytes, request.max_wait_ms) => {}
+            () = long_poll::wait(partitions, &mut *fetch, request.min_bytes, request.max_wait_ms) => {}
             () = context.connection.queued_lookups.wait_for_any(), if may_yield => {}
         }
     }
     if !fetch.read.remote.is_empty() {
-        remote::read(&mut fetch).await;
+        remote::read(fetch).await;
     }
+}
 
+/// Charges the records to the quotas and builds the response, which is empty if they exceed the consumer's `quota`.
+fn charge_and_respond(
+    context: &RequestContext,
+    fetch: ConsumerFetch<'_>,
+    quota: Option<ClientQuotaLimit>,
+) -> FetchResponse {
     if let Some(quota) = quota.filter(|_| fetch.read.bytes > 0)
         && let Err(pause) = context.allow_bytes(&quota, fetch.read.bytes)
     {
         context.mute(pause);
-        let session_id = sessions.withhold(&fetch_context);
-        return ApiHandlerOutcome::Reply(FetchResponse { session_id, ..Default::default() });
+        let session_id = fetch.read_params.sessions.withhold(fetch.fetch_context);
+        return FetchResponse { session_id, ..Default::default() };
     }
 
-    fetch.read.throttling.sent(partitions);
+    fetch.read.throttling.sent(fetch.read_params.partitions);
     if context.meter.is_some() {
         record_fetch_metrics(&fetch);
     }
-    ApiHandlerOutcome::Reply(respond(&fetch.read_params, context, &fetch_context, fetch.read))
+    respond(&fetch.read_params, context, fetch.fetch_context, fetch.read)
 }
 
 fn topic_key(name: &strandline_protocol::Str, id: strandline_common::ids::Uuid, by_id: bool) -> FetchTopicKey {
@@ -313,6 +333,28 @@ struct ConsumerFetch<'a> {
     is_watching: bool,
     waiter: Arc<PartitionWaiter>,
     read: FetchReadResults,
+}
+
+impl<'a> ConsumerFetch<'a> {
+    /// Reads every partition for the first time.
+    fn start(
+        read_params: FetchReadParams<'a>,
+        fetch_context: &'a FetchContext,
+        found: Vec<Result<Arc<Partition>, ErrorCode>>,
+    ) -> ConsumerFetch<'a> {
+        // Take the versions before the read, so that a concurrent change is detected.
+        let versions = found.iter().map(|found| found.as_deref().map_or(0, Partition::commit_version)).collect();
+        let read = read_params.read_all(&fetch_context.targets, &found, std::iter::empty());
+        ConsumerFetch {
+            read_params,
+            fetch_context,
+            found,
+            versions,
+            is_watching: false,
+            waiter: PartitionWaiter::new(),
+            read,
+        }
+    }
 }
 
 impl DelayedFetch for ConsumerFetch<'_> {

@@ -90,53 +90,18 @@ pub async fn framing(
         known.map_or(RowLayout::Object, |known| RowLayout::for_columns(known, columns))
     };
 
-    let mut is_loose = false;
-    let mut changes = Vec::new();
     let wider = |column: &&Field| {
         let root = known.filter(|_| settings.registers && !is_empty(column))?.root().value;
         Some((root, widened(&root["properties"][column.name()], column)?))
     };
     let wider: Vec<_> = columns.iter().map(wider).collect();
-    let is_first = |column: &&Field| known.is_none() && is_from_dicts(column) && is_inferred(column);
-    let depends_on_versions = wider.iter().any(Option::is_some) || columns.iter().any(is_first);
+    let depends_on_versions =
+        wider.iter().any(Option::is_some) || columns.iter().any(|column| is_first_inferred(column, known));
     let is_fixed = depends_on_versions && rejects_widening(registry, topic).await;
 
-    let described = columns.iter().zip(wider).map(|(column, wider)| {
-        let mut field = if is_fixed && is_first(column) { any(column) } else { described(column) };
-        if known.is_none() {
-            field.set_data_type(for_new_field(column, field.data_type().clone()));
-        }
-
-        if let Some((root, wider)) = wider.filter(|_| !is_fixed) {
-            changes.push((root, Some(column.name().clone()), wider));
-            return any(&field);
-        }
-
-        // The type of an all-null or inferred column is not reliable.
-        let is_vague = is_empty(column) || is_inferred(column);
-        let misfits = |known: &JsonSchema| {
-            let property = inner(&parts(known, known.root()), |part| &part["properties"][column.name()]);
-            property.is_some_and(|node| compare(known, node, &value_schema(&field), &mut Vec::new()) != Ok(true))
-        };
-        let is_any = is_vague && known.is_some_and(misfits);
-        is_loose |= is_any;
-        if is_any { any(&field) } else { field }
-    });
-    let described: Vec<Field> = described.collect();
-
-    let mut generated = match &described[..] {
-        [column] if top.is_alone() => value_schema(column),
-        _ if top == RowLayout::Either && !known.is_some_and(declares_value) => {
-            object(described.iter().filter(|column| column.name() != VALUE))
-        }
-        _ => object(described.iter()),
-    };
-    for column in columns.iter().filter(|column| is_inferred(column)) {
-        if let Some(property) = generated.get_mut("properties").and_then(|all| all.get_mut(column.name())) {
-            mark(property, 0);
-        }
-    }
-    let generated = with_header(&generated, title);
+    let mut changes = Vec::new();
+    let (described, is_loose) = describe_columns(columns, known, wider, is_fixed, &mut changes);
+    let generated = with_header(&row_schema(columns, &described, known, top), title);
     let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json)?;
 
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
@@ -177,6 +142,69 @@ pub async fn framing(
     let (definition, parsed) = next;
     let id = registry.register(&subject, &definition).await?;
     Ok(framing_for(id, Arc::new(parsed)))
+}
+
+/// Returns whether a column's type was inferred from dicts, and the subject has no `known` schema yet.
+fn is_first_inferred(column: &Field, known: Option<&JsonSchema>) -> bool {
+    known.is_none() && is_from_dicts(column) && is_inferred(column)
+}
+
+/// Returns the columns as the schema should describe them, and whether an unreliable type does not match `known`.
+///
+/// For each column that needs a wider property, `wider` contains the root schema and that property. These edits are
+/// added to `changes`, unless the subject rejects widening (`is_fixed`).
+fn describe_columns<'a>(
+    columns: &[&Field],
+    known: Option<&JsonSchema>,
+    wider: Vec<Option<(&'a Value, Value)>>,
+    is_fixed: bool,
+    changes: &mut Vec<Change<'a>>,
+) -> (Vec<Field>, bool) {
+    let mut fields = Vec::with_capacity(columns.len());
+    let mut is_loose = false;
+
+    for (column, wider) in columns.iter().zip(wider) {
+        let mut field = if is_fixed && is_first_inferred(column, known) { any(column) } else { described(column) };
+        if known.is_none() {
+            field.set_data_type(for_new_field(column, field.data_type().clone()));
+        }
+
+        if let Some((root, wider)) = wider.filter(|_| !is_fixed) {
+            changes.push((root, Some(column.name().clone()), wider));
+            fields.push(any(&field));
+            continue;
+        }
+
+        // The type of an all-null or inferred column is not reliable.
+        let is_vague = is_empty(column) || is_inferred(column);
+        let misfits = |known: &JsonSchema| {
+            let property = inner(&parts(known, known.root()), |part| &part["properties"][column.name()]);
+            property.is_some_and(|node| compare(known, node, &value_schema(&field), &mut Vec::new()) != Ok(true))
+        };
+        let is_any = is_vague && known.is_some_and(misfits);
+        is_loose |= is_any;
+        fields.push(if is_any { any(&field) } else { field });
+    }
+
+    (fields, is_loose)
+}
+
+/// Returns the schema of a row whose `columns` are `described` by [`describe_columns`].
+fn row_schema(columns: &[&Field], described: &[Field], known: Option<&JsonSchema>, top: RowLayout) -> Value {
+    let mut generated = match described {
+        [column] if top.is_alone() => value_schema(column),
+        _ if top == RowLayout::Either && !known.is_some_and(declares_value) => {
+            object(described.iter().filter(|column| column.name() != VALUE))
+        }
+        _ => object(described.iter()),
+    };
+
+    for column in columns.iter().filter(|column| is_inferred(column)) {
+        if let Some(property) = generated.get_mut("properties").and_then(|all| all.get_mut(column.name())) {
+            mark(property, 0);
+        }
+    }
+    generated
 }
 
 /// Returns `schema` with the `$schema` and `title` keywords of a top-level schema.
