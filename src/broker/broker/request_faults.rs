@@ -111,7 +111,7 @@ pub struct RequestFaults {
     faults: Mutex<Vec<RequestFault>>,
     /// One fault id for each request that has been counted, but on which the fault has not taken effect yet.
     in_progress: Mutex<Vec<u64>>,
-    news: watch::Sender<()>,
+    changed: watch::Sender<()>,
 }
 
 impl RequestFaults {
@@ -133,7 +133,7 @@ impl RequestFaults {
 
     /// Waits until a fault is exhausted and has taken effect. Returns `false` if it is removed first.
     pub async fn until_used(&self, id: u64) -> bool {
-        let mut changes = self.news.subscribe();
+        let mut changes = self.changed.subscribe();
         loop {
             match self.left(id) {
                 Some(Some(0)) if !self.in_progress.lock().contains(&id) => return true,
@@ -146,7 +146,7 @@ impl RequestFaults {
 
     /// Waits until a fault is removed.
     pub(super) async fn until_ended(&self, id: u64) {
-        let mut changes = self.news.subscribe();
+        let mut changes = self.changed.subscribe();
         while self.left(id).is_some() {
             // This cannot fail, because `self` owns the sender.
             drop(changes.changed().await);
@@ -255,7 +255,7 @@ impl RequestFaults {
         change(&mut faults);
         self.any.store(faults.iter().any(|fault| fault.left != Some(0)), Ordering::Relaxed);
         drop(faults);
-        self.news.send_replace(());
+        self.changed.send_replace(());
     }
 }
 

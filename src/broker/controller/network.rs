@@ -223,7 +223,7 @@ impl QuorumPeers {
 
     /// Sends a hello to all `nodes` concurrently, and returns the responses that arrive before the timeout.
     pub(super) async fn ask_all(&self, nodes: Vec<QuorumNode>) -> Vec<(QuorumNode, QuorumHelloResponse)> {
-        let ask = |node: QuorumNode| async move {
+        let query = |node: QuorumNode| async move {
             // Slow DNS must not make a running cluster look absent.
             self.network.wait_for_lookup(&node).await;
             let response = tokio::select! {
@@ -232,7 +232,7 @@ impl QuorumPeers {
             };
             response.map(|response| (node, response))
         };
-        join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
+        join_all(nodes.into_iter().map(query)).await.into_iter().flatten().collect()
     }
 
     /// Records a controller's address.

@@ -227,10 +227,10 @@ fn inter_node_listeners(values: &ConfigValues) -> Result<Vec<InterNodeListener>,
 
 /// Returns whether the cluster may have other nodes.
 fn has_others(values: &ConfigValues) -> Result<bool, String> {
-    let itself = rules::node_id(values);
+    let local_id = rules::node_id(values);
     let voters = listener::voters(values)?;
     let is_alone = listener::names_itself_alone(values)?.is_some();
-    Ok(voters.iter().any(|(id, ..)| *id != itself) || !listener::bootstrap_servers(values)?.is_empty() && !is_alone)
+    Ok(voters.iter().any(|(id, ..)| *id != local_id) || !listener::bootstrap_servers(values)?.is_empty() && !is_alone)
 }
 
 /// Returns the host at which other nodes reach this node's listener, or an empty string if it is unknown.

@@ -160,7 +160,7 @@ impl Inner {
     /// lock.
     pub(crate) async fn claim(&self) -> MutexGuard<'_, Reader> {
         let _claim = Claim::new(&self.claims);
-        let ask = async {
+        let request = async {
             self.wanted.notify_one();
             std::future::pending().await
         };
@@ -169,7 +169,7 @@ impl Inner {
             // reacquires it.
             biased;
             reader = self.reader.lock() => reader,
-            reader = ask => reader,
+            reader = request => reader,
         }
     }
 

@@ -152,8 +152,9 @@ impl ShareStatePersister {
         start: Offset,
     ) -> Result<(), ErrorCode> {
         let index = state_partition_for(&self.metadata, &key)?;
-        let ask = |shard: &mut ShareCoordinatorShard, token, now| shard.initialize(token, key, state_epoch, start, now);
-        self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
+        let operation =
+            |shard: &mut ShareCoordinatorShard, token, now| shard.initialize(token, key, state_epoch, start, now);
+        self.runtime.ask(index, operation).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
     /// Reads a share partition's state for the partition leader, and fences leaders of earlier epochs.
@@ -240,8 +241,9 @@ impl ShareStatePersister {
         update: ShareUpdate,
     ) -> Result<(), ErrorCode> {
         let index = state_partition_for(&self.metadata, &key)?;
-        let ask = |shard: &mut ShareCoordinatorShard, token, now| shard.change(token, key, state_epoch, update, now);
-        self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
+        let operation =
+            |shard: &mut ShareCoordinatorShard, token, now| shard.change(token, key, state_epoch, update, now);
+        self.runtime.ask(index, operation).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
     /// Deletes a share partition's state.

@@ -18,7 +18,7 @@ pub(crate) trait DelayedFetchProgress {
     /// Returns whether the response must be sent immediately, regardless of its size.
     fn is_due(&self) -> bool;
     /// Returns whether a follower needs a new high watermark or log start offset.
-    fn has_news(&self) -> bool;
+    fn has_update(&self) -> bool;
     /// Returns the throttling state, which tracks records withheld by a quota.
     fn throttling(&self) -> &FetchThrottle;
 }
@@ -54,7 +54,7 @@ pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFe
     let mut is_wait_short = max_wait <= OFFSET_UPDATE_WAIT;
 
     while !is_enough(poll.found()) && !poll.is_overtaken() {
-        if poll.found().has_news() && !is_wait_short {
+        if poll.found().has_update() && !is_wait_short {
             timeout = partitions.node.socket_clock.sleep(OFFSET_UPDATE_WAIT);
             is_wait_short = true;
         }

@@ -437,7 +437,7 @@ impl DelayedFetchProgress for FetchReadResults {
         self.due
     }
 
-    fn has_news(&self) -> bool {
+    fn has_update(&self) -> bool {
         self.has_updates
     }
 

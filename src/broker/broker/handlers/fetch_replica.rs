@@ -134,7 +134,7 @@ impl long_poll::DelayedFetchProgress for FollowerReadResults {
         self.is_due
     }
 
-    fn has_news(&self) -> bool {
+    fn has_update(&self) -> bool {
         self.has_updates
     }
 

@@ -140,9 +140,9 @@ mod tests {
     fn alter_scram_returns_a_separate_result_per_user() {
         let mut image = MetadataImage::default();
         let twice = [set("twice", 1, 4096), set("twice", 2, 4096)];
-        let wrong =
+        let invalid =
             [set("", 1, 4096), set("few", 1, 4095), set("many", 1, 16_385), set("odd", 3, 4096), delete("gone")];
-        let changes = twice.into_iter().chain(wrong).chain([set("app", 1, 8192)]).collect();
+        let changes = twice.into_iter().chain(invalid).chain([set("app", 1, 8192)]).collect();
         let (results, records) = alter_scram(&image, changes);
         let expected = [
             ("twice", ErrorCode::DUPLICATE_RESOURCE),

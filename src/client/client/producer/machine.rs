@@ -87,7 +87,7 @@ impl ProducerStateMachine {
     }
 
     /// Takes the output accumulated since the last call.
-    pub fn take_news(&mut self) -> ProducerStateMachineOutput {
+    pub fn take_output(&mut self) -> ProducerStateMachineOutput {
         std::mem::take(&mut self.output)
     }
 

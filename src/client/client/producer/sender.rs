@@ -333,7 +333,7 @@ impl ProducerSender {
     }
 
     fn handle_machine_output(&mut self) {
-        let output = self.machine.take_news();
+        let output = self.machine.take_output();
         self.refreshing.is_needed |= output.wants_metadata;
         for topic in output.wants_limits {
             let size = batch_size::largest_joined(self.network.clone(), self.config.clone(), topic.clone());

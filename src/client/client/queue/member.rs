@@ -35,7 +35,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
         let mut member = ShareMembership::default();
         let mut failures = 0;
         while let Some(inner) = Weak::upgrade(&weak) {
-            let mut news = inner.news.subscribe();
+            let mut revisions = inner.revision.subscribe();
             if inner.state.lock().is_over() {
                 // Wait for the readers' final acknowledgements first, because a broker releases the records of a member
                 // that has left.
@@ -66,7 +66,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
             drop(inner);
 
             let sleep = network.connector().clock.sleep(delay);
-            if !wait_for_next_step(sleep, &weak, &mut news, &member, failures > 0).await {
+            if !wait_for_next_step(sleep, &weak, &mut revisions, &member, failures > 0).await {
                 return;
             }
         }
@@ -78,7 +78,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
 async fn wait_for_next_step(
     sleep: impl Future<Output = ()>,
     weak: &Weak<ShareConsumerInner>,
-    news: &mut watch::Receiver<u64>,
+    revisions: &mut watch::Receiver<u64>,
     member: &ShareMembership,
     is_backing_off: bool,
 ) -> bool {
@@ -86,7 +86,7 @@ async fn wait_for_next_step(
     loop {
         let changed = tokio::select! {
             () = &mut sleep => return true,
-            changed = news.changed() => changed,
+            changed = revisions.changed() => changed,
         };
         // An error means that the queue was dropped.
         let Some(inner) = weak.upgrade().filter(|_| changed.is_ok()) else { return false };

@@ -167,7 +167,7 @@ struct ShareConsumerInner {
     /// Whether the member has closed its sessions and left its group. Also set after a panic, so that `close` returns.
     has_left: watch::Sender<bool>,
     /// Incremented to wake the reader and heartbeat tasks after a state change.
-    news: watch::Sender<u64>,
+    revision: watch::Sender<u64>,
 }
 
 /// Counts a caller as waiting for a job until the guard is dropped.
@@ -197,7 +197,7 @@ impl ShareConsumer {
             arrived: Notify::new(),
             confirmed: Notify::new(),
             has_left: watch::Sender::new(false),
-            news: watch::Sender::new(0),
+            revision: watch::Sender::new(0),
         };
         let inner = Arc::new(inner);
 
@@ -425,7 +425,7 @@ impl ShareConsumer {
 impl ShareConsumerInner {
     /// Wakes the reader and heartbeat tasks.
     fn wake_tasks(&self) {
-        self.news.send_modify(|news| *news = news.wrapping_add(1));
+        self.revision.send_modify(|revision| *revision = revision.wrapping_add(1));
     }
 
     /// Fails the queue permanently.

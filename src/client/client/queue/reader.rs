@@ -210,13 +210,13 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
         session: ShareSession::new(&inner.config.group_id, &inner.member_id),
         connection,
     };
-    let mut news = inner.news.subscribe();
+    let mut revisions = inner.revision.subscribe();
     drop(inner);
 
     let mut partition_cache = ShareFetchPartitionCache::default();
     loop {
         let Some(inner) = weak.upgrade() else { return Ok(()) };
-        news.borrow_and_update();
+        revisions.borrow_and_update();
         let now = network.connector().clock.monotonic();
 
         let partitions = partition_cache.update(&inner, node);
@@ -253,7 +253,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
                 }
             }
             // An error means that the queue was dropped.
-            changed = news.changed() => if changed.is_err() { return Ok(()) },
+            changed = revisions.changed() => if changed.is_err() { return Ok(()) },
             () = sleep(&network, due.map(|due| due.saturating_sub(now))) => {}
         }
     }

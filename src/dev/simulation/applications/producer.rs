@@ -158,7 +158,7 @@ impl Simulation {
         let identity = machine.identity_request(now);
         let call = machine.transaction_call(now);
         let wake_at = machine.wake_at(now);
-        let wants_metadata = machine.take_news().wants_metadata;
+        let wants_metadata = machine.take_output().wants_metadata;
 
         let mut calls = std::mem::take(&mut producer.calls);
         for (mut result, then) in std::mem::take(&mut calls) {

@@ -330,10 +330,10 @@ fn proxy(keys: &Keys<'_>) -> Result<Option<HttpProxy>, SecurityConfigError> {
         given("proxy.host").map(|host| format!("http://{host}:{}", given("proxy.port").unwrap_or("80")));
     let Some(text) = given("proxy").map(str::to_owned).or(from_host_and_port) else { return Ok(None) };
     let (plain, user) = without_user(&text);
-    let wrong =
+    let invalid_value =
         || SecurityConfigError("the schema registry proxy must be http://HOST:PORT or https://HOST:PORT".to_owned());
     let authorization = user.map(|user| Secret::new(format!("Basic {}", STANDARD.encode(user))));
-    Ok(Some(HttpProxy { url: HttpUrl::parse(&plain).ok_or_else(wrong)?, authorization }))
+    Ok(Some(HttpProxy { url: HttpUrl::parse(&plain).ok_or_else(invalid_value)?, authorization }))
 }
 
 /// Returns the OAuth token endpoint, if OAuth is configured.
@@ -341,13 +341,13 @@ fn issuer(keys: &Keys<'_>, notices: &mut Vec<String>) -> Result<Option<HttpUrl>,
     match keys.get("bearer.auth.credentials.source").copied() {
         Some("OAUTHBEARER") => {
             let text = for_oauth(keys, "issuer.endpoint.url")?;
-            let wrong = || {
+            let invalid_value = || {
                 SecurityConfigError(format!(
                     "bearer.auth.issuer.endpoint.url is {:?}: it must be a URL",
                     redact_url(text)
                 ))
             };
-            return HttpUrl::parse(text).map(Some).ok_or_else(wrong);
+            return HttpUrl::parse(text).map(Some).ok_or_else(invalid_value);
         }
         None | Some("STATIC_TOKEN") if keys.contains_key("bearer.auth.issuer.endpoint.url") => notices.push(
             "bearer.auth.issuer.endpoint.url has no effect: bearer.auth.credentials.source must be OAUTHBEARER"
