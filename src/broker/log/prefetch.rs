@@ -46,17 +46,23 @@ struct PrefetcherState {
 }
 
 impl Prefetcher {
-    /// Reports a read that is about to start. `following` lists the files after the one that is read.
+    /// Reports a read that is about to start, and returns whether its reader has missed the page cache, in this read or
+    /// an earlier one. `following` lists the files after the one that is read.
     pub(crate) fn report(
         self: &Arc<Self>,
         read: ReportedRead<PrefetchedFile>,
         following: impl Iterator<Item = StreamFile<PrefetchedFile>>,
-    ) {
-        let Some(mut state) = self.state.try_lock_for(LOCK_TIMEOUT) else { return };
-        if !state.streams.report(read, following) {
-            return;
-        }
+    ) -> bool {
+        let Some(mut state) = self.state.try_lock_for(LOCK_TIMEOUT) else { return read.is_cache_miss };
 
+        let is_cold = state.streams.report(read, following);
+        if is_cold && state.streams.has_pending_chunks() {
+            self.wake_threads(state);
+        }
+        is_cold
+    }
+
+    fn wake_threads(self: &Arc<Self>, mut state: MutexGuard<'_, PrefetcherState>) {
         let missing_threads = THREADS - state.threads;
         let has_waiting_threads = state.waiting_threads > 0;
         state.threads = THREADS;

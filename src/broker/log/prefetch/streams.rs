@@ -178,8 +178,8 @@ impl<F> Default for PrefetchStreams<F> {
 }
 
 impl<F: Clone> PrefetchStreams<F> {
-    /// Plans the chunks for a read, and returns whether it has any. `following` lists the files after the one that is
-    /// read.
+    /// Plans the chunks for a read, and returns whether the read belongs to a stream. `following` lists the files after
+    /// the one that is read.
     pub(super) fn report(&mut self, read: ReportedRead<F>, following: impl Iterator<Item = StreamFile<F>>) -> bool {
         let ReportedRead { file, bytes, is_cache_miss, reads_every_byte, remaining_bytes } = read;
         let mut stream = match self.take_continued(file.id, bytes.start) {
@@ -214,7 +214,6 @@ impl<F: Clone> PrefetchStreams<F> {
             stream.consumed += len;
         }
 
-        let has_chunks = !stream.pending.is_empty();
         self.latest_read += 1;
         self.insert(self.latest_read, stream);
         if let Some(expired) = self.latest_read.checked_sub(MAX_IDLE_READS) {
@@ -222,7 +221,7 @@ impl<F: Clone> PrefetchStreams<F> {
         }
 
         debug_assert!(self.window_bytes <= BUDGET_BYTES, "the windows fit into the budget");
-        has_chunks
+        true
     }
 
     /// Returns the chunk that a reader needs soonest.
@@ -239,7 +238,6 @@ impl<F: Clone> PrefetchStreams<F> {
         chunk
     }
 
-    #[cfg(test)]
     pub(super) fn has_pending_chunks(&self) -> bool {
         !self.by_lead.is_empty()
     }

@@ -1,8 +1,11 @@
 //! Reports a segment's reads to the prefetcher.
 
+use std::hint::black_box;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+
+use strandline_common::blocking::in_place;
 
 use super::{BatchInfo, Segment, SegmentReadParams};
 use crate::prefetch::{CHUNK_BYTES, PrefetchedFile, ReportedRead, StreamFile};
@@ -13,13 +16,25 @@ const FAULT_AROUND_BYTES: u64 = 64 << 10;
 const PASS_STEP_BYTES: u64 = 4 << 20;
 
 impl Segment {
-    /// Reports a read of `bytes`, whose first batch is `first`.
-    pub(super) fn report_read(&self, bytes: Range<u64>, first: &BatchInfo, params: &SegmentReadParams<'_>) {
+    /// Loads the page at `position` if it is not cached. Meanwhile, the thread's async tasks move to another thread.
+    pub(super) fn fault_in_page(&self, position: u64) -> io::Result<()> {
+        let is_recent = self.size().saturating_sub(position) <= FAULT_AROUND_BYTES;
+        if is_recent || self.map_published(position + 1)?.is_cached(position) {
+            return Ok(());
+        }
+
+        let byte = self.sparse_slice(position, position + 1, 1)?;
+        in_place(|| black_box(byte.first().copied()));
+        Ok(())
+    }
+
+    /// Reports a read of `bytes`, whose first batch is `first`. Returns whether the read may wait for the disk.
+    pub(super) fn report_read(&self, bytes: Range<u64>, first: &BatchInfo, params: &SegmentReadParams<'_>) -> bool {
         let offset_count = first.last_offset.abs_diff(first.base_offset) + 1;
         let record_bytes = (first.size as u64).div_ceil(offset_count);
         // Without CRC checks, a reader may never access the pages within large records.
         if !params.check_crcs && record_bytes > FAULT_AROUND_BYTES {
-            return;
+            return false;
         }
 
         // The first batch's record size estimates where the reader stops.
@@ -27,27 +42,33 @@ impl Segment {
         let remaining_bytes = wanted_offsets.saturating_mul(record_bytes).saturating_sub(bytes.end - bytes.start);
 
         let wanted_segments = params.following.partition_point(|next| next.base_offset < params.prefetch_end);
-        self.report(bytes, params.check_crcs, remaining_bytes, &params.following[..wanted_segments]);
+        self.report(bytes, params.check_crcs, remaining_bytes, &params.following[..wanted_segments])
     }
 
-    fn report(&self, bytes: Range<u64>, reads_every_byte: bool, remaining_bytes: u64, following: &[Arc<Segment>]) {
+    fn report(
+        &self,
+        bytes: Range<u64>,
+        reads_every_byte: bool,
+        remaining_bytes: u64,
+        following: &[Arc<Segment>],
+    ) -> bool {
         // A reader that has caught up pays nothing.
         let size = self.size();
         if following.is_empty() && size.saturating_sub(bytes.start) <= FAULT_AROUND_BYTES {
-            return;
+            return false;
         }
 
         // Finding the first batch has loaded the pages around it, and opening the segment has loaded its last pages.
         // Probing the middle avoids both.
         let probed_end = bytes.end.max(bytes.start + CHUNK_BYTES).min(size);
         // If the file cannot be mapped, the read itself reports that.
-        let Ok(map) = self.map_published(probed_end) else { return };
+        let Ok(map) = self.map_published(probed_end) else { return false };
         let is_cache_miss = !map.is_cached(bytes.start.midpoint(probed_end));
 
         let file = self.stream_file(size);
         let read = ReportedRead { file, bytes, is_cache_miss, reads_every_byte, remaining_bytes };
         let following = following.iter().map(|segment| segment.stream_file(segment.size()));
-        self.file_cache.prefetcher().report(read, following);
+        self.file_cache.prefetcher().report(read, following)
     }
 
     fn stream_file(&self, len: u64) -> StreamFile<PrefetchedFile> {

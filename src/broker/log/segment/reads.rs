@@ -74,11 +74,12 @@ impl Segment {
         let now = self.file_cache.integrity().now();
         let needs_crc_at = |position: u64| params.check_crcs && !state.trusted.contains(position, now);
         let slice_end = limit.max(first.end()).min(intact.bytes.end);
-        self.report_read(start..slice_end, &first, &params);
+        let is_cold = self.report_read(start..slice_end, &first, &params);
 
         let mut bytes = self.slice(start, slice_end)?;
-        #[cfg(target_os = "linux")]
-        if needs_crc_at(start) {
+        // Even trusted batches have their headers read, which must not block a network thread.
+        if needs_crc_at(start) || (is_cold && params.check_crcs) {
+            #[cfg(target_os = "linux")]
             crate::fs::sendfile::fault_in(&bytes);
         }
 
@@ -167,6 +168,8 @@ impl Segment {
 
         let entry = self.entry_before(offset)?.filter(|entry| intact.bytes.contains(&entry.position.into()));
         let start = entry.map_or(intact.bytes.start as u32, |entry| entry.position);
+        self.fault_in_page(start.into())?;
+
         let mut next_offset = intact.first_offset;
         let mut result = Ok(None);
 
