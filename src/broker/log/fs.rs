@@ -28,6 +28,8 @@ mod read_only;
 mod real;
 mod resident;
 pub mod sendfile;
+#[cfg(test)]
+pub(crate) mod slow_disk;
 #[cfg(any(test, feature = "test-util"))]
 pub mod strict;
 mod uncached;

@@ -285,15 +285,16 @@ def test_async_admin_operations_are_awaitable(cluster: sl.Cluster, run: Run[Any]
 
 
 def test_blocking_and_async_classes_have_the_same_methods() -> None:
-    # These methods only raise an error that suggests the equivalent of the confluent-kafka call.
-    advice = {sl.Producer: {"poll", "produce", "init_transactions"}}
+    # These methods only raise an error that suggests the equivalent of a confluent-kafka or aiokafka call.
+    advice = {sl.Producer: {"poll", "produce", "init_transactions"}, sl.AsyncConsumer: {"consume", "getmany"}}
     for sync_class, async_class in (
         (sl.Producer, sl.AsyncProducer),
         (sl.Consumer, sl.AsyncConsumer),
         (sl.Admin, sl.AsyncAdmin),
     ):
         names = {name for name in vars(sync_class) if not name.startswith("_")} - advice.get(sync_class, set())
-        assert names == {name for name in vars(async_class) if not name.startswith("_")}
+        async_names = {name for name in vars(async_class) if not name.startswith("_")} - advice.get(async_class, set())
+        assert names == async_names
         for name in names:
             options = [
                 inspect.signature(getattr(client_class, name)).parameters for client_class in (sync_class, async_class)

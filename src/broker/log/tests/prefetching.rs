@@ -1,162 +1,17 @@
 //! Counts the bytes that each kind of reader loads from a disk with a simulated page cache.
 
-use std::collections::BTreeSet;
-use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
-
 use super::*;
-use crate::fs::memory::MemoryFs;
-use crate::fs::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, VolumeSpace};
+use crate::fs::slow_disk::{PAGE_BYTES, PageCache, SlowDisk};
 use crate::prefetch::THREADS;
 use crate::{LogReader, LogScrubber};
 
 const MIB: u64 = 1 << 20;
-const PAGE_BYTES: u64 = 4 << 10;
 const RECORD_BYTES: usize = 50_000;
 const RECORD_COUNT: Offset = 400;
 const SEGMENT_BYTES: u64 = 6 * MIB;
-
-/// What has been loaded since the cache was last emptied.
-#[derive(Debug, Default)]
-struct PageCache {
-    pages: BTreeSet<(Arc<Path>, u64)>,
-    /// The bytes that readers loaded, and so had to wait for.
-    faulted: u64,
-    /// The total size of the prefetch requests, whether or not their pages were cached.
-    prefetched: u64,
-    requests_started: usize,
-}
-
-impl PageCache {
-    /// Caches a range, and returns how many bytes were missing.
-    fn load(&mut self, path: &Arc<Path>, bytes: Range<u64>) -> u64 {
-        let pages = bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES);
-        pages.filter(|page| self.pages.insert((path.clone(), *page))).count() as u64 * PAGE_BYTES
-    }
-
-    fn loaded(&self) -> u64 {
-        self.pages.len() as u64 * PAGE_BYTES
-    }
-}
-
-/// A file system whose segment files are read through a [`PageCache`].
-#[derive(Debug, Clone, Default)]
-struct SlowDisk {
-    under: MemoryFs,
-    cache: Arc<Mutex<PageCache>>,
-    /// Prefetch requests hang while this is locked for writing.
-    stall: Arc<RwLock<()>>,
-}
-
-macro_rules! forward {
-    ($($name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {
-        $(fn $name(&self, $($argument: $kind),*) -> io::Result<$result> { self.under.$name($($argument),*) })*
-    };
-}
-
-impl FileSystem for SlowDisk {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let under = self.under.open(path, mode)?;
-        if path.extension().is_none_or(|extension| extension != "log") {
-            return Ok(under);
-        }
-        Ok(Arc::new(SlowFile { under, path: path.into(), disk: self.clone() }))
-    }
-
-    forward! {
-        list(dir: &Path) -> Vec<DirEntry>;
-        stat(path: &Path) -> Option<FileStat>;
-        create_dir_all(dir: &Path) -> ();
-        rename(from: &Path, to: &Path) -> ();
-        reflink(file: &Path, name: &Path) -> ();
-        link(file: &Path, name: &Path) -> ();
-        remove_file(path: &Path) -> ();
-        remove_dir_all(dir: &Path) -> ();
-        sync_dir(dir: &Path) -> ();
-        volume(dir: &Path) -> VolumeSpace;
-        lock(path: &Path) -> Box<dyn FileLock>;
-        lock_holder(path: &Path) -> Option<String>;
-    }
-}
-
-#[derive(Debug, Clone)]
-struct SlowFile {
-    under: Arc<dyn File>,
-    path: Arc<Path>,
-    disk: SlowDisk,
-}
-
-impl SlowFile {
-    fn fault_in(&self, start: u64, len: usize) {
-        let mut cache = self.disk.cache.lock();
-        cache.faulted += cache.load(&self.path, start..start + len as u64);
-    }
-}
-
-impl File for SlowFile {
-    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = self.under.read_at(position, buffer)?;
-        self.fault_in(position, len);
-        Ok(len)
-    }
-
-    fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
-        self.disk.cache.lock().requests_started += 1;
-        drop(self.disk.stall.read());
-
-        let mut cache = self.disk.cache.lock();
-        cache.prefetched += bytes.end - bytes.start;
-        cache.load(&self.path, bytes);
-        Ok(())
-    }
-
-    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        Ok(Arc::new(SlowMap { under: self.under.map(len)?, file: self.clone() }))
-    }
-
-    forward! {
-        write_at(position: u64, parts: &mut [IoSlice<'_>]) -> ();
-        len() -> u64;
-        set_len(len: u64) -> ();
-        sync() -> ();
-    }
-}
-
-#[derive(Debug)]
-struct SlowMap {
-    under: Arc<dyn MappedFile>,
-    file: SlowFile,
-}
-
-#[allow(unsafe_code)]
-impl MappedFile for SlowMap {
-    fn len(&self) -> u64 {
-        self.under.len()
-    }
-
-    fn is_cached(&self, position: u64) -> bool {
-        self.file.disk.cache.lock().pages.contains(&(self.file.path.clone(), position / PAGE_BYTES))
-    }
-
-    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
-    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        // A slice of a whole segment is accessed gradually, which this map cannot observe.
-        if len as u64 <= 4 * MIB {
-            self.file.fault_in(start, len);
-        }
-        unsafe { self.under.slice(start, len) }
-    }
-
-    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
-    unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        self.file.fault_in(start, len.min(PAGE_BYTES as usize));
-        unsafe { self.under.slice(start, len) }
-    }
-}
 
 /// A log of several segments, none of which is cached. Record `n` has the timestamp `NOW + n`.
 struct ColdLog {

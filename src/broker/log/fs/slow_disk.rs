@@ -1,0 +1,154 @@
+//! A disk with a simulated page cache, for tests that count the bytes that readers and the prefetcher load.
+
+use std::collections::BTreeSet;
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+
+use super::memory::MemoryFs;
+use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, VolumeSpace};
+
+pub(crate) const PAGE_BYTES: u64 = 4 << 10;
+/// A longer slice, such as a whole segment, is accessed gradually, which a map cannot observe.
+const MAX_FAULTED_SLICE_BYTES: usize = 4 << 20;
+
+/// What has been loaded since the cache was last emptied.
+#[derive(Debug, Default)]
+pub(crate) struct PageCache {
+    pages: BTreeSet<(Arc<Path>, u64)>,
+    /// The bytes that readers loaded, and so had to wait for.
+    pub(crate) faulted: u64,
+    /// The total size of the prefetch requests, whether or not their pages were cached.
+    pub(crate) prefetched: u64,
+    pub(crate) requests_started: usize,
+}
+
+impl PageCache {
+    /// Caches a range, and returns how many bytes were missing.
+    pub(crate) fn load(&mut self, path: &Arc<Path>, bytes: Range<u64>) -> u64 {
+        let pages = bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES);
+        pages.filter(|page| self.pages.insert((path.clone(), *page))).count() as u64 * PAGE_BYTES
+    }
+
+    pub(crate) fn loaded(&self) -> u64 {
+        self.pages.len() as u64 * PAGE_BYTES
+    }
+}
+
+/// A file system whose segment files are read through a [`PageCache`].
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SlowDisk {
+    under: MemoryFs,
+    pub(crate) cache: Arc<Mutex<PageCache>>,
+    /// Prefetch requests hang while this is locked for writing.
+    pub(crate) stall: Arc<RwLock<()>>,
+}
+
+macro_rules! forward {
+    ($($name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {
+        $(fn $name(&self, $($argument: $kind),*) -> io::Result<$result> { self.under.$name($($argument),*) })*
+    };
+}
+
+impl FileSystem for SlowDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        let under = self.under.open(path, mode)?;
+        if path.extension().is_none_or(|extension| extension != "log") {
+            return Ok(under);
+        }
+        Ok(Arc::new(SlowFile { under, path: path.into(), disk: self.clone() }))
+    }
+
+    forward! {
+        list(dir: &Path) -> Vec<DirEntry>;
+        stat(path: &Path) -> Option<FileStat>;
+        create_dir_all(dir: &Path) -> ();
+        rename(from: &Path, to: &Path) -> ();
+        reflink(file: &Path, name: &Path) -> ();
+        link(file: &Path, name: &Path) -> ();
+        remove_file(path: &Path) -> ();
+        remove_dir_all(dir: &Path) -> ();
+        sync_dir(dir: &Path) -> ();
+        volume(dir: &Path) -> VolumeSpace;
+        lock(path: &Path) -> Box<dyn FileLock>;
+        lock_holder(path: &Path) -> Option<String>;
+    }
+}
+
+#[derive(Debug, Clone)]
+struct SlowFile {
+    under: Arc<dyn File>,
+    path: Arc<Path>,
+    disk: SlowDisk,
+}
+
+impl SlowFile {
+    fn fault_in(&self, start: u64, len: usize) {
+        let mut cache = self.disk.cache.lock();
+        cache.faulted += cache.load(&self.path, start..start + len as u64);
+    }
+}
+
+impl File for SlowFile {
+    fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.under.read_at(position, buffer)?;
+        self.fault_in(position, len);
+        Ok(len)
+    }
+
+    fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
+        self.disk.cache.lock().requests_started += 1;
+        drop(self.disk.stall.read());
+
+        let mut cache = self.disk.cache.lock();
+        cache.prefetched += bytes.end - bytes.start;
+        cache.load(&self.path, bytes);
+        Ok(())
+    }
+
+    fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
+        Ok(Arc::new(SlowMap { under: self.under.map(len)?, file: self.clone() }))
+    }
+
+    forward! {
+        write_at(position: u64, parts: &mut [IoSlice<'_>]) -> ();
+        len() -> u64;
+        set_len(len: u64) -> ();
+        sync() -> ();
+    }
+}
+
+#[derive(Debug)]
+struct SlowMap {
+    under: Arc<dyn MappedFile>,
+    file: SlowFile,
+}
+
+#[allow(unsafe_code)]
+impl MappedFile for SlowMap {
+    fn len(&self) -> u64 {
+        self.under.len()
+    }
+
+    fn is_cached(&self, position: u64) -> bool {
+        self.file.disk.cache.lock().pages.contains(&(self.file.path.clone(), position / PAGE_BYTES))
+    }
+
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
+    unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        if len <= MAX_FAULTED_SLICE_BYTES {
+            self.file.fault_in(start, len);
+        }
+        unsafe { self.under.slice(start, len) }
+    }
+
+    // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
+    unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
+        self.file.fault_in(start, len.min(PAGE_BYTES as usize));
+        unsafe { self.under.slice(start, len) }
+    }
+}
