@@ -92,7 +92,6 @@ const UNSAFE: &[&str] = &[
     "src/broker/bucket/fs.rs",
     "src/broker/bucket/tests/small_disk.rs",
     "src/broker/log/fs",
-    "src/broker/log/recovery.rs",
     "src/broker/log/segment.rs",
     "src/broker/log/tests/windows.rs",
     "src/broker/server/low_watermark.rs",

@@ -220,8 +220,8 @@ class Processor(Runner[Message]):
 
         # The consumer keeps these partitions until its next poll, and would commit their positions if closed before
         # then.
-        positions = {name: offset for name, offset in self.ledger.positions().items() if name in names}
-        self.consumer._rewind(positions)
+        positions = self.ledger.positions()
+        self.consumer._rewind({name: offset for name, offset in positions.items() if name in names})
         try:
             if change == "revoked" and (error := await self._commit()):
                 LOG.warning(
