@@ -3,6 +3,8 @@
 # sets the variables. "Test tiers" in docs/development/development.md explains which tests each suite selects.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# The tests must not inherit these names. For example, deltalake reads TIMEOUT as a storage option.
+export -n VENV BIN LOCKED FAST_RUSTC JOBS TIMEOUT BUDGET RUST_BUDGET
 
 RUST_LOG_FILE=$CARGO_TARGET_DIR/test-rust.log
 INTEGRATION_LOG_FILE=$CARGO_TARGET_DIR/test-rust-integration.log
