@@ -8,6 +8,7 @@ import strandline as sl
 from support.duckdb_iceberg import duckdb
 from support.seaweed import Seaweed, as_config
 from support.store_proxy import store_proxy
+from support.waiting import until
 
 
 def test_query_engines_and_external_catalog_match_a_scan(s3: Seaweed) -> None:
@@ -54,6 +55,9 @@ def test_query_engines_and_external_catalog_match_a_scan(s3: Seaweed) -> None:
             assert rows["carrier"].null_count == 100
             bad = "topics.flights~dlq" if catalog is own else "topics.flights_dlq"
             assert catalog.load_table(bad).scan().to_arrow().num_rows == 100
+
+        # DuckDB rejects a table whose commits lie in the future, and the manual clock may be ahead.
+        until("the system clock passes the cluster's", lambda: dt.datetime.now(dt.timezone.utc) > cluster.clock.now)
         assert duckdb(cluster.iceberg_catalog_url, "SELECT count(*), sum(delay) FROM kafka.topics.flights") == [
             expected
         ]
