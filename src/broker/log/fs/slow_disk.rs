@@ -143,6 +143,8 @@ impl MappedFile for SlowMap {
         if len <= MAX_FAULTED_SLICE_BYTES {
             self.file.fault_in(start, len);
         }
+
+        // SAFETY: the caller's guarantee covers the same range of the underlying map.
         unsafe { self.under.slice(start, len) }
     }
 
