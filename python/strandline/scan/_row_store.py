@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,13 +14,32 @@ from strandline.scan._index import RowIndex
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from typing import TypeAlias
 
     from strandline.scan._index import Column
+
+    # Receives each full chunk and its position, and may move the chunk to disk.
+    Seal: TypeAlias = Callable[[pa.Table, int], "pa.Table | UnloadedChunk"]
 
 # A chunk of this size is sealed: it is never merged with another.
 _CHUNK_BYTES = 8 << 20
 # Unsealed chunks with fewer rows are always merged, because copying them is cheaper than visiting one more chunk.
 _SMALL_ROWS = 1024
+
+
+class UnloadedChunk(Protocol):
+    """A chunk that occupies memory only while its rows are in use."""
+
+    @property
+    def num_rows(self) -> int:
+        """The number of rows."""
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the rows."""
+
+    def read(self) -> pa.Table:
+        """Return the rows."""
 
 
 class RowStore:
@@ -30,17 +49,32 @@ class RowStore:
     separately. Chunks of similar size are merged, which copies each row a logarithmic number of times.
     """
 
-    def __init__(self, schema: pa.Schema, seal: Callable[[pa.Table, int], pa.Table] | None = None) -> None:
-        """Create an empty store. `seal` receives each full chunk and its position, and may move the chunk to disk."""
+    def __init__(self, schema: pa.Schema, seal: Seal | None = None) -> None:
+        """Create an empty store."""
         self.schema = schema
         self._seal = seal
-        self._sealed: list[pa.Table] = []
+        self._sealed: list[pa.Table | UnloadedChunk] = []
         self._open: list[pa.Table] = []
         self._count = 0
 
     def __len__(self) -> int:
         """Return the number of stored rows, including removed ones."""
         return self._count
+
+    @property
+    def sealed_bytes(self) -> int:
+        """The size of the full chunks, including removed rows."""
+        return sum(chunk.nbytes for chunk in self._sealed)
+
+    def removed_bytes(self, index: RowIndex) -> int:
+        """Estimate the size of the removed rows in full chunks, assuming that a chunk's rows are equally large."""
+        size = 0
+        first = 0
+        for chunk in self._sealed:
+            is_live = index.live_mask(first, first + chunk.num_rows)
+            size += chunk.nbytes * is_live.false_count // chunk.num_rows
+            first += chunk.num_rows
+        return size
 
     def append(self, rows: pa.Table) -> None:
         """Append rows that have the store's schema."""
@@ -57,7 +91,7 @@ class RowStore:
         else:
             self._open.append(chunk)
 
-    def _chunks(self) -> Iterator[tuple[int, pa.Table]]:
+    def _chunks(self) -> Iterator[tuple[int, pa.Table | UnloadedChunk]]:
         first = 0
         for chunk in (*self._sealed, *self._open):
             yield first, chunk
@@ -67,16 +101,20 @@ class RowStore:
         """Return the rows with these int64 numbers, which must be in ascending order."""
         if not len(rows):
             return empty_table(self.schema)
+        return pa.concat_tables(self.take_chunks(rows))
+
+    def take_chunks(self, rows: pa.Array) -> Iterator[pa.Table]:
+        """Like `take`, but yield the rows of each chunk separately."""
+        if not len(rows):
+            return
 
         numbers = memoryview(rows.buffers()[1].slice(8 * rows.offset, 8 * len(rows))).cast("q")
-        parts = []
         start = 0
         for first, chunk in self._chunks():
             end = bisect_left(numbers, first + chunk.num_rows, start)
             if start < end:
-                parts.append(chunk.take(pc.subtract(rows[start:end], integer(first))))
+                yield _loaded(chunk).take(pc.subtract(rows[start:end], integer(first)))
             start = end
-        return pa.concat_tables(parts)
 
     def live_chunks(self, index: RowIndex, start: int = 0) -> Iterator[tuple[pa.Array, pa.Table]]:
         """Yield `(row numbers, rows)` for the live rows of each chunk, starting at row `start`."""
@@ -85,12 +123,12 @@ class RowStore:
             if skipped < chunk.num_rows:
                 is_live = index.live_mask(first + skipped, first + chunk.num_rows)
                 numbers = row_range(first + skipped, len(is_live)).filter(is_live)
-                rows = chunk.slice(skipped)
+                rows = _loaded(chunk).slice(skipped)
                 yield numbers, rows.filter(is_live) if is_live.false_count else rows
 
-    def compacted(self, index: RowIndex) -> RowStore:
+    def compacted(self, index: RowIndex, seal: Seal | None = None) -> RowStore:
         """Return a store with only the live rows. The caller must compact the index next."""
-        store = RowStore(self.schema, self._seal)
+        store = RowStore(self.schema, seal)
         for _, rows in self.live_chunks(index):
             store.append(rows)
         return store
@@ -127,6 +165,10 @@ class KeyedTable:
         """Return the position of each of these live rows within `live_rows()`."""
         is_live = self.index.live_mask(0, len(self.store)).cast(pa.int64())
         return pc.subtract(pc.cumulative_sum(is_live).take(rows), integer(1))
+
+
+def _loaded(chunk: pa.Table | UnloadedChunk) -> pa.Table:
+    return chunk if isinstance(chunk, pa.Table) else chunk.read()
 
 
 def row_range(first: int, count: int) -> pa.Array:

@@ -7,7 +7,9 @@ every row. Tables live in a temporary file without a write-ahead log, since star
 from __future__ import annotations
 
 import itertools
+import logging
 import tempfile
+import weakref
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,10 +19,12 @@ import pyarrow as pa
 
 from strandline._base.arrow import as_table
 from strandline._sql.tables import quoted
+from strandline.view._chunk_file import ChunkFile
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
+LOG = logging.getLogger("strandline")
 # The name of the attached database. The space keeps queries from referring to it by accident.
 _FILE = "strandline inputs"
 # Checkpoint the file after this many changed rows, which compresses new rows and reclaims the space of deleted ones.
@@ -28,35 +32,63 @@ _CHECKPOINT_ROWS = 500_000
 
 
 class _Stream:
-    """Exports a table only as an Arrow stream, so that DuckDB evaluates filters itself instead of through pyarrow."""
+    """Exports rows only as an Arrow stream, so that DuckDB evaluates filters itself instead of through pyarrow."""
 
-    def __init__(self, rows: pa.Table) -> None:
-        self.rows = rows
+    def __init__(self, schema: pa.Schema, read: Callable[[], pa.Table | pa.RecordBatchReader]) -> None:
+        self.schema = schema
+        self.read = read
 
     def __arrow_c_schema__(self) -> object:
-        return self.rows.schema.__arrow_c_schema__()
+        return self.schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
-        return self.rows.__arrow_c_stream__(requested_schema)
+        return self.read().__arrow_c_stream__(requested_schema)
 
 
 class Slot:
-    """A name for Arrow rows that can be replaced without changing DuckDB's catalog."""
+    """A name for Arrow rows that can be replaced without changing DuckDB's catalog.
 
-    def __init__(self, connection: Any, name: str) -> None:
-        """Reserve the name."""
+    The schema must not change inside `Database.rolled_back`.
+    """
+
+    def __init__(self, connection: Any, name: str, on_error: Callable[[BaseException], None]) -> None:
+        """Reserve the name. `on_error` receives any exception that interrupts a stream."""
         self.name = quoted(name)
         self._unquoted_name = name
         self._connection = connection
+        self._on_error = on_error
         self._stream: _Stream | None = None
 
     def set(self, rows: pa.Table) -> None:
-        """Replace the rows. The schema must not change inside `Database.rolled_back`."""
-        if self._stream is not None and self._stream.rows.schema == rows.schema:
-            self._stream.rows = rows
+        """Replace the rows."""
+        self._replace(rows.schema, lambda: rows)
+
+    def set_stream(self, schema: pa.Schema, chunks: Callable[[], Iterator[pa.Table]]) -> None:
+        """Replace the rows with those that `chunks` yields. It is called each time DuckDB scans the slot."""
+        self._replace(schema, lambda: pa.RecordBatchReader.from_batches(schema, self._batches(chunks)))
+
+    def _replace(self, schema: pa.Schema, read: Callable[[], pa.Table | pa.RecordBatchReader]) -> None:
+        if self._stream is not None and self._stream.schema == schema:
+            self._stream.read = read
         else:
-            self._stream = _Stream(rows)
+            self._stream = _Stream(schema, read)
             self._connection.register(self._unquoted_name, self._stream)
+
+    def _batches(self, chunks: Callable[[], Iterator[pa.Table]]) -> Iterator[pa.RecordBatch]:
+        try:
+            for chunk in chunks():
+                yield from chunk.to_batches()
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            self._on_error(error)
+            raise
+
+    def close(self) -> None:
+        """Free the rows."""
+        if self._stream is not None:
+            self._connection.unregister(self._unquoted_name)
+            self._stream = None
 
 
 class Database:
@@ -68,6 +100,10 @@ class Database:
         self._numbers = itertools.count()
         # The spill files that could not be deleted yet.
         self._spilled: list[Path] = []
+        self._chunk_files: weakref.WeakSet[ChunkFile] = weakref.WeakSet()
+        # The exception that interrupted a stream during the current statement.
+        self._stream_error: BaseException | None = None
+
         with ExitStack() as stack:
             temporary = tempfile.TemporaryDirectory(prefix="strandline-view-", ignore_cleanup_errors=True)
             directory = self._directory = Path(stack.enter_context(temporary))
@@ -91,7 +127,9 @@ class Database:
             self._resources = stack.pop_all()
 
     def close(self) -> None:
-        """Close the connection, and delete the file."""
+        """Close the connection, and delete the files."""
+        for file in self._chunk_files:
+            file.close()
         with self._resources, suppress(duckdb.Error):
             self.connection.execute("PRAGMA disable_checkpoint_on_shutdown")
 
@@ -101,13 +139,44 @@ class Database:
 
     def new_slot(self) -> Slot:
         """Return a slot with an unused name."""
-        return Slot(self.connection, f"strandline slot {next(self._numbers)}")
+        return Slot(self.connection, f"strandline slot {next(self._numbers)}", self._note_stream_error)
+
+    def _note_stream_error(self, error: BaseException) -> None:
+        self._stream_error = error
+
+    @contextmanager
+    def _raising_stream_errors(self) -> Iterator[None]:
+        """Raise a stream's own exception, such as `KeyboardInterrupt`, of which DuckDB keeps only the message."""
+        self._stream_error = None
+        try:
+            yield
+        except Exception:
+            if self._stream_error is None:
+                raise
+            raise self._stream_error from None
+
+    def disable_batch_merging(self) -> None:
+        """Stop DuckDB from merging the output of filters and joins into batches of 2,048 rows."""
+        try:
+            self.connection.execute("SET enable_caching_operators = false")
+        except duckdb.CatalogException:
+            problem = f"DuckDB {duckdb.__version__} may buffer 2,048 of a view's large rows after a filter or a join"
+            LOG.warning("%s: upgrade to 1.5.5 or later to reduce memory usage", problem)
+
+    def new_chunk_file(self) -> ChunkFile:
+        """Return an empty file that is deleted no later than the database."""
+        file = ChunkFile(self._ensure_directory())
+        self._chunk_files.add(file)
+        return file
+
+    def _ensure_directory(self) -> Path:
+        # A temp file cleaner may have removed the directory, because it is usually empty.
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        return self._directory
 
     def spill(self, rows: pa.Table) -> pa.Table:
         """Return a memory-mapped copy of a table, which the operating system can page out."""
-        # A temp file cleaner may have removed the directory, because it is usually empty.
-        self._directory.mkdir(mode=0o700, exist_ok=True)
-        path = self._directory / f"rows-{next(self._numbers)}.arrow"
+        path = self._ensure_directory() / f"rows-{next(self._numbers)}.arrow"
         with pa.OSFile(str(path), "wb") as file, pa.ipc.new_stream(file, rows.schema) as writer:
             writer.write_table(rows)
 
@@ -123,7 +192,8 @@ class Database:
 
     def fetch(self, statement: str, params: Any = None) -> pa.Table:
         """Run a statement and return its rows."""
-        return as_table(self.connection.sql(statement, params=params))
+        with self._raising_stream_errors():
+            return as_table(self.connection.sql(statement, params=params))
 
     @contextmanager
     def _registered(self, **tables: Any) -> Iterator[None]:
@@ -143,7 +213,8 @@ class Database:
         """Run the block in a transaction that is rolled back afterwards. `now()` is constant within it."""
         self.connection.begin()
         try:
-            yield
+            with self._raising_stream_errors():
+                yield
         finally:
             self.connection.rollback()
 

@@ -16,10 +16,12 @@ from strandline._base.clock import monotonic
 from strandline._jobs.origins import topic_id
 from strandline._sql.tables import quoted
 from strandline.scan import Scan, _latest as latest
+from strandline.scan._arrays import without_views
 from strandline.scan._index import RowIndex
 from strandline.scan._selection import selected
 from strandline.view._sources import OFFSET, PARTITION, TIMESTAMP, JobSource, Outgrown
-from strandline.view._storage import InputRows
+from strandline.view._streamed_rows import StreamedRows
+from strandline.view._table_rows import RowsTooLarge, TableRows
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
     from strandline.scan._index import Commit
     from strandline.view._database import Database
     from strandline.view._sources import Source
+    from strandline.view._storage import InputRows
 
 # New batches are stored together until they reach this size, because each partition yields its own small batch.
 _APPEND_BYTES = 1 << 20
@@ -44,7 +47,7 @@ class Input(ABC):
     def __init__(self, database: Database, source: Source, pause: Callable[[float], object]) -> None:
         """Create an input without loading it. `pause` is called between batches, and may raise to cancel a load."""
         self.source = source
-        self.rows = InputRows(database, pause)
+        self.rows: InputRows = TableRows(database, pause)
         self.schema = pa.schema([])
         # Whether the next load must prepare for incremental refreshes.
         self.may_be_grouped = False
@@ -61,6 +64,7 @@ class Input(ABC):
         self.has_degraded_types = False
         self._has_lost_rows = False
         self._next_reinference = 0.0
+        self._database = database
         self._pause = pause
         self._log_ranges: Ranges = {}
 
@@ -133,6 +137,9 @@ class Input(ABC):
         except errors.InvalidRecordError as error:
             self.decoding_error = str(error)
             return False
+        except RowsTooLarge:
+            self._start_streaming()
+            return False
         except (Outgrown, errors.OffsetOutOfRangeError):
             return False
         return True
@@ -157,10 +164,26 @@ class Input(ABC):
             self._create(records)
 
     def _create(self, records: NativeScan) -> None:
+        try:
+            self._replace_rows(records)
+        except RowsTooLarge:
+            self._start_streaming()
+            self._replace_rows(records)
+
+    def _start_streaming(self) -> None:
+        """Switch to the storage for large rows for the rest of the run. The rows must be loaded again."""
+        table_rows = self.rows
+        assert isinstance(table_rows, TableRows)
+        table_rows.drop()
+
+        self.rows = StreamedRows(self._database, self._pause)
+        self.rows.index = table_rows.index
+
+    def _replace_rows(self, records: NativeScan) -> None:
         empty = self.source.empty()
         self.schema = empty.schema
         index = self.rows.index if self.source.is_keyed else RowIndex()
-        self.rows.create(index, empty, self.source.select_list(), can_gather=self.may_be_grouped)
+        self.rows.create(index, without_views(empty), self.source.select_list(), can_gather=self.may_be_grouped)
         self._append(records)
 
     def _append(self, records: NativeScan) -> None:

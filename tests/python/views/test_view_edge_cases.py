@@ -22,6 +22,7 @@ def order(customer: str | None, amount: Any) -> dict[str, Any]:
 
 
 @with_and_without_by
+@pytest.mark.usefixtures("each_storage")
 def test_updates_and_deletes_write_only_the_affected_groups(cluster: sl.Cluster, by: str | None) -> None:
     put(cluster, "orders", {1: order("a", 5), 2: order("a", 9), 3: order("b", 1), 4: order("c", 2)})
     with stepped(cluster.view("v", TOTALS, key="customer", by=by)) as view:
@@ -162,6 +163,7 @@ def test_key_in_several_partitions_resolves_like_latest(cluster: sl.Cluster) -> 
 
 @pytest.mark.filterwarnings("ignore:retention or DeleteRecords has deleted")
 @pytest.mark.parametrize("table", ["orders", "latest.orders"])
+@pytest.mark.usefixtures("each_storage")
 def test_rows_before_the_log_start_offset_are_removed(
     cluster: sl.Cluster, table: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -176,6 +178,7 @@ def test_rows_before_the_log_start_offset_are_removed(
         assert "sl.state" in caplog.text
 
 
+@pytest.mark.usefixtures("each_storage")
 def test_rows_older_than_relative_start_expire_at_the_next_refresh() -> None:
     with sl.Cluster(clock="manual") as cluster:
         query = "SELECT count(*) AS n FROM orders"

@@ -9,7 +9,7 @@ import pytest
 
 import strandline as sl
 from strandline.scan import _row_store
-from strandline.view import _grouping, _storage
+from strandline.view import _grouping, _table_rows
 from strandline.view._database import Database
 from support.views import put, rows, stepped
 
@@ -126,7 +126,7 @@ def test_refresh_reads_only_changed_groups_unless_many_changed(
         with monkeypatch.context() as patch:
             patch.setattr(view.steps, "check", lambda: None)
             patch.setattr(_row_store.RowStore, "take", counting)
-            patch.setattr(_storage.InputRows, "sync", lambda _: pytest.fail("the full table was updated"))
+            patch.setattr(_table_rows.TableRows, "sync", lambda _: pytest.fail("the full table was updated"))
             view.step()
         assert 0 < sum(taken) < 100
         send_orders(cluster, rng, 7_000, 14_000)
@@ -147,7 +147,7 @@ def test_storage_stays_bounded_and_correct_through_spills_and_compactions(
 
     monkeypatch.setattr(Database, "spill", counting)
     monkeypatch.setattr(_row_store, "_CHUNK_BYTES", 40_000)
-    monkeypatch.setattr(_storage, "_RESIDENT_CHUNKS", 0)
+    monkeypatch.setattr(_table_rows, "_RESIDENT_CHUNKS", 0)
     rng = random.Random(2)
     cluster.create_topic("orders", num_partitions=2)
     query = TOTALS if mode == "incremental" else f"FROM ({TOTALS})"

@@ -77,6 +77,7 @@ def change(
 # CI runs an aggregate, a fully refreshed join and an incrementally refreshed join.
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", sample(range(len(QUERIES) * TIMES), in_ci=[0, 2, 3]))
+@pytest.mark.usefixtures("each_storage")
 def test_view_matches_sql_under_random_changes_aborts_and_crashes(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -184,6 +185,7 @@ JOINS = {
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(len(JOINS) * TIMES))
+@pytest.mark.usefixtures("each_storage")
 def test_joins_grouped_by_the_dimension_key_report_their_true_mode(cluster: sl.Cluster, seed: int) -> None:
     rng = random.Random(seed)
     source, is_incremental = list(JOINS.items())[seed % len(JOINS)]
@@ -253,6 +255,7 @@ LOOSER = {
         pytest.param(range(1, 23), 15, id="all", marks=pytest.mark.long),
     ],
 )
+@pytest.mark.usefixtures("each_storage")
 def test_tpch_views_match_sql_under_inserts_and_deletes(
     cluster: sl.Cluster, tmp_path: Path, query_numbers: Collection[int], min_changed: int
 ) -> None:
