@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 LOG = logging.getLogger("strandline")
+# Whether `Slot.set_stream` is safe. DuckDB 1 passes streams through a pyarrow scanner, which reads ahead in another
+# thread and rejects some of the filters that a join pushes down.
+CAN_STREAM = int(duckdb.__version__.partition(".")[0]) >= 2
 # The name of the attached database. The space keeps queries from referring to it by accident.
 _FILE = "strandline inputs"
 # Checkpoint the file after this many changed rows, which compresses new rows and reclaims the space of deleted ones.
@@ -159,9 +162,8 @@ class Database:
         """Stop DuckDB from merging the output of filters and joins into batches of 2,048 rows."""
         try:
             self.connection.execute("SET enable_caching_operators = false")
-        except duckdb.CatalogException:
-            problem = f"DuckDB {duckdb.__version__} may buffer 2,048 of a view's large rows after a filter or a join"
-            LOG.warning("%s: upgrade to 1.5.5 or later to reduce memory usage", problem)
+        except duckdb.CatalogException as error:
+            LOG.warning("DuckDB may keep 2,048 of a view's large rows in memory after a filter or a join: %s", error)
 
     def new_chunk_file(self) -> ChunkFile:
         """Return an empty file that is deleted no later than the database."""

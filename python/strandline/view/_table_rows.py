@@ -7,6 +7,7 @@ access, which is much faster in Arrow. An input that supports incremental refres
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
@@ -14,6 +15,7 @@ import pyarrow as pa
 from strandline._sql.tables import quoted
 from strandline.scan._arrays import without_views
 from strandline.scan._row_store import RowStore, row_range
+from strandline.view._database import CAN_STREAM
 from strandline.view._storage import ROW, InputRows
 
 if TYPE_CHECKING:
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from strandline.view._database import Database
     from strandline.view._grouping import GroupHash
 
+LOG = logging.getLogger("strandline")
 # The number of full chunks that an input keeps in memory. Later chunks are memory-mapped.
 _RESIDENT_CHUNKS = 8
 # The arrays of removed rows are concatenated when there are this many.
@@ -51,6 +54,7 @@ class TableRows(InputRows):
         # The bytes that have been appended since the last `create`.
         self._large_bytes = 0
         self._small_bytes = 0
+        self._has_warned = False
 
     def _reset(self, schema: pa.Schema) -> None:
         self._store = RowStore(schema, self._seal) if self.can_gather else None
@@ -100,8 +104,13 @@ class TableRows(InputRows):
         else:
             self._small_bytes += size
 
-        if self._large_bytes > max(_MAX_LARGE_BYTES, self._small_bytes):
+        if self._large_bytes <= max(_MAX_LARGE_BYTES, self._small_bytes):
+            return
+        if CAN_STREAM:
             raise RowsTooLarge
+        if not self._has_warned:
+            self._has_warned = True
+            LOG.warning("a view's memory usage grows with its large records: upgrade to DuckDB 2.0 or later")
 
     def note_removed(self, rows: pa.Array) -> None:
         """Remember the rows to delete from the table."""

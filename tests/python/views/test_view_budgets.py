@@ -9,6 +9,7 @@ from typing import Any, NoReturn
 import pytest
 
 import strandline as sl
+from strandline.view import _table_rows
 from strandline.view._chunk_file import ChunkFile
 from strandline.view._streamed_rows import StreamedRows
 from support.views import Stepped, put, rows, stepped
@@ -87,6 +88,19 @@ def test_records_can_become_large_while_the_view_runs(cluster: sl.Cluster, table
         send_images(cluster, [3])
         view.checked_step()
         assert view.status.incremental_refreshes == 1
+
+
+def test_an_old_duckdb_keeps_large_rows_in_a_table_and_warns(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(_table_rows, "CAN_STREAM", False)
+    send_images(cluster, range(BEYOND_BUDGET + 4))
+
+    with stepped(cluster.view("v", TOTALS.format("images"), key="camera")) as view:
+        view.checked_step()
+        assert not isinstance(storage_of(view), StreamedRows)
+
+    assert caplog.text.count("upgrade to DuckDB 2.0") == 1
 
 
 def test_replaced_large_rows_do_not_fill_the_disk(cluster: sl.Cluster) -> None:
