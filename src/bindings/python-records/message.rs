@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use pyo3::exceptions::{PyArithmeticError, PyValueError};
+use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 use strandline_client::consumer::FetchedBatch;
@@ -121,6 +122,24 @@ impl Message {
             record_size: 0,
             is_received: AtomicBool::new(false),
         }
+    }
+
+    /// Moves the message into a Python object that the garbage collector does not track.
+    ///
+    /// A message references only `bytes` objects, so it cannot be part of a cycle. If it were tracked, a program that
+    /// keeps many messages would spend half of its time in collections.
+    #[inline]
+    #[allow(unsafe_code)]
+    pub(crate) fn into_object(self, py: Python<'_>) -> PyResult<Bound<'_, Message>> {
+        let object = Bound::new(py, self)?;
+        // SAFETY: the thread is attached and owns the object. A tracked object has a GC header, and untracking it again
+        // when it is freed has no effect.
+        unsafe {
+            if ffi::PyObject_GC_IsTracked(object.as_ptr()) != 0 {
+                ffi::PyObject_GC_UnTrack(object.as_ptr().cast());
+            }
+        }
+        Ok(object)
     }
 
     /// Notes that a handler receives the message, and returns whether this is the first time.

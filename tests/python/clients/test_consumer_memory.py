@@ -1,5 +1,7 @@
 """A consumer's memory follows what the program keeps, and not the size of its fetches or batches."""
 
+import asyncio
+import gc
 import subprocess
 import sys
 
@@ -82,3 +84,21 @@ def test_a_poll_decompresses_a_bounded_part_of_its_fetch(cluster: sl.Cluster, pa
 def test_a_stream_batch_is_a_bounded_part_of_its_fetch(padded: sl.Topic) -> None:
     with padded.stream(start="earliest", columns=["value"], max_wait=60) as stream:
         assert next(stream).nbytes < (32 << 20) + (16 << 20) + 2 * PADDING_BYTES
+
+
+def test_kept_messages_cost_the_garbage_collector_nothing(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with cluster.producer() as producer:
+        for _ in range(3):
+            producer.send(topic, "value", key="key", headers={"name": "text"})
+
+    async def read_asynchronously() -> list[sl.Message]:
+        async with cluster.async_consumer(topic, start="earliest") as consumer:
+            return [await anext(consumer), *await consumer.poll(max_records=1, timeout=60)]
+
+    kept = asyncio.run(read_asynchronously())
+    with cluster.consumer(topic, start="earliest", stop_at_end=True) as consumer:
+        kept.append(next(consumer))
+        kept.extend(consumer.poll(max_records=1, timeout=60))
+        consumer.process(kept.append)
+
+    assert [gc.is_tracked(message) for message in kept] == [False] * 5

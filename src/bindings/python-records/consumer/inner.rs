@@ -444,9 +444,13 @@ impl Inner {
     }
 
     /// Takes up to `max_messages` messages from the buffer.
-    pub(super) fn take(&self, py: Python<'_>, max_messages: usize) -> Vec<Message> {
-        let mut buffer = self.buffer.lock();
-        std::iter::from_fn(|| buffer.pop(py)).take(max_messages).collect()
+    pub(super) fn take<'py>(&self, py: Python<'py>, max_messages: usize) -> PyResult<Vec<Bound<'py, Message>>> {
+        let messages: Vec<Message> = {
+            let mut buffer = self.buffer.lock();
+            std::iter::from_fn(|| buffer.pop(py)).take(max_messages).collect()
+        };
+        // Allocating an object may run the garbage collector, and therefore Python code, so the lock is released first.
+        messages.into_iter().map(|message| message.into_object(py)).collect()
     }
 }
 

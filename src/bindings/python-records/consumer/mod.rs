@@ -602,8 +602,9 @@ faces! {
         }
 
         #[inline]
-        fn __next__(&self, py: Python<'_>) -> PyResult<Option<Message>> {
-            reading::next(py, self.0.inner()?)
+        fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, Message>>> {
+            let message = reading::next(py, self.0.inner()?)?;
+            message.map(|message| message.into_object(py)).transpose()
         }
 
         fn __enter__(slf: Py<Self>) -> Py<Self> {

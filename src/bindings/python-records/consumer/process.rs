@@ -56,7 +56,7 @@ impl Polling {
         let messages = self.inner.buffer.lock().read_ahead(py);
         if !messages.is_empty() {
             for message in messages {
-                inbox.bind(py).append(message)?;
+                inbox.bind(py).append(message.into_object(py)?)?;
             }
             return Ok(None);
         }

@@ -32,7 +32,7 @@ pub(super) fn poll(
         inner.check_not_processing()?;
         inner.run_callbacks(py)?;
 
-        let messages = inner.take(py, max_records.unwrap_or(usize::MAX));
+        let messages = inner.take(py, max_records.unwrap_or(usize::MAX))?;
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (remaining.is_zero() && waited) {
             return inner.taker.polled(messages.into_pyobject(py)?);
@@ -111,14 +111,14 @@ pub(super) fn later(
         let Some(timeout) = poll else {
             let message = inner.buffer.lock().pop(py);
             if let Some(message) = message {
-                return Ok(CoroutineStep::Done(Py::new(py, message)?.into_any()));
+                return Ok(CoroutineStep::Done(message.into_object(py)?.into_any().unbind()));
             }
             let started =
                 running.insert(RunningFuture::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         };
 
-        let messages = inner.take(py, max_records.unwrap_or(usize::MAX));
+        let messages = inner.take(py, max_records.unwrap_or(usize::MAX))?;
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (remaining.is_zero() && std::mem::replace(&mut waited, true)) {
