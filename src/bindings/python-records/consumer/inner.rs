@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use strandline_client::consumer::{Consumer as Reader, RebalanceEvent};
 use strandline_client::{self as client, ClientError};
-use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
@@ -38,6 +38,8 @@ use crate::message::Message;
 
 /// How often an iteration with `stop_at_end` checks whether it has reached the end.
 const END_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the cluster must report a topic as missing before an iteration with `stop_at_end` considers it deleted.
+const DELETED_TOPIC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of each poll in an iteration without `stop_at_end`.
 pub(crate) const WAIT: Duration = Duration::from_secs(10);
 /// How long a call that makes no broker request waits for another task to finish closing or unsubscribing the consumer.
@@ -89,9 +91,17 @@ pub(super) struct Inner {
 pub(crate) struct Ends {
     /// Whether the consumer has received its partition assignment.
     pub(crate) shared: bool,
-    pub(crate) at: HashMap<TopicPartition, Offset>,
+    pub(crate) at: HashMap<TopicPartition, EndOffset>,
     /// Warnings that have not been logged yet. `None` until an iteration first reaches the end.
     pub(crate) warnings: Option<Vec<String>>,
+}
+
+/// The offset at which an iteration stops in one partition.
+#[derive(Clone, Copy)]
+pub(crate) struct EndOffset {
+    offset: Offset,
+    /// The ID of the topic when the offset was listed, or [`Uuid::ZERO`] if it is unknown.
+    topic_id: Uuid,
 }
 
 /// Why [`Inner::advance`] returned.
@@ -309,16 +319,36 @@ impl Inner {
         };
         if !unlisted.is_empty() {
             let found = reader.list_offsets(&unlisted).await?;
-            self.ends.lock().at.extend(found.into_iter().map(|(name, listed)| (name, listed.offset)));
+            let metadata = reader.network().view();
+            let mut ends = self.ends.lock();
+            for (name, listed) in found {
+                let topic_id = metadata.topic_id(&name.topic);
+                ends.at.insert(name, EndOffset { offset: listed.offset, topic_id });
+            }
         }
 
         for name in &partitions {
-            let end = self.ends.lock().at.get(name).copied().unwrap_or(0);
-            if reader.position(name, self.api_timeout).await? < end {
+            let Some(end) = self.ends.lock().at.get(name).copied() else { continue };
+            if reader.position(name, self.api_timeout).await? < end.offset {
+                self.check_not_deleted(reader, &name.topic, end.topic_id).await?;
                 return Ok(false);
             }
         }
         Ok(true)
+    }
+
+    /// Fails if a topic with unread records was deleted, because the iteration would never reach its end.
+    async fn check_not_deleted(&self, reader: &mut Reader, topic: &str, topic_id: Uuid) -> client::Result<()> {
+        let name = Arc::from(topic);
+        match reader.network().topic_soon(&name, false, self.api_timeout, DELETED_TOPIC_TIMEOUT).await {
+            Ok(found) if found.id == topic_id || found.id == Uuid::ZERO || topic_id == Uuid::ZERO => return Ok(()),
+            Err(error) if !error.is_missing_topic() => return Err(error),
+            _ => {}
+        }
+
+        let code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+        let message = Some("the topic was deleted before stop_at_end had returned all of its records");
+        Err(ClientError::with_message(code, format!("topic {topic}"), message))
     }
 
     /// Records why the first iteration returned nothing from a topic, if that is probably a mistake.
@@ -328,9 +358,10 @@ impl Inner {
             return;
         }
         let topics: BTreeSet<_> = ends.at.keys().map(|name| &name.topic).collect();
-        let written: BTreeSet<_> = ends.at.iter().filter(|(_, end)| **end > 0).map(|(name, _)| &name.topic).collect();
+        let written: BTreeSet<_> =
+            ends.at.iter().filter(|(_, end)| end.offset > 0).map(|(name, _)| &name.topic).collect();
         let mut skipped = reader.skipped_partitions();
-        skipped.retain(|name| ends.at.get(name).is_some_and(|end| *end > 0));
+        skipped.retain(|name| ends.at.get(name).is_some_and(|end| end.offset > 0));
 
         let mut warnings = Vec::new();
         for topic in topics {
