@@ -248,6 +248,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.nodeid.partition("[")[0] in FAST_TESTS:
             item.add_marker(pytest.mark.fast)
+        elif item.get_closest_marker("fast"):
+            # `make test` collects only the listed files, and the remainder excludes the marker.
+            raise pytest.UsageError(
+                f"{item.nodeid} has the marker `fast`: remove it, and list the test in tests/fast.txt"
+            )
         if item.get_closest_marker("alone"):
             item.add_marker(pytest.mark.long)
         if item.get_closest_marker("peer"):

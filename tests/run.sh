@@ -189,14 +189,15 @@ count_passed_rust_tests() {
 }
 
 # Runs the tier `fast`, `remainder` or `all`. The Python tests often wait, so the Rust tests run concurrently and report
-# last. The trap lets Ctrl-C stop the background job.
+# last. Resetting the trap lets Ctrl-C stop the background job.
 tier() {
   local tier=$1 color=no failures=''
   if [ -t 1 ]; then color=yes; fi
+  trap 'echo "The tests were interrupted."; exit 130' INT
 
   (trap - INT; rust_beside_python "$tier") >"$RUST_LOG_FILE" 2>&1 &
   local rust_job=$!
-  "python_$tier" --color=$color | tee "$PYTHON_LOG_FILE" || failures+=' The Python tests FAILED.'
+  "python_$tier" --color=$color | tee -i "$PYTHON_LOG_FILE" || failures+=' The Python tests FAILED.'
 
   echo "Waiting for the Rust tests (log: $RUST_LOG_FILE)"
   if ! wait $rust_job; then

@@ -30,14 +30,15 @@ def pytest_in(directory: Path, *args: str, **variables: str) -> str:
     """Run pytest in a directory, and return its output."""
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *args]
     environment = {**os.environ, **variables}
-    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False).stdout
+    done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+    return done.stdout + done.stderr
 
 
 def run_examples(directory: Path, source: str, *args: str, **variables: str) -> str:
     """Run the tests in `source` with this project's hooks, and return pytest's output."""
     shutil.copy(TESTS / "conftest.py", directory)
     (directory / "test_examples.py").write_text(source)
-    options = ["-o", "markers=alone\nlong\nmatrix\npeer", "-o", f"pythonpath={TESTS}"]
+    options = ["-o", "markers=alone\nfast\nlong\nmatrix\npeer", "-o", f"pythonpath={TESTS}"]
     variables |= {"CARGO_TARGET_DIR": str(directory), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     return pytest_in(directory, *options, *args, **variables)
 
@@ -57,10 +58,16 @@ def test_each_fast_test_exists() -> None:
     """A test that is renamed or moved would silently leave `make test`."""
     missing = []
     for node_id in sorted(FAST_TESTS):
-        file, _, function = node_id.partition("::")
+        file, *_, function = node_id.split("::")
         if f"def {function}(" not in (ROOT / file).read_text(encoding="utf-8"):
             missing.append(node_id)
     assert missing == [], "update tests/fast.txt"
+
+
+def test_a_fast_marker_outside_the_list_is_rejected(tmp_path: Path) -> None:
+    output = run_examples(tmp_path, "import pytest\n@pytest.mark.fast\ndef test_example(): pass")
+    assert "test_example has the marker `fast`" in output
+    assert "passed" not in output
 
 
 def test_wheel_scripts_run_every_wheel_test_file() -> None:
