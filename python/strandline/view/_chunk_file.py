@@ -5,12 +5,24 @@ from __future__ import annotations
 import mmap
 import tempfile
 import weakref
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
+
+
+@contextmanager
+def explaining_write_errors() -> Iterator[None]:
+    """Add the location and the remedy to an error about a temporary file, such as a full disk."""
+    try:
+        yield
+    except OSError as error:
+        problem = f"a view cannot store its input rows in {tempfile.gettempdir()} ({error.strerror or error})"
+        raise OSError(error.errno, f"{problem}: free some space there, or set TMPDIR to another directory") from error
 
 
 class ChunkFile:
@@ -33,8 +45,9 @@ class ChunkFile:
         offset = self._end + -self._end % mmap.ALLOCATIONGRANULARITY
         self._file.seek(offset)
         written = 0
-        while written < encoded.size:
-            written += self._file.write(encoded[written:])
+        with explaining_write_errors():
+            while written < encoded.size:
+                written += self._file.write(encoded[written:])
 
         self._end = offset + encoded.size
         return FileChunk(self, offset, encoded.size, rows.num_rows)

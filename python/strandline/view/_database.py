@@ -19,7 +19,7 @@ import pyarrow as pa
 
 from strandline._base.arrow import as_table
 from strandline._sql.tables import quoted
-from strandline.view._chunk_file import ChunkFile
+from strandline.view._chunk_file import ChunkFile, explaining_write_errors
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -179,7 +179,11 @@ class Database:
     def spill(self, rows: pa.Table) -> pa.Table:
         """Return a memory-mapped copy of a table, which the operating system can page out."""
         path = self._ensure_directory() / f"rows-{next(self._numbers)}.arrow"
-        with pa.OSFile(str(path), "wb") as file, pa.ipc.new_stream(file, rows.schema) as writer:
+        with (
+            explaining_write_errors(),
+            pa.OSFile(str(path), "wb") as file,
+            pa.ipc.new_stream(file, rows.schema) as writer,
+        ):
             writer.write_table(rows)
 
         with pa.memory_map(str(path)) as file:

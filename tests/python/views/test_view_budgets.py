@@ -3,7 +3,9 @@
 import errno
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any, NoReturn
 
 import pytest
@@ -128,4 +130,13 @@ def test_an_exception_during_a_stream_keeps_its_type(
     monkeypatch.setattr(ChunkFile, "read", failing)
 
     with pytest.raises(type(error)):
+        cluster.view("v", TOTALS.format("images"), key="camera").run(until="latest")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="writes to /dev/full")
+def test_a_full_temporary_directory_is_explained(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    send_images(cluster, range(BEYOND_BUDGET))
+    monkeypatch.setattr(tempfile, "TemporaryFile", lambda **_options: Path("/dev/full").open("wb", buffering=0))  # noqa: SIM115
+
+    with pytest.raises(OSError, match=r"cannot store its input rows in .*No space left on device.* set TMPDIR"):
         cluster.view("v", TOTALS.format("images"), key="camera").run(until="latest")
