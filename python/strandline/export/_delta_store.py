@@ -26,10 +26,12 @@ from typing import TYPE_CHECKING, Any
 
 import deltalake
 import pyarrow as pa
+import pyarrow.compute as pc
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
 from strandline._base.arrow import empty_table
 from strandline._sql.tables import quoted
+from strandline.export._delta_large_rows import plan_overwrite
 from strandline.export._delta_options import DeltaOptions
 from strandline.export._delta_types import delta_schema
 from strandline.export._specs import DELETED
@@ -220,7 +222,7 @@ class DeltaStore:
 
                 parameters = commit.get("operationParameters", {})
                 if commit.get(_AUTHOR) == self._spec.name:
-                    if parameters.get("mode") == "Overwrite":
+                    if parameters.get("mode") == "Overwrite" and not parameters.get("predicate"):
                         return False
                 elif commit.get("operation") == "RESTORE" and parameters.get("version") is not None:
                     last_relevant_version = int(parameters["version"])
@@ -298,6 +300,22 @@ class DeltaStore:
         """Upsert rows with distinct keys, and delete those whose `DELETED` column is true."""
         assert self._table is not None
         version = self._table.version()
+
+        with self._translate_errors():
+            overwrite = plan_overwrite(self._table, rows, key)
+        if overwrite is None:
+            self._execute_merge(rows, key, marks)
+        else:
+            upserts = rows.filter(pc.invert(rows[DELETED])).drop_columns(DELETED)
+            self._write(upserts, marks, mode="overwrite", schema_mode="merge", **overwrite._asdict())
+
+        if self._table.version() == version:
+            # A merge that changes no row commits nothing.
+            self.append(None, marks)
+        self._marks.update(marks)
+
+    def _execute_merge(self, rows: pa.Table, key: list[str], marks: Marks) -> None:
+        assert self._table is not None
         predicate = " AND ".join(_join_condition(name, rows[name]) for name in key)
 
         with self._translate_errors():
@@ -314,11 +332,6 @@ class DeltaStore:
             merge = merge.when_matched_delete(f"source.{_DELETED_FLAG}")
             merge = merge.when_matched_update(columns)
             merge.when_not_matched_insert(columns, f"NOT source.{_DELETED_FLAG}").execute()
-
-        if self._table.version() == version:
-            # A merge that changes no row commits nothing.
-            self.append(None, marks)
-        self._marks.update(marks)
 
     def clear(self, lineage: Lineage | None, partitions: Iterable[int]) -> None:
         """Delete all rows, and clear the topic's offsets in the same commit."""
