@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,12 +14,11 @@ from strandline.scan._index import RowIndex
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-    from typing import TypeAlias
 
     from strandline.scan._index import Column
 
-    # Receives each full chunk and its position, and may move the chunk to disk.
-    Seal: TypeAlias = Callable[[pa.Table, int], "pa.Table | UnloadedChunk"]
+# Receives each full chunk and its position, and may move the chunk to disk.
+Seal: TypeAlias = "Callable[[pa.Table, int], pa.Table | UnloadedChunk]"
 
 # A chunk of this size is sealed: it is never merged with another.
 _CHUNK_BYTES = 8 << 20

@@ -91,25 +91,26 @@ def test_with_stop_at_end_a_missing_topic_is_an_error(strict: sl.Cluster) -> Non
 
 
 @pytest.mark.parametrize(
-    ("group_id", "is_recreated"), [(None, False), (None, True), ("readers", False), ("readers", True)]
+    ("group_id", "is_recreated"), [(None, False), (None, True), ("first", False), ("second", True)]
 )
 def test_with_stop_at_end_a_topic_deleted_during_the_loop_is_an_error(
     strict: sl.Cluster, group_id: str | None, is_recreated: bool
 ) -> None:
-    strict.create_topic("brief")
+    topic = f"deleted-{group_id}-{is_recreated}"
+    strict.create_topic(topic)
     with strict.producer() as producer:
         for _ in range(20):
-            producer.send("brief", bytes(900_000))
+            producer.send(topic, bytes(900_000))
 
-    with strict.consumer("brief", group_id=group_id, start="earliest", stop_at_end=True) as consumer:
+    with strict.consumer(topic, group_id=group_id, start="earliest", stop_at_end=True) as consumer:
         # Unlike `iter(consumer)`, this does not begin a new loop when it is iterated again.
         messages = (message for message in consumer)
         next(messages)
-        strict.admin().delete_topics(["brief"])
+        strict.admin().delete_topics([topic])
         if is_recreated:
-            strict.create_topic("brief")
+            strict.create_topic(topic)
 
-        with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match=r"topic brief.* was deleted before"):
+        with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match=rf"topic {topic}.* was deleted before"):
             list(messages)
         if is_recreated:
             assert list(consumer) == []

@@ -106,7 +106,7 @@ def benchmark_pages() -> str:
         (r"idles in (\S+) MiB", r"Idle resident memory \(MiB\) \|[^|]+"),
         (r"killed leader in (\S+) s", r"Killed \| Strandline "),
         (r"unplugged one in (\S+) s", r"Unplugged \| Strandline "),
-        (r"into Arrow (\S+) times", r"Read a topic into Arrow \|[^|]+\|[^|]+"),
+        (r"reads a topic \[\S+ to (\S+) times", r"Read a topic into Arrow \|[^|]+\|[^|]+"),
         (r"hung disk takes (\S+) s", r"Hung disk \| Strandline "),
         (r"against Kafka's (\S+) s", r"Hung disk \| Kafka "),
     ],
@@ -117,6 +117,15 @@ def test_figure_in_readme_prose_matches_the_benchmark_pages(claim: str, row: str
     [claimed] = re.findall(claim, readme_prose())
     [measured] = re.findall(rf"\| {row}\| (\S+)", benchmark_pages())
     assert float(claimed) == pytest.approx(float(measured), rel=0.03)
+
+
+def test_readme_states_the_slowest_read_into_a_table() -> None:
+    def elapsed(read: str) -> float:
+        [seconds] = re.findall(rf"^\| {re.escape(read)} \|[^|]+\|[^|]+\|[^|]+\| (\S+)", benchmark_pages(), re.MULTILINE)
+        return float(seconds)
+
+    [claimed] = re.findall(r"reads a topic \[(\S+) to", readme_prose())
+    assert int(claimed) == int(elapsed("confluent-kafka") / elapsed("`to_polars()`"))
 
 
 def test_readme_names_the_workload_with_the_lowest_cpu_efficiency() -> None:
