@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -13,12 +13,10 @@ from strandline.scan._arrays import row_numbers
 from strandline.scan._index import RowIndex
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from strandline.scan._index import Column
 
-# Receives each full chunk and its position, and may move the chunk to disk.
-Seal: TypeAlias = "Callable[[pa.Table, int], pa.Table | UnloadedChunk]"
 
 # A chunk of this size is sealed: it is never merged with another.
 _CHUNK_BYTES = 8 << 20
@@ -39,6 +37,13 @@ class UnloadedChunk(Protocol):
 
     def read(self) -> pa.Table:
         """Return the rows."""
+
+
+class Seal(Protocol):
+    """Decides where a full chunk is stored."""
+
+    def __call__(self, chunk: pa.Table, position: int, /) -> pa.Table | UnloadedChunk:
+        """Return the chunk itself, or a copy on disk. `position` is the number of earlier full chunks."""
 
 
 class RowStore:
