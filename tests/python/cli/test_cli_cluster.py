@@ -134,12 +134,14 @@ def test_reassign_moves_partition_replicas(three: sl.Cluster, run: Run) -> None:
     others = [broker.id for broker in three.brokers if broker.id != first]
     target = ",".join(map(str, others))
     run("topics", "reassign", "moved", "--replicas", target, "--wait")
-    assert partition(three, "moved").replicas == others
     assert run("topics", "reassign") == ""
+    # The controller has completed the reassignment, but the broker that describes the topic may not know that yet.
+    until("the new replicas are described", lambda: partition(three, "moved").replicas == others)
     assert three.topic("moved").scan().count() == 10
     # Reordering the same replicas copies no data, so the reassignment completes immediately.
     run("topics", "reassign", "moved", "--partition", "0", "--replicas", ",".join(map(str, reversed(others))))
-    assert partition(three, "moved").replicas == others[::-1]
+    assert run("topics", "reassign") == ""
+    until("the new order is described", lambda: partition(three, "moved").replicas == others[::-1])
 
 
 def test_pending_reassignment_is_listed_and_can_be_cancelled(three: sl.Cluster, run: Run) -> None:
