@@ -31,7 +31,7 @@ public class ClientMetrics {
         share();
     }
 
-    private static void produce() {
+    private static void produce() throws InterruptedException {
         try (var producer = producer("shop", 60_000)) {
             send(producer, "pages", 500);
             producer.flush();
@@ -40,6 +40,10 @@ public class ClientMetrics {
             }
             print("buffered", producer.metrics());
             producer.flush();
+            // The sender thread frees a batch's buffer only after it has completed the batch.
+            while (value(producer.metrics(), "buffer-available-bytes") < value(producer.metrics(), "buffer-total-bytes")) {
+                Thread.sleep(10);
+            }
             print("sent", producer.metrics());
 
             for (var topic : List.of("retried", "rejected")) {
