@@ -228,7 +228,9 @@ fn check_ticket_cache_allowed(module: Option<&JaasLoginModule>) -> Result<(), Se
 
 impl Drop for KerberosInitiator {
     fn drop(&mut self) {
-        if let KerberosTicketSource::Keytab { cache, .. } = &self.tickets {
+        if let KerberosTicketSource::Keytab { cache, .. } = &self.tickets
+            && let Some(_cleanup) = super::exit::cleanup()
+        {
             GssApiLibrary::destroy_cache(cache);
         }
     }

@@ -24,6 +24,11 @@ pub(super) fn login() -> RwLockReadGuard<'static, ()> {
     LOGINS.read()
 }
 
+/// Like [`login`], for cleanup that can be skipped. Returns `None` if the process is exiting.
+pub(super) fn cleanup() -> Option<RwLockReadGuard<'static, ()>> {
+    LOGINS.try_read()
+}
+
 /// Registers [`before_destructors`] to run at process exit, if the C library provides `on_exit` (glibc does).
 #[cfg(unix)]
 pub(super) fn guard() {
