@@ -15,12 +15,31 @@ LINGER = {"linger_ms": 60_000}
 
 
 def test_flush_waits_for_callbacks_in_send_order(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    offsets = []
-    with cluster.producer(**LINGER) as producer:
-        for _ in range(100):
-            producer.send(topic, "tea").add_done_callback(lambda delivery: offsets.append(delivery.result().offset))
+    released = threading.Event()
+    offsets: list[int] = []
+
+    def record_offset(delivery: sl.Delivery) -> None:
+        released.wait()
+        offsets.append(delivery.result().offset)
+
+    def offsets_after_flush() -> list[int]:
         producer.flush()
-        assert offsets == list(range(100))
+        return offsets.copy()
+
+    with cluster.producer(**LINGER) as producer, ThreadPoolExecutor() as threads:
+        deliveries = [producer.send(topic, "tea") for _ in range(100)]
+        try:
+            for delivery in deliveries:
+                delivery.add_done_callback(record_offset)
+            flushing = threads.submit(offsets_after_flush)
+            until("the records are acknowledged", deliveries[-1].done)
+
+            # Only the blocked callbacks keep `flush` from returning.
+            with pytest.raises(TimeoutError):
+                flushing.result(timeout=0.2)
+        finally:
+            released.set()
+        assert flushing.result() == list(range(100))
 
 
 def test_callback_of_a_done_delivery_runs_immediately(cluster: sl.Cluster, topic: sl.Topic) -> None:
