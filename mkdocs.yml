@@ -100,6 +100,7 @@ nav:
       - reference/data-types.md
       - reference/limits.md
       - reference/metrics.md
+      - reference/client-metrics.md
       - reference/compatibility.md
       - reference/platforms.md
       - reference/glossary.md

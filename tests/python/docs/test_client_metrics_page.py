@@ -6,7 +6,7 @@ To regenerate it, run `PYTHONPATH=tests python tests/python/docs/test_client_met
 from strandline._client_metrics.samples import METRICS
 from support.manual import DOCS
 
-PAGE = DOCS / "reference" / "clients.md"
+PAGE = DOCS / "reference" / "client-metrics.md"
 BEGIN = "<!-- client-metrics:begin -->\n"
 END = "<!-- client-metrics:end -->"
 
