@@ -50,6 +50,8 @@ class _BaseMapping(Mapping[Any, Any]):
         The mapping reflects every record that was written at least this long ago. It checks the topic once
         per second, so a healthy mapping reports up to about 1, even though records arrive within
         milliseconds. The value keeps growing while a partition is unavailable or a transaction stays open.
+        If the mapping was loaded while a transaction was open, the value is `math.inf` until that transaction
+        ends, because the records that it hides can have any age.
         """
         self._records()
         return monotonic() - self._follower.fresh_at

@@ -2,12 +2,14 @@
 
 While a `Reader` applies records, the follower periodically *checks* the topic: it looks up the partitions and their end
 offsets. Once the reader has reached a check's offsets, the mapping contains everything written before that check began.
-This one fact defines the end of the initial load, `catch_up` and `staleness`.
+This one fact defines the end of the initial load, `catch_up` and `staleness`. The exception is a *partial* check: a
+load stops at open transactions, and then says nothing about staleness.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from collections import deque
 from concurrent.futures import Future
@@ -58,6 +60,8 @@ class _Check(NamedTuple):
     ends: dict[TopicPartition, int]
     # The number of deletions that were applied before the check began.
     deletion_count: int
+    # Whether `ends` stop at an open transaction, which hides records that were written before the check began.
+    is_partial: bool
 
 
 class Follower:
@@ -70,13 +74,14 @@ class Follower:
         self.failure: Failure | None = Failure(
             errors.InvalidRequestError, f"the mapping of topic {topic!r} is not loaded: await it, or use async with"
         )
-        # When the latest check that the reader has reached began.
-        self.fresh_at = monotonic()
+        # When the latest check that the reader has reached began. Partial checks do not count.
+        self.fresh_at = -math.inf
 
         self._client = client
         self._formats = formats
         self._topic_id: str | None = None
         self._is_loaded = False
+        self._loaded_at = math.inf
         self._last_error: errors.KafkaError | None = None
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -209,7 +214,8 @@ class Follower:
 
     async def _check_forever(self, reader: Reader, load: _Check) -> NoReturn:
         pending = deque([load])
-        checked_at = load.began_at
+        # Staleness is unknown after a partial load, so the next check is due immediately.
+        checked_at = -math.inf if load.is_partial else load.began_at
         while True:
             self._wake.clear()
             is_requested = self._is_check_requested()
@@ -246,9 +252,9 @@ class Follower:
             count = await self._count_partitions()
             if added := [TopicPartition(self.topic, index) for index in range(len(reader.partitions), count)]:
                 reader.add_partitions(await admin.earliest_offsets(added))
+            high_watermarks = await admin.latest_offsets(reader.partitions)
             # The consumer's end offsets stop at the first open transaction, and the admin client's do not.
-            offset_source = reader.consumer if number == _LOAD else admin
-            ends = await offset_source.latest_offsets(reader.partitions)
+            ends = await reader.consumer.latest_offsets(reader.partitions) if number == _LOAD else high_watermarks
         except errors.KafkaError as error:
             is_deleted = count is None and isinstance(error, errors.UnknownTopicOrPartitionError)
             if is_deleted or not error.retriable or not self._is_loaded:
@@ -257,7 +263,8 @@ class Follower:
             return None
 
         self._last_error = None
-        return _Check(number, began_at, ends, deletion_count)
+        is_partial = any(end < high_watermarks[partition] for partition, end in ends.items())
+        return _Check(number, began_at, ends, deletion_count, is_partial)
 
     async def _count_partitions(self) -> int:
         """Return the number of partitions. Raise if the topic was deleted."""
@@ -273,22 +280,25 @@ class Follower:
             if not self._is_stopped:
                 # During a reload, lookups have used the previous reader's records until now.
                 self.current = reader.records.current
-                self.fresh_at = check.began_at
+                if not check.is_partial:
+                    self.fresh_at = check.began_at
+                self._loaded_at = min(self._loaded_at, monotonic())
                 self.failure = None
                 self._is_loaded = True
         self._release(check.number)
 
     async def _watch(self) -> NoReturn:
         """Warn each time the mapping becomes stale. A check cannot do this, because its requests may hang."""
-        was_stale = True
+        was_stale = False
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
-            staleness = monotonic() - self.fresh_at
-            if staleness >= STALE_AFTER and not was_stale:
-                message = "the mapping of topic %r may lack the records of the last %.0f s: %s"
-                LOG.warning(message, self.topic, staleness, self.describe_delay())
-            # A long initial load is no reason to warn.
-            was_stale = staleness >= STALE_AFTER or not self._is_loaded
+            # A long initial load is no reason to warn, and neither is a transaction that ends soon after it.
+            is_stale = monotonic() - max(self.fresh_at, self._loaded_at) >= STALE_AFTER
+            if is_stale and not was_stale:
+                staleness = monotonic() - self.fresh_at
+                missing = f"the records of the last {staleness:.0f} s" if staleness < math.inf else "records of any age"
+                LOG.warning("the mapping of topic %r may lack %s: %s", self.topic, missing, self.describe_delay())
+            was_stale = is_stale
 
 
 _RUNNING: set[Follower] = set()

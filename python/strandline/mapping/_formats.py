@@ -27,6 +27,10 @@ _NUMBERS = {
     "float64": struct.Struct(">d"),
 }
 _STRUCTURED = ("json", "schema")
+KEY_FORMAT_ADVICE = (
+    'Pass the key_format that the keys were written in: "text" for strings, "json" for numbers written as text, '
+    '"int32" or "int64" for big-endian binary numbers, "schema" for a registered schema, or "binary" for any bytes'
+)
 
 
 class DecodedValue(NamedTuple):
@@ -66,6 +70,24 @@ class Formats:
         self.decodes_on_arrival = self._key_format in _STRUCTURED or self._value_format == "schema"
         self.value_of: Callable[[Any], Any] = self._decoded_value if self.decodes_on_arrival else self._decode_value
 
+    def check_keys(self, messages: list[Message]) -> None:
+        """Raise `ValueError` if a text or numeric key cannot be decoded. `decode` checks structured keys."""
+        if self._key_format == "binary" or self._key_format in _STRUCTURED:
+            return
+
+        # Decoding every key would slow down the load.
+        keys = [key for key in map(attrgetter("key"), messages) if key is not None]
+        if self._key_format == "text":
+            are_valid = _is_utf8(b"\n".join(keys))
+        else:
+            are_valid = set(map(len, keys)) <= {_NUMBERS[self._key_format].size}
+        if are_valid:
+            return
+
+        for message in messages:
+            if message.key is not None:
+                self._decode_key(message)
+
     def decode(self, message: Message) -> DecodedRecord:
         """Decode a message on arrival. Raise if its key is invalid, or if the schema registry is unavailable."""
         key = _hashable(self._decode_key(message)) if self._key_format in _STRUCTURED else message.key
@@ -102,8 +124,7 @@ class Formats:
                 raise TypeError(f"the key is {key!r}: it must be bytes or a number that fits {key_format}") from None
         if isinstance(key, str):
             return key.encode()
-        advice = 'For numeric keys, pass a key_format such as "int64" or "json"'
-        raise TypeError(f"the key is {key!r}: it must be bytes or str. {advice}")
+        raise TypeError(f"the key is {key!r}: it must be bytes or str. {KEY_FORMAT_ADVICE}")
 
     def public_key(self, stored: Any) -> Any:
         """Convert a stored key to the form that iteration returns."""
@@ -136,6 +157,14 @@ def _decoder(name: str, part: Any) -> Callable[[Message], Any]:
         method = Message.json if name == "json" else Message.decode
         return method if part == "value" else partial(method, part=part)
     return partial(_decode_scalar_part, name, part)
+
+
+def _is_utf8(data: bytes) -> bool:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return True
 
 
 def _decode_scalar(name: str, data: bytes) -> Any:

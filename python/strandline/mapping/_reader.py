@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from strandline import errors
 from strandline._base.tracing import untraced
+from strandline.mapping._formats import KEY_FORMAT_ADVICE
 from strandline.mapping._latest import LatestRecords
 
 if TYPE_CHECKING:
@@ -58,17 +59,37 @@ class Reader:
     async def run(self) -> NoReturn:
         """Apply records as they arrive."""
         while True:
-            with untraced():
-                polling = self.consumer.poll(timeout=None)
-            messages = await polling
+            messages = await self._poll()
+            if not self._has_reported_bad_key:
+                self._check_keys(messages)
 
             if self._formats.decodes_on_arrival:
                 self._is_decoding = True
-                self.records.apply(await self._decode(messages[:]))
+                self.records.apply(await self._decode(messages))
                 self._is_decoding = False
             else:
-                self.records.apply(messages[:])
+                self.records.apply(messages)
             self._on_progress()
+
+    async def _poll(self) -> list[Message]:
+        partition_count = len(self.partitions)
+        with untraced():
+            polling = self.consumer.poll(timeout=None)
+        try:
+            return (await polling)[:]
+        except errors.NoOffsetForPartitionError:
+            # A poll runs on another thread, so it can see a new partition between its `assign` and its `seek`.
+            if len(self.partitions) == partition_count:
+                raise
+            return []
+
+    def _check_keys(self, messages: list[Message]) -> None:
+        try:
+            self._formats.check_keys(messages)
+        except ValueError as error:
+            self._has_reported_bad_key = True
+            warning = "the mapping of topic %r has keys that do not match key_format, so lookups miss them: %s. %s"
+            LOG.warning(warning, messages[0].topic, error, KEY_FORMAT_ADVICE)
 
     async def has_reached(self, ends: dict[TopicPartition, int]) -> bool:
         """Return whether all records before `ends` have been applied. Removes the partitions that have reached them."""

@@ -1,6 +1,7 @@
 """`Topic.mapping` and `Topic.async_mapping`: the latest value of each key, kept current in the background."""
 
 import asyncio
+import math
 import os
 import pickle
 import random
@@ -148,6 +149,42 @@ def test_new_partitions_are_read(cluster: sl.Cluster, topic: sl.Topic) -> None:
         assert mapping == {"moved": "new"}
 
 
+def test_new_partition_does_not_reload_the_mapping(
+    cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture
+) -> None:
+    with topic.mapping() as mapping, cluster.producer(linger_ms=0) as producer:
+        for count in range(2, 14):
+            producer.send(topic, "new", key=str(count), partition=0).result()
+            cluster.admin().create_partitions(topic, count)
+            mapping.catch_up()
+        assert len(mapping) == 12
+    assert "reloading" not in caplog.text
+
+
+def test_staleness_is_unknown_after_loading_behind_a_transaction(
+    cluster: sl.Cluster, topic: sl.Topic, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(follower, "CHECK_INTERVAL", 0.05)
+    with cluster.producer(transactional_id=topic.name) as producer, producer.transaction():
+        producer.send(topic, "open", key="a").result()
+        write(cluster, topic, {"hidden": "acknowledged"})
+        mapping = topic.mapping()
+        assert "hidden" not in mapping
+        assert mapping.staleness == math.inf
+
+        monkeypatch.setattr(follower, "STALE_AFTER", 0.1)
+        until("the warning", lambda: "may lack records of any age" in caplog.text)
+        assert mapping.staleness == math.inf
+
+    with mapping:
+        until("the staleness is known", lambda: mapping.staleness < math.inf)
+        assert "hidden" in mapping
+
+    before_load = follower.monotonic()
+    with topic.mapping() as loaded:
+        assert loaded.staleness <= follower.monotonic() - before_load
+
+
 def test_mapping_survives_a_failover() -> None:
     with sl.Cluster(brokers=3, broker_session_timeout_ms=2000, broker_heartbeat_interval_ms=500) as cluster:
         topic = cluster.create_topic("features", num_partitions=3, replication_factor=3)
@@ -276,6 +313,41 @@ def test_numeric_formats(cluster: sl.Cluster, topic: sl.Topic) -> None:
         assert mapping[-7] == mapping[struct.pack(">q", -7)] == 0.5
         with pytest.raises(TypeError, match="a number that fits int64"):
             mapping.get("-7")
+
+
+@pytest.mark.parametrize(
+    ("key_format", "good_key", "bad_key"),
+    [
+        ("int64", struct.pack(">q", 7), b"42"),
+        ("int32", struct.pack(">i", 7), struct.pack(">q", 42)),
+        ("float64", struct.pack(">d", 7), b""),
+        ("text", "th\u00e9".encode(), struct.pack(">q", 200)),
+    ],
+)
+@pytest.mark.parametrize("value_format", ["binary", "schema"])
+def test_key_in_another_format_is_reported_once(
+    caplog: pytest.LogCaptureFixture, key_format: Any, good_key: bytes, bad_key: bytes, value_format: Any
+) -> None:
+    with sl.Cluster(schema_registry=True) as cluster:
+        topic = cluster.create_topic("features")
+        write(cluster, topic, {good_key: "good", None: "keyless"})
+        with topic.mapping(key_format=key_format, value_format=value_format) as mapping:
+            assert "key_format" not in caplog.text
+
+            for _ in range(2):
+                write(cluster, topic, {bad_key: "bad"})
+                mapping.catch_up()
+            assert bad_key in mapping
+    assert caplog.text.count("do not match key_format") == 1
+    assert f"the key at offset 2 of features-0 cannot be decoded as {key_format}" in caplog.text
+
+
+def test_error_for_a_numeric_lookup_says_which_format_reads_text_keys(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    write(cluster, topic, {"42": "found"})
+    with topic.mapping() as mapping, pytest.raises(TypeError, match='"json" for numbers written as text'):
+        mapping.get(42)
+    with topic.mapping(key_format="json") as mapping:
+        assert mapping[42] == b"found"
 
 
 def test_json_keys_are_compared_by_value(
