@@ -29,7 +29,8 @@ class ClientCollector:
     Register one collector per registry. Samples are labeled with each client's `client_id`.
 
     If `PROMETHEUS_MULTIPROC_DIR` is set, the collector also writes the metrics to that directory every
-    second, so that `MultiProcessCollector` reports the totals of all worker processes.
+    second, so that `MultiProcessCollector` reports the totals of all worker processes. It also removes the
+    gauges of workers that have died.
 
     Parameters
     ----------

@@ -11,12 +11,15 @@ import math
 import os
 import threading
 import time
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Literal, TypeAlias
 from weakref import WeakKeyDictionary
 
 from prometheus_client import Counter, Gauge
 
 from strandline._base import exit_hooks
+from strandline._client_metrics.liveness import ProcessLock
 from strandline._client_metrics.samples import ClientMetric, samples_of
 
 if TYPE_CHECKING:
@@ -47,6 +50,7 @@ class Publisher:
         """Create a publisher without clients."""
         self._lock = threading.RLock()
         self._thread: threading.Thread | None = None
+        self._process_lock: ProcessLock | None = None
         self._counters: dict[ClientMetric, Counter] = {}
         self._gauges: dict[ClientMetric, Gauge] = {}
         # The clients to publish, and the gauge series that each has set.
@@ -59,6 +63,9 @@ class Publisher:
         with self._lock:
             self._clients.setdefault(client, set())
             self._publish(client)
+            # The thread tries again, and logs the error.
+            with suppress(OSError, KeyError):
+                self._lock_process()
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="strandline-metrics", daemon=True)
                 self._thread.start()
@@ -85,9 +92,10 @@ class Publisher:
         self._lock.release()
 
     def after_fork_in_child(self) -> None:
-        """Forget the parent's clients and thread."""
+        """Forget the parent's clients, thread and lock file."""
         self._lock = threading.RLock()
         self._thread = None
+        self._process_lock = None
         self._clients = {}
 
     def _run(self) -> None:
@@ -101,12 +109,19 @@ class Publisher:
                 try:
                     for client in list(self._clients):
                         self._publish(client)
+                    self._lock_process().remove_dead_gauges()
                 except Exception:
                     if not is_failing:
                         LOG.exception("could not write client metrics to PROMETHEUS_MULTIPROC_DIR, trying again")
                     is_failing = True
                 else:
                     is_failing = False
+
+    def _lock_process(self) -> ProcessLock:
+        """Mark this process as alive, unless it already is."""
+        if self._process_lock is None:
+            self._process_lock = ProcessLock(Path(os.environ["PROMETHEUS_MULTIPROC_DIR"]).absolute())
+        return self._process_lock
 
     def _publish(self, client: Client) -> None:
         totals = self._totals.setdefault(client, {})
