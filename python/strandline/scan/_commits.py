@@ -69,10 +69,12 @@ def commit_received(scan: NativeScan, *, has_forked: bool) -> None:
             stacklevel=3,
         )
     else:
+        # An engine does not tell its source whether a query finished or was abandoned.
         warnings.warn(
             f"nothing was committed for group {scan.group_id}, because the block read only part of its scan of "
-            f"{scan.topic}, so the next run gets the same rows: pass limit= to scan() to cap a run, or call commit() "
-            "to skip the unread rows",
+            f"{scan.topic}, so the next run gets the same rows: call commit() inside the block to skip the unread "
+            "rows, for example after a query that finished early because it joins an empty table; to cap a run, pass "
+            "limit= to scan()",
             stacklevel=3,
         )
 
@@ -83,8 +85,9 @@ def _report_unread(scan: NativeScan) -> None:
         return
 
     advice = (
-        "to skip rows on purpose, call commit() inside the block; to keep them for the next run, enter the with "
-        "block only if you will read them, and run lazy queries inside it"
+        "to skip rows on purpose, or after a query that needed none, such as a join with an empty table, call "
+        "commit() inside the block; to keep them for the next run, enter the with block only if you will read them, "
+        "and run lazy queries inside it"
     )
     if scan.is_strict:
         raise InvalidRequestError(

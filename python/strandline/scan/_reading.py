@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     import pyarrow
 
     from strandline._strandline import NativeBatch, NativeBatches, NativeScan
-    from strandline.scan._tracked_table import TrackedTable
+    from strandline.scan._tracked_table import TrackedCount, TrackedTable
 
 # The maximum size of a scan that gets an extra pass to determine its column types before a query.
 _CHECKED_BYTES = 256 << 20
@@ -69,8 +69,12 @@ def for_queries(scan: NativeScan) -> NativeScan:
     return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
 
 
-def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | TrackedTable | None]:
+def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | TrackedTable | TrackedCount | None]:
     """Like `for_queries`, but also return the rows if verifying the schema read them and they are small enough."""
+    if not scan.columns and scan.is_tracked:
+        from strandline.scan._tracked_table import TrackedCount
+
+        return scan, TrackedCount(scan)
     if not scan.columns:
         return scan, _placeholder_rows(scan.count())
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:

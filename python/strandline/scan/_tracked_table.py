@@ -1,4 +1,4 @@
-"""Buffered rows from a consumer group scan, which count as received only once an engine has read them all."""
+"""Query inputs from a consumer group scan, whose rows count as received only once an engine has read them all."""
 
 from __future__ import annotations
 
@@ -35,3 +35,24 @@ class TrackedTable:
         self._scan.mark_begun()
         yield from self._rows.to_batches()
         self._scan.mark_received(self._reader)
+
+
+class TrackedCount:
+    """An Arrow stream source for a query that needs no column, such as count(*). DuckDB requires at least one."""
+
+    def __init__(self, scan: NativeScan) -> None:
+        """Wrap a scan without columns."""
+        self._scan = scan
+        self._schema = pa.schema({"row": pa.null()})
+
+    def __arrow_c_schema__(self) -> object:
+        """Return the schema in a capsule."""
+        return self._schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
+        """Return a placeholder for each row in a capsule."""
+        return NativeBatches.guarded(pa.RecordBatchReader.from_batches(self._schema, self._batches()))
+
+    def _batches(self) -> Iterator[pa.RecordBatch]:
+        for batch in self._scan.batches(False):
+            yield pa.record_batch([pa.nulls(pa.record_batch(batch).num_rows)], schema=self._schema)

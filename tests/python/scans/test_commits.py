@@ -79,6 +79,8 @@ COMPLETE_READS: dict[str, Callable[[sl.Scan], object]] = {
     "arrow stream": pa.table,
     "polars filter": lambda scan: scan.scan_polars().filter(pl.col("offset") > 7).collect(),
     "duckdb": lambda scan: scan.to_duckdb().filter("partition = 1").sum("id").fetchall(),
+    "duckdb count": lambda scan: scan.to_duckdb().count("*").fetchall(),
+    "polars count": lambda scan: scan.scan_polars().select(pl.len()).collect(),
     "duckdb stream": lambda scan: duckdb.sql("SELECT sum(id) FROM scan").fetchall(),
     "splits": lambda scan: (repr(scan.head()), scan.splits(2)),
     "dask": lambda scan: scan.to_dask().compute(),
@@ -170,6 +172,37 @@ def test_sql_and_write_parquet_count_as_reads(cluster: sl.Cluster, trips: sl.Top
         repr(new.head())
         assert new.write_parquet(tmp_path / "trips.parquet") == 20
     assert new_rows(trips).count() == 0
+
+
+@pytest.mark.parametrize("schema", [None, {"id": pa.int64()}], ids=["inferred", "declared"])
+def test_counting_in_sql_is_a_read_once_the_query_runs(cluster: sl.Cluster, trips: sl.Topic, schema: Any) -> None:
+    query = "SELECT count(*) FROM fresh"
+    with pytest.raises(ValueError, match="read none of the rows"), new_rows(trips, schema=schema, strict=True) as new:
+        cluster.sql(query, fresh=new)
+    with pytest.warns(UserWarning, match="read only part"), new_rows(trips, schema=schema) as new:
+        assert cluster.sql(query, fresh=new.head(3)).fetchall() == [(3,)]
+
+    for expected in (30, 0):
+        with new_rows(trips, schema=schema, strict=True) as new:
+            assert cluster.sql(query, fresh=new).fetchall() == [(expected,)]
+
+
+def test_a_join_that_stops_early_is_told_to_commit(new_topic: Callable[..., sl.Topic], producer: sl.Producer) -> None:
+    def join_empty_table(new: sl.Scan) -> None:
+        with duckdb.connect(config={"threads": 1}) as connection:
+            connection.execute("CREATE TABLE watched (id BIGINT)")
+            assert connection.sql("SELECT * FROM new JOIN watched USING (id)").fetchall() == []
+
+    topic = new_topic(1)
+    producer.send_table(topic, pa.table({"id": range(1000)}))
+    with pytest.warns(UserWarning, match=r"call commit\(\).*joins an empty table"), new_rows(topic) as new:
+        join_empty_table(new)
+    assert new_rows(topic).count() == 1000
+
+    with new_rows(topic, strict=True) as new:
+        join_empty_table(new)
+        new.commit()
+    assert new_rows(topic).count() == 0
 
 
 def test_a_retry_does_not_inherit_the_reads_of_a_failed_block(trips: sl.Topic) -> None:
