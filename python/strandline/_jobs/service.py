@@ -13,7 +13,7 @@ import threading
 import time
 import traceback
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, Protocol, runtime_checkable
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
@@ -28,6 +28,13 @@ from strandline.errors import JobError, KafkaError
 DEADLINE = 25.0
 # With --keep-going, how long one job's startup may delay the next job's, in seconds.
 _MAX_STARTUP_WAIT = 10.0
+
+
+@runtime_checkable
+class _CheckedJob(Protocol):
+    """A job that has a batching check: a pipeline."""
+
+    def _with_check(self, check: bool) -> BaseJob[Any]: ...
 
 
 def _stall_timeout(text: str) -> float:
@@ -47,6 +54,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--until", choices=["latest", "end"], help="catch up and exit; end also closes open windows")
     keep_going = "when a job fails, keep the others running and restart it with backoff (no restart with --until)"
     parser.add_argument("--keep-going", action="store_true", help=keep_going)
+    parser.add_argument("--no-check", action="store_true", help="skip the batching check of pipelines, as check=False")
     parser.add_argument("--metrics", metavar="[HOST:]PORT", help="serve /metrics and /healthz (default host 127.0.0.1)")
     stall = "fail /healthz when a job makes no progress for this long (default 5m)"
     parser.add_argument("--stall-timeout", type=_stall_timeout, default=STALL_TIMEOUT, metavar="DURATION", help=stall)
@@ -87,6 +95,9 @@ def main(arguments: list[str]) -> int:
 
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     jobs = _load(options.file, parser)
+    if options.no_check:
+        jobs = {name: job._with_check(False) if isinstance(job, _CheckedJob) else job for name, job in jobs.items()}
+
     try:
         jobs = _in_order(jobs)
         _create_links(list(jobs.values()), keep_going=options.keep_going)

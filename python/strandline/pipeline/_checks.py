@@ -333,7 +333,8 @@ class BatchingCheck:
             message = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
         self._has_warned = message is not None
         if message is not None:
-            warnings.warn(f"{message}. If that is intended, pass check=False to run or start", stacklevel=1)
+            advice = "pass check=False to run or start, or --no-check to strandline run"
+            warnings.warn(f"{message}. If that is intended, {advice}", stacklevel=1)
 
 
 def _halves(spec: Spec, call: Call) -> list[Call]:

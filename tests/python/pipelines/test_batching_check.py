@@ -2,6 +2,7 @@
 
 import itertools
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -9,6 +10,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._jobs import service
 from support.pipelines import pipeline, send
 from support.waiting import until
 
@@ -67,6 +69,60 @@ def test_larger_differences_fail_the_check(layout: str) -> None:
         apply_model(layout, 0.01)
 
 
+def apply_scores(layout: str, scores: Any, batched_scores: Any) -> Any:
+    """Apply a model that returns `scores` for all rows together, and `batched_scores` for fewer."""
+
+    def model(events: pa.Table) -> pa.Table:
+        chosen = scores if events.num_rows == len(scores) else batched_scores
+        rows = events["n"].to_numpy()
+        return pa.table({"n": rows, "score": LAYOUTS[layout](chosen[rows])})
+
+    job = sl.Pipeline(None, "p", model, inputs={"events": "in"}, output="out")
+    return job.apply({"events": pa.table({"n": range(len(scores))})}, frame="pyarrow")
+
+
+@pytest.mark.parametrize("layout", ["float64", "float32", "struct", "map", "tensor"])
+@pytest.mark.parametrize("scale", [1e-20, 1e-6, 1.0, 1e9])
+def test_tolerance_is_relative_at_every_scale(layout: str, scale: float) -> None:
+    scores = np.linspace(1, 2, 20) * scale
+
+    assert apply_scores(layout, scores, scores * 1.00009).num_rows == 20
+    with pytest.raises(sl.PipelineError, match="different values of 'score'"):
+        apply_scores(layout, scores, scores * 1.0003)
+
+
+def test_float16_has_a_wider_tolerance() -> None:
+    scores = np.linspace(1, 2, 20) / 1000
+
+    assert apply_scores("float16", scores, scores * 1.009).num_rows == 20
+    with pytest.raises(sl.PipelineError, match="different values of 'score'"):
+        apply_scores("float16", scores, scores * 1.03)
+
+
+@pytest.mark.parametrize("layout", ["float64", "struct"])
+def test_an_outlier_does_not_hide_differences_in_small_values(layout: str) -> None:
+    with pytest.raises(sl.PipelineError, match="different values of 'score'"):
+        apply_scores(layout, np.array([1e9] + [0.001] * 19), np.array([1e9] + [0.0014] * 19))
+    with pytest.raises(sl.PipelineError, match="different values of 'score'"):
+        apply_scores(layout, np.array([1.0] + [5e-5] * 19), np.array([1.0] + [7e-5] * 19))
+
+
+@pytest.mark.parametrize("layout", ["float64", "struct"])
+def test_float32_noise_around_zero_passes_the_check(layout: str) -> None:
+    assert apply_scores(layout, np.array([0.9] + [6e-8] * 19), np.array([0.9] + [-1.2e-7] * 19)).num_rows == 20
+
+
+def test_each_column_and_struct_field_has_its_own_tolerance() -> None:
+    def model(events: pa.Table) -> pa.Table:
+        count = events.num_rows
+        stats = [{"large": 5.0, "small": 1e-9 * (1 + count / 5000)}] * count
+        return pa.table({"half": pa.array(np.ones(count, np.float16)), "stats": stats})
+
+    job = sl.Pipeline(None, "p", model, inputs={"events": "in"}, output="out")
+    with pytest.raises(sl.PipelineError, match="different values of 'stats'"):
+        job.apply({"events": pa.table({"n": range(20)})}, frame="pyarrow")
+
+
 def test_later_runs_call_a_sampling_model_once(cluster: sl.Cluster) -> None:
     model = SamplingModel()
     send(cluster, range(4))
@@ -96,3 +152,33 @@ def test_run_and_start_can_disable_the_check(cluster: sl.Cluster) -> None:
     send(cluster, range(8, 12))
     with pytest.warns(UserWarning, match="different values of 'ts'"):
         job.run(until="latest")
+
+
+JOB_FILE = """
+import pyarrow as pa
+import strandline as sl
+
+def batch_size(events: pa.Table) -> pa.Table:
+    return pa.table({{"size": [events.num_rows] * events.num_rows}})
+
+client = sl.connect("{address}")
+sizes = client.pipeline("sizes", batch_size, inputs={{"events": "events"}}, output="sizes")
+total = client.view("total", "SELECT count(*) AS records FROM events")
+"""
+
+
+def test_run_command_can_disable_the_check(
+    cluster: sl.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(tmp_path)
+    file = tmp_path / "jobs.py"
+    file.write_text(JOB_FILE.format(address=cluster.bootstrap_servers))
+    arguments = [str(file), "--until", "latest"]
+
+    with cluster.producer() as producer:
+        producer.send_table("events", pa.table({"n": range(4)}))
+        assert service.main([*arguments, "--no-check"]) == 0
+
+        producer.send_table("events", pa.table({"n": range(4)}))
+        with pytest.warns(UserWarning, match="--no-check to strandline run"):
+            assert service.main(arguments) == 0
