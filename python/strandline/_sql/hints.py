@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from strandline._sql import syntax
+from strandline._sql.query_columns import HEADER_PREFIXES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -17,6 +18,10 @@ if TYPE_CHECKING:
 MOVED_COLUMNS = (
     "If the column was passed to send_table() as key= or timestamp=, read the key or timestamp column: "
     "send_table() omits it from the value unless keep=True"
+)
+_HEADER_COLUMNS = (
+    "Only topics and scans have header columns. If the query reads several tables, qualify the header with the scan's "
+    'name, as in orders."header:id". If columns= renames a header, use its new name'
 )
 _WITHOUT_FIELDS = {
     "binary": "is read as bytes: it is empty, mixes several formats, contains a value that its schema cannot decode, "
@@ -154,6 +159,12 @@ def for_binding(
     `of_auto` contains the scans whose value format was detected by "auto". `options` are the read options.
     """
     names = [term for term, _ in _terms(duckdb, query, False) if isinstance(term, tuple)]
+    unknown = _unknown_columns(read, scans)
+    unknown_headers = [parts for parts in unknown if any(part.startswith(HEADER_PREFIXES) for part in parts)]
+    if unknown_headers:
+        yield _HEADER_COLUMNS
+    has_unknown_field = len(unknown) > len(unknown_headers)
+
     for scan in of_auto:
         if scan.formats[1] == "text" and scan.has_json_lists():
             option = 'value_format="json-list" (in a view, to a scan of the input)'
@@ -162,7 +173,7 @@ def for_binding(
             yield f"Topic {scan.topic} {reason}"
     for scan in scans:
         fields = {name for name, content in scan.columns if content == "field"}
-        if scan.formats[1] == "json-list" and _has_unknown_column(read, scans):
+        if scan.formats[1] == "json-list" and has_unknown_field:
             yield f"Topic {scan.topic} has a list of objects in its value column: {_unnest_advice(scan)}"
         if scan.formats[1] == "json" and fields == {"schema", "payload"}:
             yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode them'
@@ -171,7 +182,7 @@ def for_binding(
 
     flat_scans = [scan for scan in scans if scan.formats[1] != "json-list"]
     has_fields = any(content == "field" for scan in flat_scans for _, content in scan.columns)
-    if has_fields and _has_unknown_column(read, scans):
+    if has_fields and has_unknown_field:
         if "schema" in options:
             yield "schema= applies to every topic in the query, so it must list the fields of all of them"
         yield MOVED_COLUMNS
@@ -181,8 +192,8 @@ def _unnest_advice(scan: NativeScan) -> str:
     return f'read FROM (SELECT unnest(value, max_depth := 2) FROM "{scan.topic}") to get one row per object'
 
 
-def _has_unknown_column(read: syntax.Reads, scans: list[NativeScan]) -> bool:
-    """Return whether a query references a name that is neither a column of these scans nor an alias."""
+def _unknown_columns(read: syntax.Reads, scans: list[NativeScan]) -> list[set[str]]:
+    """Return the lowercase parts of each name in a query that is neither a column of these scans nor an alias."""
     known = {column.lower() for scan in scans for column, _ in scan.columns}
     named = []
     for node in syntax.nodes(read.trees):
@@ -191,4 +202,4 @@ def _has_unknown_column(read: syntax.Reads, scans: list[NativeScan]) -> bool:
         if node.get("class") == "COLUMN_REF":
             named.append({part.lower() for part in node["column_names"]})
         named += [{column.lower()} for column in node.get("using_columns", ())]
-    return any(known.isdisjoint(parts) for parts in named)
+    return [parts for parts in named if known.isdisjoint(parts)]

@@ -75,7 +75,11 @@ def sql(
         referenced = syntax.column_names(duckdb, query, read)
         for key, table in tables.items():
             if isinstance(table, Scan):
-                tables[key] = _with_query_columns(table, referenced, is_topic=key in topics)
+                is_topic = key in topics
+                headers = (
+                    referenced if is_topic else query_columns.headers_of_given_scan(key, resolved, read, referenced)
+                )
+                tables[key] = _with_query_columns(table, referenced, headers)
         for key, job_table in resolved.of_jobs.items():
             tables[key] = job_tables.relation(connection, client, job_table, read.columns)
 
@@ -211,9 +215,9 @@ def _relation(
     return connection.sql(query) if params is None else connection.sql(query, params=params)
 
 
-def _with_query_columns(table: Scan, referenced: Collection[str], *, is_topic: bool) -> Scan:
+def _with_query_columns(table: Scan, referenced: Collection[str], headers: Collection[str]) -> Scan:
     """Add the headers that a query selects, and prefix the fields that record columns would hide."""
-    scan = query_columns.with_headers(table._native, referenced) if is_topic else table._native
+    scan = query_columns.with_headers(table._native, headers)
     query_columns.warn_of_shadowed_fields(scan, referenced)
 
     new_names = query_columns.prefixes(scan, referenced)

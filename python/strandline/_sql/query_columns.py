@@ -5,17 +5,20 @@ from __future__ import annotations
 import warnings
 from typing import TYPE_CHECKING
 
+from strandline._sql import syntax
+
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from strandline._sql.names import Tables
     from strandline._strandline import NativeScan
 
-_HEADER_PREFIXES = ("header:", "header_bytes:")
+HEADER_PREFIXES = ("header:", "header_bytes:")
 
 
 def with_headers(scan: NativeScan, referenced: Collection[str]) -> NativeScan:
     """Add a column for each identifier that selects a header, such as "header:trace-id"."""
-    names = [name for name in referenced if name.startswith(_HEADER_PREFIXES)]
+    names = [name for name in referenced if name.startswith(HEADER_PREFIXES)]
     spellings: dict[str, str] = {}
     for name in names:
         if (first := spellings.setdefault(name.lower(), name)) != name:
@@ -24,6 +27,56 @@ def with_headers(scan: NativeScan, referenced: Collection[str]) -> NativeScan:
                 "rename the headers with columns="
             )
     return scan.with_headers(names) if names else scan
+
+
+def headers_of_given_scan(
+    table: syntax.Name, resolved: Tables, read: syntax.Reads, referenced: Collection[str]
+) -> list[str]:
+    """Return the header columns to add to a scan that was passed as a keyword argument.
+
+    If another table provides a header's column, the query must qualify the name to select it from this scan. Otherwise,
+    an unqualified name would be ambiguous.
+    """
+    headers = [name for name in referenced if name.startswith(HEADER_PREFIXES)]
+    if not headers:
+        return []
+
+    own_columns = _lowercase_columns(resolved.given[table])
+    given_columns = set().union(*map(_lowercase_columns, resolved.given.values()))
+    qualified = _qualified_columns(table, read)
+
+    added = []
+    for header in headers:
+        is_provided = bool(resolved.topics) or header.lower() in given_columns
+        if header.lower() not in own_columns and (header in qualified or not is_provided):
+            added.append(header)
+    return added
+
+
+def _lowercase_columns(table: object) -> set[str]:
+    """Return the column names of a scan, a DataFrame, an Arrow table or a DuckDB relation."""
+    # The `columns` of an Arrow table are arrays, and those of a polars LazyFrame warn.
+    if hasattr(table, "collect_schema"):
+        names = table.collect_schema().names()
+    else:
+        names = table.column_names if hasattr(table, "column_names") else getattr(table, "columns", ())
+    return {name.lower() for name in names if isinstance(name, str)}
+
+
+def _qualified_columns(table: syntax.Name, read: syntax.Reads) -> set[str]:
+    """Return the column names that the query qualifies with this table's name or alias, or joins on with USING."""
+    aliases = set()
+    for node in syntax.nodes(read.trees):
+        if node.get("type") == "BASE_TABLE" and tuple(map(str.lower, syntax.table_name(node))) == table:
+            aliases.add((node["alias"] or node["table_name"]).lower())
+
+    columns = set()
+    for node in syntax.nodes(read.trees):
+        columns.update(node.get("using_columns", ()))
+        match node:
+            case {"class": "COLUMN_REF", "column_names": [*_, qualifier, column]} if qualifier.lower() in aliases:
+                columns.add(column)
+    return columns
 
 
 def shadowed_fields(scan: NativeScan) -> dict[str, str]:

@@ -10,7 +10,7 @@ import duckdb
 from strandline._base.arrow import as_table
 from strandline._jobs.identity import state_topic_of
 from strandline._jobs.origins import topic_id
-from strandline._sql import hints, job_tables, names, syntax
+from strandline._sql import hints, job_tables, names, query_columns, syntax
 from strandline._sql.storage_types import carried
 from strandline._sql.tables import NotReady, quoted
 from strandline._strandline import Topic
@@ -96,7 +96,8 @@ class LiveQuery:
             if not isinstance(table, Scan):
                 connection.register(names.own_name(name), table)
             elif name in used:
-                sources[name] = ScanSource(self._topic_of(name, table), table)
+                headers = query_columns.headers_of_given_scan(name, resolved, read, column_names)
+                sources[name] = ScanSource(self._topic_of(name, table), table, headers)
 
         for name, source in sources.items():
             input_class = LatestRecords if source.is_keyed else AllRecords

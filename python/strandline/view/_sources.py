@@ -207,12 +207,12 @@ class TopicSource(Source):
 class ScanSource(TopicSource):
     """An input defined by a scan, which supplies the topic, columns and start. The scan's end is ignored."""
 
-    def __init__(self, topic: Topic, scan: Scan) -> None:
-        """Create a source from a scan, which is keyed if the scan comes from `Topic.latest`."""
+    def __init__(self, topic: Topic, scan: Scan, headers: Collection[str]) -> None:
+        """Create a source from a scan and these header columns. It is keyed if the scan comes from `Topic.latest`."""
         state = scan._native.state()
         has_all_partitions = len(scan._ranges) == len(topic.scan(columns=["offset"])._ranges)
         options = {} if has_all_partitions else {"partitions": list(scan._ranges)}
-        super().__init__(topic, None, options, (), is_keyed=state["selection"] is not None)
+        super().__init__(topic, None, options, headers, is_keyed=state["selection"] is not None)
 
         self._scan = scan
         self._since: int | None = state["times"][0]

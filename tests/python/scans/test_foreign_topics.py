@@ -80,6 +80,44 @@ def test_queries_and_views_select_headers(cluster: sl.Cluster, events: sl.Topic)
     assert cluster.sql("SELECT ids FROM views.ids").fetchall() == [(2,)]
 
 
+def test_query_selects_headers_of_a_given_scan(cluster: sl.Cluster, events: sl.Topic) -> None:
+    scan = events.scan(value_format="json", columns=["n"])
+    expected = [(text,) for text in LAST_IDS]
+
+    assert cluster.sql('SELECT "header:id" FROM s ORDER BY n', s=scan).fetchall() == expected
+    joined = 'SELECT given."header:id" FROM s AS given JOIN t USING (n) ORDER BY n'
+    assert cluster.sql(joined, s=scan).fetchall() == expected
+
+
+def test_unqualified_header_belongs_to_the_table_that_has_it(cluster: sl.Cluster, events: sl.Topic) -> None:
+    scan = events.scan(value_format="json", columns=["n"])
+    with_header = events.scan(value_format="json", columns=["n", "header:id"])
+    query = 'SELECT "header:id" FROM s JOIN t USING (n) ORDER BY n'
+    expected = [(text,) for text in LAST_IDS]
+
+    assert cluster.sql(query, s=scan).fetchall() == expected
+    for table in (with_header, with_header.to_pyarrow(), with_header.to_pandas(), with_header.to_polars()):
+        assert cluster.sql(query, s=scan, t=table).fetchall() == expected
+
+
+def test_missing_header_column_gets_its_own_hint(cluster: sl.Cluster, events: sl.Topic) -> None:
+    scan = events.scan(value_format="json", columns={"id": "header:id", "n": "n"})
+
+    with pytest.raises(duckdb.BinderException, match="If columns= renames a header") as raised:
+        cluster.sql('SELECT "header:id" FROM s', s=scan)
+    assert "send_table" not in str(raised.value)
+
+
+def test_view_selects_headers_of_a_given_scan(cluster: sl.Cluster, events: sl.Topic) -> None:
+    scan = events.scan(value_format="json")
+    view = cluster.view("ids", 'SELECT count("header:id") AS ids FROM s', s=scan)
+    filled(cluster, [{"n": 4}], headers={"id": "new"})
+
+    view.run(until="latest")
+
+    assert cluster.sql("SELECT ids FROM views.ids").fetchall() == [(3,)]
+
+
 def test_query_rejects_headers_that_differ_only_in_case(cluster: sl.Cluster, events: sl.Topic) -> None:
     with pytest.raises(ValueError, match=r"DuckDB ignores case.*header:id.*header:ID.*columns="):
         cluster.sql('SELECT "header:id", "header:ID" FROM t')
