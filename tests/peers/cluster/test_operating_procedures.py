@@ -149,8 +149,7 @@ class Operator:
 def operator(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Operator]:
     """Start the reference deployment, in which alice may write and read the topic `flights`."""
     is_released = getattr(request, "param", None) == "released"
-    # Nodes of the last release can connect to each other only if the certificates also contain the host's IP address.
-    operator = Operator(tmp_path, "localhost" if is_released else HOST)
+    operator = Operator(tmp_path, HOST)
     operator.install(released_binary() if is_released else strandline_binary())
     (tmp_path / "log").touch()
     (tmp_path / "store").mkdir()
