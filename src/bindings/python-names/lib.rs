@@ -3,9 +3,11 @@
 //! The compiler cannot check names in strings, so the bindings list all of them in this one table.
 //! `tests/python/docs/test_package.py` checks that every entry resolves.
 
-use pyo3::call::PyCallArgs;
+pub mod guarded;
+
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyDict, PyTuple};
 
 /// An attribute of one of the package's modules, imported on first use.
 pub struct LazyAttribute {
@@ -17,7 +19,7 @@ pub struct LazyAttribute {
 impl LazyAttribute {
     /// Returns the attribute's value, importing its module if necessary.
     pub fn get<'a, 'py>(&'a self, py: Python<'py>) -> PyResult<&'a Bound<'py, PyAny>> {
-        let import = || py.import(self.module)?.getattr(self.attribute).map(Bound::unbind);
+        let import = || guarded::import(py, self.module)?.getattr(self.attribute).map(Bound::unbind);
         Ok(self.value.get_or_try_init(py, import)?.bind(py))
     }
 
@@ -27,8 +29,22 @@ impl LazyAttribute {
     }
 
     /// Calls the function or class.
-    pub fn call<'py>(&self, py: Python<'py>, arguments: impl PyCallArgs<'py>) -> PyResult<Bound<'py, PyAny>> {
-        self.get(py)?.call1(arguments)
+    pub fn call<'py>(
+        &self,
+        py: Python<'py>,
+        arguments: impl IntoPyObject<'py, Target = PyTuple>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        self.call_with(py, arguments, None)
+    }
+
+    /// Calls the function or class with keyword arguments.
+    pub fn call_with<'py>(
+        &self,
+        py: Python<'py>,
+        arguments: impl IntoPyObject<'py, Target = PyTuple>,
+        keywords: Option<&Bound<'py, PyDict>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        guarded::call(self.get(py)?, arguments, keywords)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
+use strandline_python_names::guarded;
 
 /// Expands to the docstring entries for the options that the shorthand methods forward to `scan`.
 #[macro_export]
@@ -586,10 +587,10 @@ pub fn read<'py>(
     }
 
     // Start the progress display before calling `scan`, which downloads the sample.
-    display.call_method0("__enter__")?;
+    guarded::call(&display.getattr("__enter__")?, (), None)?;
     let result = topic
         .call_method("scan", (), Some(&options))
-        .and_then(|scan| scan.call_method(method, arguments, Some(&method_options)));
-    display.call_method0("__exit__")?;
+        .and_then(|scan| guarded::call(&scan.getattr(method)?, arguments, Some(&method_options)));
+    guarded::call(&display.getattr("__exit__")?, (), None)?;
     result
 }

@@ -46,7 +46,7 @@ macro_rules! creates_jobs {
                 source: &Bound<'py, PyAny>,
                 options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                strandline_python_names::mirror::Mirror.get(slf.py())?.call((slf, source), options)
+                strandline_python_names::mirror::Mirror.call_with(slf.py(), (slf, source), options)
             }
 
             /// List the cluster's pipelines, views, exports, captures and sinks, wherever they run.
@@ -181,7 +181,7 @@ macro_rules! creates_jobs {
                 query: &Bound<'py, PyAny>,
                 options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                strandline_python_names::pipeline::Pipeline.get(slf.py())?.call((slf, name, query), options)
+                strandline_python_names::pipeline::Pipeline.call_with(slf.py(), (slf, name, query), options)
             }
 
             /// Create a materialized view, which keeps a query's result current in a topic.
@@ -264,7 +264,7 @@ macro_rules! creates_jobs {
                 query: &str,
                 options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                strandline_python_names::view::View.get(slf.py())?.call((slf, name, query), options)
+                strandline_python_names::view::View.call_with(slf.py(), (slf, name, query), options)
             }
 
             /// Create a job that writes a topic, view or captured table to Parquet or Delta, exactly once.
@@ -345,7 +345,7 @@ macro_rules! creates_jobs {
                 target: &Bound<'py, PyAny>,
                 options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                strandline_python_names::export::Export.get(slf.py())?.call((slf, name, topic, target), options)
+                strandline_python_names::export::Export.call_with(slf.py(), (slf, name, topic, target), options)
             }
 
             /// Define a change data capture (CDC) job that streams PostgreSQL tables to topics exactly once.
@@ -386,7 +386,7 @@ macro_rules! creates_jobs {
                 url: &str,
                 options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                strandline_python_names::postgres::Capture.get(slf.py())?.call((slf, name, url), options)
+                strandline_python_names::postgres::Capture.call_with(slf.py(), (slf, name, url), options)
             }
 
             /// Create a job that writes a topic, view or captured table to a PostgreSQL table, exactly once.
@@ -458,7 +458,7 @@ macro_rules! creates_jobs {
                 url: &str,
                 options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                strandline_python_names::postgres::Sink.get(slf.py())?.call((slf, name, topic, url), options)
+                strandline_python_names::postgres::Sink.call_with(slf.py(), (slf, name, topic, url), options)
             }
         }
     };
