@@ -143,6 +143,13 @@ impl AsyncDelivery {
         if self.cancelled() { Err(PyErr::from_value(self.cancelled_error(py)?)) } else { self.known() }
     }
 
+    fn skip_default_linger(&self) -> PyResult<()> {
+        if let Some(sent) = self.sent.get()?.get() {
+            sent.skip_default_linger();
+        }
+        Ok(())
+    }
+
     fn invalid(py: Python<'_>) -> PyResult<PyErr> {
         let class = py.import("asyncio")?.getattr("InvalidStateError")?;
         Ok(PyErr::from_value(class.call1(("Result is not set.",))?))
@@ -285,6 +292,10 @@ impl AsyncDelivery {
         let py = slf.py();
         let this = slf.get();
         let callback = Callback::new(r#fn, context, py)?;
+        // Only asyncio's own callbacks have no context. Through them, `gather` waits without awaiting the delivery.
+        if callback.context.is_none() {
+            this.skip_default_linger()?;
+        }
         if this.cancelled() {
             return AsyncDelivery::call_soon(slf, &callback);
         }
@@ -384,6 +395,7 @@ impl AsyncDelivery {
             Some(Err(error)) => Err(this.failure(py, error)),
             Some(result) => Err(pyo3::exceptions::PyStopIteration::new_err((untracked(py, outcome(result)?)?,))),
             None => {
+                this.skip_default_linger()?;
                 this.state.lock().blocking = true;
                 Ok(slf)
             }

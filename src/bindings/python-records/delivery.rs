@@ -292,6 +292,10 @@ fn wait_for_result(
         return Ok(result);
     }
     let timeout = convert::timeout(timeout)?;
+    // A zero timeout only checks the state.
+    if timeout.is_none_or(|timeout| !timeout.is_zero()) {
+        sent.skip_default_linger();
+    }
     runtime::wait_for(py, sent.clone(), timeout)?.ok_or_else(|| errors::timed_out("the delivery is not done", timeout))
 }
 

@@ -221,6 +221,8 @@ pub struct ProducerConfig {
     pub may_grow: bool,
     /// `linger.ms`
     pub linger: Duration,
+    /// Whether the application has set `linger.ms`, which then applies even while it waits for a record.
+    pub is_linger_explicit: bool,
     /// `buffer.memory`, in bytes.
     pub buffer_memory: usize,
     /// `max.block.ms`
@@ -274,6 +276,7 @@ impl ProducerConfig {
             batch_size: values.get(producer::BATCH_SIZE) as usize,
             may_grow: !values.is_set(producer::BATCH_SIZE),
             linger: ms(values.get(producer::LINGER_MS)),
+            is_linger_explicit: values.is_set(producer::LINGER_MS),
             buffer_memory: values.get(producer::BUFFER_MEMORY) as usize,
             max_block: ms(values.get(producer::MAX_BLOCK_MS)),
             max_request_size: values.get(producer::MAX_REQUEST_SIZE) as usize,

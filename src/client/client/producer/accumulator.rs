@@ -26,6 +26,7 @@ use super::failures::UnreportedSendFailures;
 use super::partition_queue::{CompressionRatio, UnsentBatch, UnsentBatchQueue};
 use super::partitioner::{StickyPartitioner, draw, partition_of_key};
 use super::size_limits::describe_oversized_record;
+use super::wakeup::SenderWakeup;
 use crate::ClientError;
 use crate::metrics::{ProducerCounters, ProducerSnapshot};
 
@@ -53,7 +54,7 @@ pub struct RecordAccumulator {
     /// Partitions with unsent batches that the sender has not seen yet.
     listed: Mutex<Vec<Arc<UnsentBatchQueue>>>,
     /// Wakes the sender.
-    pub(crate) wake: Notify,
+    pub(crate) wake: Arc<SenderWakeup>,
     /// While nonzero, batches are sent without waiting for `linger.ms`.
     hurry: AtomicUsize,
     /// While nonzero, time spent throttled by a quota does not count toward `delivery.timeout.ms`.
@@ -105,7 +106,7 @@ impl RecordAccumulator {
             topics: RwLock::default(),
             memory,
             listed: Mutex::default(),
-            wake: Notify::new(),
+            wake: Arc::default(),
             hurry: AtomicUsize::new(0),
             patient: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
@@ -267,6 +268,9 @@ impl RecordAccumulator {
         }
 
         let delivery = BatchDeliveryHandle::new(queue.topic.clone(), queue.partition);
+        if !self.config.is_linger_explicit {
+            delivery.skip_linger_when_awaited(self.wake.clone());
+        }
         self.track(&delivery);
         Ok(UnsentBatch { builder, delivery, created: self.clock.monotonic(), reserved: size, batch_size })
     }

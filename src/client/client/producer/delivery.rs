@@ -15,6 +15,7 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Timestamp};
 
+use super::wakeup::SenderWakeup;
 use crate::{ClientError, Result};
 
 /// Called once a batch is done.
@@ -76,6 +77,8 @@ pub(crate) struct BatchDeliveryHandle {
     /// The number of records in the batch.
     records: AtomicU32,
     state: Mutex<BatchDeliveryState>,
+    /// The sender that the first wait for one of the records asks to skip `linger.ms`.
+    lingering_sender: Mutex<Option<Arc<SenderWakeup>>>,
 }
 
 /// Selects the records for the first part of a split batch. The second part gets the rest.
@@ -123,7 +126,18 @@ enum BatchDeliveryState {
 impl BatchDeliveryHandle {
     pub(crate) fn new(topic: Arc<str>, partition: i32) -> Arc<BatchDeliveryHandle> {
         let state = BatchDeliveryState::Waiting { wakers: Vec::new(), callbacks: Vec::new() };
-        Arc::new(BatchDeliveryHandle { topic, partition, records: AtomicU32::new(0), state: Mutex::new(state) })
+        Arc::new(BatchDeliveryHandle {
+            topic,
+            partition,
+            records: AtomicU32::new(0),
+            state: Mutex::new(state),
+            lingering_sender: Mutex::default(),
+        })
+    }
+
+    /// Lets [`RecordDeliveryFuture::skip_default_linger`] wake this sender.
+    pub(crate) fn skip_linger_when_awaited(&self, sender: Arc<SenderWakeup>) {
+        *self.lingering_sender.lock() = Some(sender);
     }
 
     /// Sets the current number of records in the batch. Called under the partition's lock.
@@ -289,6 +303,15 @@ impl RecordDeliveryFuture {
     /// need only one callback; see [`RecordDeliveryFuture::same_batch`].
     pub fn on_batch_done(&self, callback: impl FnOnce() + Send + 'static) {
         self.batch.on_done(Box::new(callback));
+    }
+
+    /// Sends the producer's open batches immediately, because the application is about to wait for this record. Does
+    /// nothing if the application has set `linger.ms`, or after the first call for a batch.
+    pub fn skip_default_linger(&self) {
+        let sender = self.batch.lingering_sender.lock().take();
+        if let Some(sender) = sender {
+            sender.skip_linger();
+        }
     }
 
     /// Returns whether both records were appended to the same batch. Their results may still differ.

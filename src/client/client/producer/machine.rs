@@ -135,7 +135,8 @@ impl ProducerStateMachine {
         view: &MetadataSnapshot,
         may_send: impl FnMut(NodeId) -> bool,
     ) -> Vec<OutgoingProduceRequest> {
-        let context = ProducerSendContext { now, view, skips_linger: self.accumulator.in_a_hurry() };
+        let skips_linger = self.accumulator.wake.take_linger_skip() || self.accumulator.in_a_hurry();
+        let context = ProducerSendContext { now, view, skips_linger };
         let Some(transactions) = &self.accumulator.transactions else {
             let requests = self.partitions.requests(&context, may_send, |_, _| true);
             return requests.into_iter().map(|(node, sent)| self.outgoing(node, sent)).collect();

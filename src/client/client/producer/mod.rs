@@ -10,6 +10,7 @@
 //! | `machine` | the I/O-free core that connects the queues and both state machines |
 //! | `coordinator` | pending transactional calls, and requests to the coordinators |
 //! | `sender` | the task that drives `machine` over the cluster's connections |
+//! | `wakeup` | waking that task |
 //! | [`delivery`] | delivery results |
 //! | [`failures`] | logging of errors that the application has not observed |
 //! | [`bulk`] | sending many records to one topic, such as the rows of a table |
@@ -36,6 +37,7 @@ mod sender;
 mod size_limits;
 #[doc(hidden)]
 pub mod transaction;
+mod wakeup;
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -214,6 +214,28 @@ async fn a_batch_lingers_unless_it_is_full_or_flushed() {
 }
 
 #[tokio::test]
+async fn waiting_for_a_record_skips_only_the_default_linger() {
+    let broker = FakeBroker::new(1);
+    serve(&broker, Box::new(|_, _| None));
+    let (connector, clock) = connector(&broker);
+
+    let default = producer(&connector, &[]);
+    let first = send_many(&clock, &default, 1).await.remove(0);
+    while_time_passes(&clock, first).await.unwrap();
+    let second = send_many(&clock, &default, 1).await.remove(0);
+    second.skip_default_linger();
+    // The producer's clock is stopped, so a lingering batch would never be sent.
+    tokio::time::timeout(Duration::from_secs(60), second).await.unwrap().unwrap();
+
+    let explicit = producer(&connector, &[("linger.ms", "1000")]);
+    let third = send_many(&clock, &explicit, 1).await.remove(0);
+    let start = clock.monotonic();
+    third.skip_default_linger();
+    while_time_passes(&clock, third).await.unwrap();
+    assert!((clock.monotonic() - start).as_millis() >= 995);
+}
+
+#[tokio::test]
 async fn random_failures_do_not_lose_duplicate_or_reorder_records() {
     for seed in 0..20u64 {
         let broker = FakeBroker::new(1);
