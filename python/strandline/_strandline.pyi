@@ -1200,6 +1200,7 @@ class _Connected:
         acknowledgement: Literal["explicit", "implicit"] = "implicit",
         start: Literal["earliest", "latest"] | None = None,
         auto_offset_reset: str | None = None,
+        isolation_level: Literal["read_committed", "read_uncommitted"] | None = None,
         idle_timeout: Duration | None = None,
         config: Settings | None = None,
         **configs: ConfigValue,
@@ -1226,6 +1227,9 @@ class _Connected:
         auto_offset_reset : str, optional
             Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             hour ago.
+        isolation_level : {"read_committed", "read_uncommitted"}, optional
+            Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
+            group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
         idle_timeout : float, str or timedelta, optional
             Stop iterating or processing when no message arrives for this many seconds. By default, the
             queue waits indefinitely.
@@ -1265,6 +1269,7 @@ class _Connected:
         acknowledgement: Literal["explicit", "implicit"] = "implicit",
         start: Literal["earliest", "latest"] | None = None,
         auto_offset_reset: str | None = None,
+        isolation_level: Literal["read_committed", "read_uncommitted"] | None = None,
         idle_timeout: Duration | None = None,
         config: Settings | None = None,
         **configs: ConfigValue,
@@ -1291,6 +1296,9 @@ class _Connected:
         auto_offset_reset : str, optional
             Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             hour ago.
+        isolation_level : {"read_committed", "read_uncommitted"}, optional
+            Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
+            group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
         idle_timeout : float, str or timedelta, optional
             Stop iterating or processing when no message arrives for this many seconds. By default, the
             queue waits indefinitely.

@@ -1,5 +1,6 @@
 """A queue's share group, as shown by the Python API, the CLI, the console, the doctor and the metrics."""
 
+import asyncio
 import json
 import socket
 import struct
@@ -175,3 +176,29 @@ def test_streams_group_assignment_lists_its_task_partitions() -> None:
         row = json.loads(groups(cluster, "describe", "counter", "--json"))
         assert (row["topic"], row["member"]) == ("lines", "member")
         assert "does not exist" not in repr(cluster.doctor(group_id="counter"))
+
+
+@pytest.mark.parametrize("prefix", ["", "async_"])
+def test_isolation_level_skips_aborted_messages(cluster: sl.Cluster, topic: sl.Topic, prefix: str) -> None:
+    with cluster.producer(transactional_id=topic.name) as producer:
+        with producer.transaction() as transaction:
+            producer.send(topic, "aborted").result()
+            transaction.abort()
+        with producer.transaction():
+            producer.send(topic, "committed")
+    values = []
+
+    def handle(message: sl.QueueMessage) -> None:
+        values.append(message.value)
+        queue.stop()
+
+    create_queue = getattr(cluster, f"{prefix}queue")
+    queue = create_queue(topic, group_id=topic.name, isolation_level="read_committed")
+    if prefix:
+        asyncio.run(queue.process(handle))
+    else:
+        queue.process(handle)
+    assert values == [b"committed"]
+
+    with pytest.raises(ValueError, match='isolation_level is "committed": it must be "read_committed" or'):
+        create_queue(topic, group_id=topic.name, isolation_level="committed")

@@ -47,6 +47,7 @@ pub struct QueueSpec<'a, 'py> {
     pub group_id: &'a str,
     pub acknowledgement: &'a str,
     pub start: Option<String>,
+    pub isolation_level: Option<String>,
     pub idle_timeout: Option<f64>,
     pub config: Option<&'a Bound<'py, PyDict>>,
     pub keywords: Option<&'a Bound<'py, PyDict>>,
@@ -73,9 +74,17 @@ pub fn make<'py>(
         }
     };
 
+    if let Some(level) = spec.isolation_level.as_deref()
+        && !matches!(level, "read_committed" | "read_uncommitted")
+    {
+        let message = format!("isolation_level is {level:?}: it must be \"read_committed\" or \"read_uncommitted\"");
+        return Err(PyValueError::new_err(message));
+    }
+
     let values = source.values(py, ConfigScope::Client, spec.config, spec.keywords, &[])?;
     let mut config = ShareConsumerConfig::new(spec.group_id, spec.topics);
     config.start = spec.start;
+    config.isolation_level = spec.isolation_level;
     let queue = ShareConsumer::new(source.connector()?, &values, config).map_err(errors::client)?;
     let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false), unfinished: Mutex::default() });
     source.register(&opened)?;

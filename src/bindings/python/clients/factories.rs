@@ -336,6 +336,9 @@ macro_rules! creates_clients {
             /// auto_offset_reset : str, optional
             ///     Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             ///     hour ago.
+            /// isolation_level : {"read_committed", "read_uncommitted"}, optional
+            ///     Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
+            ///     group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
             /// idle_timeout : float, str or timedelta, optional
             ///     Stop iterating or processing when no message arrives for this many seconds. By default, the
             ///     queue waits indefinitely.
@@ -367,7 +370,7 @@ macro_rules! creates_clients {
             /// ...         with queue.next() as message:
             /// ...             print(message.value)
             /// b'tea'
-            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
+            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, isolation_level=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn queue<'py>(
                 &self,
@@ -377,6 +380,7 @@ macro_rules! creates_clients {
                 acknowledgement: &str,
                 #[pyo3(from_py_with = arg::start)] start: Option<String>,
                 auto_offset_reset: Option<String>,
+                isolation_level: Option<String>,
                 #[pyo3(from_py_with = arg::idle_timeout)] idle_timeout: Option<f64>,
                 config: Option<Config<'py>>,
                 configs: Option<&Bound<'py, PyDict>>,
@@ -387,6 +391,7 @@ macro_rules! creates_clients {
                     group_id,
                     acknowledgement,
                     start,
+                    isolation_level,
                     idle_timeout,
                     config: config.as_deref(),
                     keywords: configs,
@@ -416,6 +421,9 @@ macro_rules! creates_clients {
             /// auto_offset_reset : str, optional
             ///     Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             ///     hour ago.
+            /// isolation_level : {"read_committed", "read_uncommitted"}, optional
+            ///     Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
+            ///     group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
             /// idle_timeout : float, str or timedelta, optional
             ///     Stop iterating or processing when no message arrives for this many seconds. By default, the
             ///     queue waits indefinitely.
@@ -435,7 +443,7 @@ macro_rules! creates_clients {
             /// ------
             /// InvalidConfigError
             ///     If a config name is unknown or its value is invalid.
-            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, idle_timeout=None, config=None, **configs))]
+            #[pyo3(signature = (*topics, group_id, acknowledgement="implicit", start=None, auto_offset_reset=None, isolation_level=None, idle_timeout=None, config=None, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn async_queue<'py>(
                 &self,
@@ -445,6 +453,7 @@ macro_rules! creates_clients {
                 acknowledgement: &str,
                 #[pyo3(from_py_with = arg::start)] start: Option<String>,
                 auto_offset_reset: Option<String>,
+                isolation_level: Option<String>,
                 #[pyo3(from_py_with = arg::idle_timeout)] idle_timeout: Option<f64>,
                 config: Option<Config<'py>>,
                 configs: Option<&Bound<'py, PyDict>>,
@@ -455,6 +464,7 @@ macro_rules! creates_clients {
                     group_id,
                     acknowledgement,
                     start,
+                    isolation_level,
                     idle_timeout,
                     config: config.as_deref(),
                     keywords: configs,

@@ -62,6 +62,8 @@ pub struct ShareConsumerConfig {
     /// The `share.auto.offset.reset` value to set on the group. If `None`, the group keeps its current value, or gets
     /// `earliest` if it has none.
     pub start: Option<String>,
+    /// The `share.isolation.level` value to set on the group. If `None`, the group keeps its current value.
+    pub isolation_level: Option<String>,
     /// The maximum number of prefetched records.
     pub max_records: usize,
     /// The maximum size of a fetch response, in bytes.
@@ -77,6 +79,7 @@ impl ShareConsumerConfig {
             group_id: group_id.to_owned(),
             topics: topics.into_iter().collect(),
             start: None,
+            isolation_level: None,
             max_records: 500,
             max_bytes: 50 << 20,
             max_wait: Duration::from_millis(500),

@@ -1,6 +1,6 @@
 //! Sets the start position of a new share group. A queue should process the jobs that predate its first worker, but
 //! Kafka's share groups start at the end of their topics. The start position is a group config, so it is set before the
-//! first member joins.
+//! first member joins. So is the isolation level.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,11 +17,13 @@ use super::ShareConsumerConfig;
 use crate::Result;
 
 /// The group config that sets the start position.
-const KEY: &str = "share.auto.offset.reset";
+const START: &str = "share.auto.offset.reset";
+/// The group config that determines whether the records of aborted transactions are delivered.
+const ISOLATION_LEVEL: &str = "share.isolation.level";
 /// The group config that limits the number of deliveries.
 const LIMIT: &str = "share.delivery.count.limit";
 /// The start position for a group that has none configured.
-const DEFAULT: &str = "earliest";
+const DEFAULT_START: &str = "earliest";
 /// Kafka's config source code for a value that is set on the group itself.
 const GROUP_CONFIG_SOURCE: i8 = 8;
 /// Kafka's resource type code for groups.
@@ -30,17 +32,22 @@ const GROUP: i8 = 32;
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Sets the group's start position if necessary. Returns the group's delivery count limit, or 0 if it is unknown.
+/// A group config and its new value.
+type GroupSetting<'a> = (&'static str, &'a str);
+
+/// Sets the group's start position and isolation level if necessary. Returns the group's delivery count limit, or 0 if
+/// it is unknown.
 pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumerConfig) -> Result<i16> {
     let admin = Admin::with_network(network.clone(), network.config().request_timeout);
+    let has_explicit_setting = config.start.is_some() || config.isolation_level.is_some();
     let mut limit = 0;
     match set(&admin, config, &mut limit).await {
-        Ok(true) => wait_for_propagation(network, config).await,
-        Ok(false) => {}
-        Err(error) if config.start.is_some() || error.retriable() => return Err(error),
+        Ok(changed) if changed.is_empty() => {}
+        Ok(changed) => wait_for_propagation(network, config, &changed).await,
+        Err(error) if has_explicit_setting || error.retriable() => return Err(error),
         Err(error) => {
             tracing::warn!(
-                "group {} may begin at the end of its topics, because its config {KEY} cannot be set: {error}",
+                "group {} may begin at the end of its topics, because its config {START} cannot be set: {error}",
                 config.group_id
             );
         }
@@ -48,43 +55,45 @@ pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumer
     Ok(limit)
 }
 
-/// Sets the start position if necessary, and stores the delivery count limit in `limit`. Returns whether the config was
-/// changed.
-async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Result<bool> {
+/// Changes the group's configs if necessary, and stores the delivery count limit in `limit`. Returns the changes.
+async fn set<'a>(admin: &Admin, config: &'a ShareConsumerConfig, limit: &mut i16) -> Result<Vec<GroupSetting<'a>>> {
     let group = ConfigResource::Group(config.group_id.clone());
-    let wanted = config.start.as_deref().unwrap_or(DEFAULT);
-
     let mut entries = Vec::new();
     for (_, described) in admin.describe_configs(std::slice::from_ref(&group), false).await? {
         entries.extend(described?);
     }
 
-    let configured_limit = entries.iter().find(|entry| entry.name == LIMIT).and_then(|entry| entry.value.as_deref());
-    *limit = configured_limit.and_then(|value| value.parse().ok()).unwrap_or(0);
-    let is_up_to_date = |entry: &ConfigEntry| {
-        entry.value.as_deref() == Some(wanted) || (config.start.is_none() && entry.source == GROUP_CONFIG_SOURCE)
-    };
-    if entries.iter().find(|entry| entry.name == KEY).is_some_and(is_up_to_date) {
-        return Ok(false);
+    let entry = |name: &str| entries.iter().find(|entry: &&ConfigEntry| entry.name == name);
+    let value = |name: &str| entry(name).and_then(|entry| entry.value.as_deref());
+    *limit = value(LIMIT).and_then(|value| value.parse().ok()).unwrap_or(0);
+
+    let has_start = entry(START).is_some_and(|entry| entry.source == GROUP_CONFIG_SOURCE);
+    let default_start = if has_start { None } else { Some(DEFAULT_START) };
+    let wanted =
+        [(START, config.start.as_deref().or(default_start)), (ISOLATION_LEVEL, config.isolation_level.as_deref())];
+    let mut settings: Vec<GroupSetting<'a>> =
+        wanted.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    settings.retain(|(name, wanted)| value(name) != Some(wanted));
+    if settings.is_empty() {
+        return Ok(settings);
     }
 
-    let change = ConfigChange::Set(KEY.to_owned(), wanted.to_owned());
-    for (_, altered) in admin.alter_configs(&[(group, vec![change])], false).await? {
+    let changes = settings.iter().map(|(name, value)| ConfigChange::Set((*name).to_owned(), (*value).to_owned()));
+    for (_, altered) in admin.alter_configs(&[(group, changes.collect())], false).await? {
         altered?;
     }
-    Ok(true)
+    Ok(settings)
 }
 
-/// Waits up to [`PROPAGATION_TIMEOUT`] until the partition leaders and the group coordinator report a start position
-/// that is set on the group.
-async fn wait_for_propagation(network: &NetworkClient, config: &ShareConsumerConfig) {
+/// Waits up to [`PROPAGATION_TIMEOUT`] until the partition leaders and the group coordinator report the new settings.
+async fn wait_for_propagation(network: &NetworkClient, config: &ShareConsumerConfig, settings: &[GroupSetting<'_>]) {
     let clock = &network.connector().clock;
     let deadline = clock.monotonic() + PROPAGATION_TIMEOUT;
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: GROUP,
             resource_name: config.group_id.as_str().into(),
-            configuration_keys: Some(vec![KEY.into()]),
+            configuration_keys: Some(settings.iter().map(|(name, _)| (*name).into()).collect()),
         }],
         ..Default::default()
     };
@@ -99,8 +108,10 @@ async fn wait_for_propagation(network: &NetworkClient, config: &ShareConsumerCon
         let results = join_all(nodes.iter().map(|node| async { (*node, network.call(*node, &request).await) })).await;
         for (node, response) in results {
             let configs = response.iter().flat_map(|response| &response.results).flat_map(|result| &result.configs);
+            let reported: Vec<_> = configs.map(|config| (&*config.name, config.value.as_deref())).collect();
+            let is_current = settings.iter().all(|(name, value)| reported.contains(&(name, Some(value))));
             // Skip an unresponsive broker, because it cannot serve members either.
-            if response.is_err() || configs.into_iter().any(|config| config.config_source == GROUP_CONFIG_SOURCE) {
+            if response.is_err() || is_current {
                 nodes.remove(&node);
             }
         }
