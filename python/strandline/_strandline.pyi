@@ -6842,7 +6842,8 @@ class _Admins:
         """Resend a group's dead-letter records to their original partitions.
 
         Each record is sent once, with progress tracked in the consumer group `GROUP.redrive`. The records
-        also remain in the dead-letter topic. Every group that reads the original topic receives them again.
+        also remain in the dead-letter topic. Every group that reads the original topic receives them again,
+        with a `__dlq.redrive.group` header. A warning names those groups.
 
         Parameters
         ----------

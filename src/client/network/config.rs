@@ -43,6 +43,8 @@ pub struct NetworkConfig {
     pub metadata_max_age: Duration,
     /// `connections.max.idle.ms`; `None`: never closed.
     pub max_idle: Option<Duration>,
+    /// How long the brokers keep the offsets that this client commits; `None`: `offsets.retention.minutes`.
+    pub offset_retention: Option<Duration>,
     /// The buffers that all the client's connections read large responses into.
     pub response_buffers: ResponseBuffers,
     /// The counters that all the client's connections update.
@@ -146,6 +148,7 @@ impl NetworkConfig {
             },
             metadata_max_age: ms(values.get(client::METADATA_MAX_AGE_MS)),
             max_idle: (max_idle_ms >= 0).then(|| ms(max_idle_ms)),
+            offset_retention: None,
             response_buffers: ResponseBuffers::new(RESPONSE_POOL_BYTES),
             traffic: TrafficCounters::default(),
             connect_timeout: ms(values.get(client::SOCKET_CONNECTION_SETUP_TIMEOUT_MS)),

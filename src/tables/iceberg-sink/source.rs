@@ -194,6 +194,7 @@ impl IcebergTables {
                 reconnect: BACKOFF,
                 metadata_max_age: Duration::from_secs(300),
                 max_idle: None,
+                offset_retention: None,
                 response_buffers: ResponseBuffers::default(),
                 traffic: TrafficCounters::default(),
                 connect_timeout: Duration::from_secs(10),

@@ -10,7 +10,6 @@ use strandline_admin::Admin;
 use strandline_admin::groups::GroupDescription;
 use strandline_admin::record_counts::OffsetRange;
 use strandline_admin::share_groups::{GroupOffsets, SharePartitionBacklog};
-use strandline_client::consumer::Consumer;
 use strandline_client::producer::Producer;
 use strandline_client::queue::redrive;
 use strandline_common::datetime;
@@ -169,7 +168,8 @@ impl Groups {
         let connector = admin.network().connector();
         let id = redrive::progress_group(group);
         let overrides = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
-        let mut consumer = Consumer::new(connector.clone(), &self.connect.values(ConfigScope::Consumer, &overrides)?)?;
+        let mut consumer =
+            redrive::consumer(connector.clone(), &self.connect.values(ConfigScope::Consumer, &overrides)?)?;
         let producer =
             Producer::new(connector.clone(), &self.connect.values(ConfigScope::Producer, &redrive::PRODUCER)?)?;
 

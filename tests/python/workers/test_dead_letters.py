@@ -20,6 +20,11 @@ def give_up(cluster: sl.Cluster, topic: sl.Topic, count: int) -> str:
     return dead
 
 
+def marker(topic: sl.Topic) -> tuple[str, bytes]:
+    """Return the header of a record that was redriven for the group that is named after the topic."""
+    return "__dlq.redrive.group", topic.name.encode()
+
+
 def values(cluster: sl.Cluster, topic: sl.Topic) -> list[bytes | None]:
     return [message.value for message in letters(cluster, topic.name)]
 
@@ -58,7 +63,7 @@ def test_large_dead_letter_is_truncated_but_redriven_in_full(
     assert omitted == [b"value", b"value,headers", b"value,headers,key,message", None]
     assert cluster.group(topic.name).redrive(dead) == (4, 0)
     again = [(message.key, message.value, list(message.headers)) for message in letters(cluster, topic.name)[4:]]
-    assert sorted(again) == sorted(sent)
+    assert sorted(again) == sorted((key, value, [*headers, marker(topic)]) for key, value, headers in sent)
 
 
 KILLED = """
@@ -127,12 +132,46 @@ def test_concurrent_redrives_send_each_dead_letter_once(cluster: sl.Cluster, top
     assert len(values(cluster, topic)) == 40
 
 
+def test_record_that_is_redriven_twice_has_one_marker(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic, 1)
+    for _ in range(2):
+        assert cluster.group(topic.name).redrive(give_up(cluster, topic, 1)) == (1, 0)
+    assert [message.headers for message in letters(cluster, topic.name)] == [[], [marker(topic)], [marker(topic)]]
+
+
+def test_redrive_warns_about_the_other_groups_of_the_topic(caplog: pytest.LogCaptureFixture) -> None:
+    with sl.Cluster() as cluster:
+        topic = cluster.create_topic("orders")
+        fill(cluster, topic, 2)
+        cluster.admin().alter_offsets("billing", {("orders", 0): 2})
+        cluster.admin().alter_offsets("unrelated", {(cluster.create_topic("refunds").name, 0): 0})
+        with cluster.queue("orders", group_id="packers") as queue, queue.next(WAIT):
+            pass
+
+        assert cluster.group("orders").redrive(give_up(cluster, topic, 2)) == (2, 0)
+        until("the groups are named", lambda: 'receive them again: "billing", "packers". ' in caplog.text)
+    assert caplog.text.count("receive them again") == 1
+
+
+def test_redrive_progress_outlives_the_retention_of_offsets() -> None:
+    with sl.Cluster(clock="manual", log_retention_ms=-1) as cluster:
+        topic = cluster.create_topic("orders")
+        fill(cluster, topic, 1)
+        dead = give_up(cluster, topic, 1)
+        assert cluster.group("orders").redrive(dead) == (1, 0)
+        cluster.admin().alter_offsets("ordinary", {("orders", 0): 1})
+
+        cluster.clock.advance("8d")
+        until("ordinary offsets have expired", lambda: not cluster.admin().committed_offsets("ordinary"))
+        assert cluster.group("orders").redrive(dead) == (0, 0)
+
+
 def test_redriven_nested_dead_letter_keeps_its_origin_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 1)
     dead = cluster.topic(give_up(cluster, topic, 1))
     assert cluster.group(dead.name).redrive(give_up(cluster, dead, 1)) == (1, 0)
     first, second = letters(cluster, dead.name)
-    assert second.headers == first.headers
+    assert second.headers == [*first.headers, marker(dead)]
 
 
 def test_compacted_dead_letter_topic_accepts_keyless_records(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -142,8 +181,8 @@ def test_compacted_dead_letter_topic_accepts_keyless_records(cluster: sl.Cluster
     assert len({letter.key for letter in letters(cluster, dead)}) == 2
     assert cluster.group(topic.name).redrive(dead) == (2, 0)
     assert [(m.key, m.value, list(m.headers)) for m in letters(cluster, topic.name)[2:]] == [
-        (None, b"0", []),
-        (None, b"1", []),
+        (None, b"0", [marker(topic)]),
+        (None, b"1", [marker(topic)]),
     ]
 
 
@@ -157,8 +196,9 @@ def test_broker_written_dead_letter_is_redriven_with_its_headers(cluster: sl.Clu
         queue.next().reject()
     until("the letter is written", lambda: dead.record_count)
     assert cluster.group(topic.name).redrive(dead.name).sent == 1
-    first, again = topic.to_pyarrow(columns=["key", "value", "headers"]).to_pylist()
-    assert again == first
+    first, again = letters(cluster, topic.name)
+    assert (again.key, again.value) == (first.key, first.value)
+    assert again.headers == [*first.headers, marker(topic)]
 
 
 def test_dead_letter_omits_value_only_if_it_is_too_large_on_its_own(cluster: sl.Cluster) -> None:

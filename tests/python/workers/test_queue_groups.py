@@ -138,7 +138,10 @@ def test_redrive_resends_each_of_the_groups_dead_letters_once(cluster: sl.Cluste
     assert json.loads(printed.splitlines()[0]) == {"group": name, "topic": dead, "sent": 1, "skipped": 1}
     assert cluster.group(name).redrive(dead) == (0, 0)
     with cluster.consumer(name, auto_offset_reset="earliest", stop_at_end=True) as consumer:
-        assert [(m.key, m.value, list(m.headers)) for m in consumer] == [(b"k", b"kept", [("h", b"v")])] * 2
+        original, copy = consumer
+    assert (original.key, original.value, original.headers) == (b"k", b"kept", [("h", b"v")])
+    assert (copy.key, copy.value) == (b"k", b"kept")
+    assert copy.headers == [("h", b"v"), ("__dlq.redrive.group", name.encode())]
     with pytest.raises(UnknownTopicOrPartitionError, match="dead-letter topic missing"):
         cluster.group(name).redrive("missing")
 

@@ -1,7 +1,6 @@
 //! The admin client's methods for queues: counting messages and redriving dead-letter records.
 
 use pyo3::prelude::*;
-use strandline_client::consumer::Consumer;
 use strandline_client::producer::Producer;
 use strandline_client::queue::redrive;
 use strandline_config::ConfigScope;
@@ -48,7 +47,8 @@ faces! {
         /// Resend a group's dead-letter records to their original partitions.
         ///
         /// Each record is sent once, with progress tracked in the consumer group `GROUP.redrive`. The records
-        /// also remain in the dead-letter topic. Every group that reads the original topic receives them again.
+        /// also remain in the dead-letter topic. Every group that reads the original topic receives them again,
+        /// with a `__dlq.redrive.group` header. A warning names those groups.
         ///
         /// Parameters
         /// ----------
@@ -78,7 +78,7 @@ faces! {
             let id = redrive::progress_group(&group);
             let overrides = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
             let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
-            let mut consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
+            let mut consumer = redrive::consumer(source.connector()?, &values).map_err(errors::client)?;
 
             let values = source.values(py, ConfigScope::Producer, None, None, &redrive::PRODUCER)?;
             let producer = Producer::new(source.connector()?, &values).map_err(errors::client)?;

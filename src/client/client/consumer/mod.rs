@@ -131,8 +131,17 @@ impl Consumer {
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
     pub fn new(connector: ConnectionFactory, values: &ConfigValues) -> Result<Consumer> {
+        Consumer::with_offset_retention(connector, values, None)
+    }
+
+    /// Like [`Consumer::new`], but asks the brokers to keep the committed offsets for `offset_retention`.
+    pub(crate) fn with_offset_retention(
+        connector: ConnectionFactory,
+        values: &ConfigValues,
+        offset_retention: Option<Duration>,
+    ) -> Result<Consumer> {
         let config = Arc::new(ConsumerConfig::new(values)?);
-        let network_config = NetworkConfig::new(&connector, values)?;
+        let network_config = NetworkConfig { offset_retention, ..NetworkConfig::new(&connector, values)? };
         let network = NetworkClient::new(connector, network_config);
 
         let assignment = Arc::new(Mutex::new(Assignment::default()));

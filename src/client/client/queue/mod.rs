@@ -6,13 +6,14 @@
 //! | `state` | I/O-free state for prefetched records and the choice of the next job |
 //! | `records` | prefetched records, which stay compressed beyond a byte budget |
 //! | `member` | heartbeats, the assignment, and starting a reader per leader |
-//! | `start` | the start position of a new group |
+//! | `start` | the start position and isolation level, which are group configs |
 //! | `reader` | the task that fetches from and acknowledges to one broker |
 //! | `session` | I/O-free share session state, which builds the reader's requests |
 //! | `locks` | I/O-free state for this member's record locks |
 //! | `demand` | I/O-free state that decides how many records to prefetch |
 //! | `stalls` | the task that warns when a slow job stalls its partition |
 //! | [`redrive`] | sending dead letters back to their topics |
+//! | `other_readers` | the warning that other groups receive those records too |
 //!
 //! A broker locks each record (a "job") for one member, and redelivers it to another member if it is not acknowledged
 //! in time. The locks of long-running jobs are renewed automatically.
@@ -20,6 +21,7 @@
 mod demand;
 mod locks;
 mod member;
+mod other_readers;
 mod reader;
 mod records;
 pub mod redrive;

@@ -2,7 +2,8 @@
 //!
 //! A dead letter records its origin in the `__dlq.errors.*` headers, whether a worker or the broker wrote it. Progress
 //! through the dead-letter topic is committed to the consumer group `GROUP.redrive`, so a later call sends only new
-//! letters. Each call joins that group, so concurrent calls share the partitions.
+//! letters. Each call joins that group, so concurrent calls share the partitions. Its offsets do not
+//! expire, because a later call would then resend the old letters.
 //!
 //! Crash: the offset is committed after the brokers have acknowledged the records. The last letters may be sent twice.
 
@@ -13,19 +14,27 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use strandline_admin::Admin;
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_config::ConfigValues;
 use strandline_network::fetch::FetchBatchesRequest;
 use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
 use strandline_record::{Header, RecordView, batches};
 
+use super::other_readers::OtherReaders;
 use crate::consumer::{Consumer, FetchedBatch, RebalanceEvent};
 use crate::producer::{Producer, ProducerRecord};
-use crate::{ClientError, Result};
+use crate::{ClientError, ConnectionFactory, Result};
 
 /// The prefix of the headers that a dead letter adds to the original record's headers.
 const PREFIX: &[u8] = b"__dlq.errors.";
+/// The header that marks a resent record. Its value is the group for which the record was resent.
+pub(super) const MARKER_HEADER: &str = "__dlq.redrive.group";
+/// How long the brokers keep a redrive's progress: a century.
+const PROGRESS_RETENTION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// The consumer configuration for [`redrive`].
-pub const CONSUMER: [(&str, &str); 6] = [
+pub const CONSUMER: [(&str, &str); 7] = [
+    // Only a member of a classic group can choose the retention of its offsets.
+    ("group.protocol", "classic"),
     ("auto.offset.reset", "earliest"),
     ("enable.auto.commit", "false"),
     ("allow.auto.create.topics", "false"),
@@ -59,8 +68,16 @@ pub fn progress_group(group: &str) -> String {
     format!("{group}.redrive")
 }
 
-/// Sends the dead letters of `group` in `topic` back to their origins. `consumer` must use the [`CONSUMER`]
-/// configuration and the group id from [`progress_group`].
+/// Creates the consumer for [`redrive`]. `values` must include the [`CONSUMER`] configuration and the group id from
+/// [`progress_group`].
+///
+/// # Errors
+/// The errors of [`Consumer::new`].
+pub fn consumer(connector: ConnectionFactory, values: &ConfigValues) -> Result<Consumer> {
+    Consumer::with_offset_retention(connector, values, Some(PROGRESS_RETENTION))
+}
+
+/// Sends the dead letters of `group` in `topic` back to their origins, with a consumer from [`consumer`].
 ///
 /// # Errors
 /// Any error from reading, writing or committing. The next call resumes after the last commit.
@@ -85,8 +102,15 @@ pub fn redrive<'a>(
         let ends = consumer.list_offsets(&latest.collect()).await?;
         let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
 
-        let mut redrive =
-            DeadLetterRedrive { admin, producer, group, counts, ends, redriven: DeadLetterRedriveReport::default() };
+        let mut redrive = DeadLetterRedrive {
+            admin,
+            producer,
+            group,
+            counts,
+            ends,
+            other_readers: OtherReaders::default(),
+            redriven: DeadLetterRedriveReport::default(),
+        };
         consumer.subscribe([topic])?;
         let result = redrive.run(consumer).await;
         consumer.unsubscribe().await;
@@ -103,6 +127,7 @@ struct DeadLetterRedrive<'a> {
     counts: HashMap<String, i32>,
     /// The end offsets of the dead-letter topic when the call started.
     ends: HashMap<TopicPartition, Offset>,
+    other_readers: OtherReaders,
     redriven: DeadLetterRedriveReport,
 }
 
@@ -165,7 +190,11 @@ impl DeadLetterRedrive<'_> {
             self.counts.get(&name.topic).is_some_and(|count| (0..*count).contains(&name.partition))
         });
 
-        let reason = match send_back(self.admin, self.producer, letter, origin).await {
+        if let Some((origin, _)) = &origin {
+            self.other_readers.warn(self.admin, self.group, &origin.topic).await;
+        }
+
+        let reason = match send_back(self.admin, self.producer, self.group, letter, origin).await {
             Ok(true) => {
                 self.redriven.sent += 1;
                 return Ok(());
@@ -214,6 +243,7 @@ fn origin(letter: &RecordView<'_>) -> Option<(TopicPartition, Offset)> {
 async fn send_back(
     admin: &Admin,
     producer: &Producer,
+    group: &str,
     letter: &RecordView<'_>,
     origin: Option<(TopicPartition, Offset)>,
 ) -> Result<bool> {
@@ -232,7 +262,7 @@ async fn send_back(
 
     if let Some(record) = batch.as_ref().and_then(|batch| batch.records().next()).filter(is_original) {
         let headers: Vec<Header<'_>> = record.headers.collect();
-        return send(producer, &partition, record.key, record.value, &headers).await.map(|()| true);
+        return send_copy(producer, group, &partition, record.key, record.value, &headers).await.map(|()| true);
     }
 
     if has_copy {
@@ -243,7 +273,7 @@ async fn send_back(
             .filter(|(index, header)| *index < own_header_count || !header.key.starts_with(PREFIX));
         let headers: Vec<Header<'_>> = kept.map(|(_, header)| header).collect();
         let key = letter.key.filter(|_| header(letter, "keyless").is_none());
-        send(producer, &partition, key, letter.value, &headers).await?;
+        send_copy(producer, group, &partition, key, letter.value, &headers).await?;
     }
     Ok(has_copy)
 }
@@ -269,20 +299,27 @@ async fn batch_at(admin: &Admin, partition: &TopicPartition, offset: Offset) -> 
     batch.map_err(|error| ClientError::invalid(format!("{partition} at offset {offset}: {error}")))
 }
 
-async fn send(
+/// Sends a record with a marker for `group`, which replaces the marker of an earlier redrive.
+async fn send_copy(
     producer: &Producer,
+    group: &str,
     partition: &TopicPartition,
     key: Option<&[u8]>,
     value: Option<&[u8]>,
     headers: &[Header<'_>],
 ) -> Result<()> {
+    let marker = Header { key: MARKER_HEADER.as_bytes(), value: Some(group.as_bytes()) };
+    let mut headers = headers.to_vec();
+    headers.retain(|header| header.key != marker.key);
+    headers.push(marker);
+
     let record = ProducerRecord {
         topic: &partition.topic,
         partition: Some(partition.partition),
         timestamp: None,
         key,
         value,
-        headers,
+        headers: &headers,
     };
     producer.send_async(&record).await?.await?;
     Ok(())

@@ -21,6 +21,8 @@ use crate::network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClien
 
 /// The last OffsetCommit and OffsetFetch version that identifies topics by name instead of by id.
 const COMMIT_BY_NAME: i16 = 9;
+/// The last version of OffsetCommit in which the client can choose the retention time.
+const COMMIT_WITH_RETENTION: i16 = 4;
 /// The first version of OffsetFetch that can wait for open transactions.
 const STABLE: i16 = 7;
 
@@ -231,8 +233,14 @@ pub fn commit_once<'a>(
             topic_ids.map(|(name, offset)| (name.topic.as_str(), offset.topic_id)).collect();
         let id_of = |topic: &str| topic_ids.get(topic).copied().unwrap_or_else(|| view.topic_id(topic));
         let by_id = !topic_ids.is_empty() && offsets.keys().all(|name| !id_of(&name.topic).is_zero());
-        let version = connection.version_up_to(ApiKey::OffsetCommit, COMMIT_BY_NAME + i16::from(by_id))?;
+        let retention = network.config().offset_retention;
+        let max_version = if retention.is_some() { COMMIT_WITH_RETENTION } else { COMMIT_BY_NAME + i16::from(by_id) };
+        let version = connection.version_up_to(ApiKey::OffsetCommit, max_version)?;
+
         let mut request = commit_request(committer, offsets, version);
+        if let Some(retention) = retention {
+            request.retention_time_ms = i64::try_from(retention.as_millis()).unwrap_or(i64::MAX);
+        }
         for topic in &mut request.topics {
             topic.topic_id = id_of(&topic.name);
         }
