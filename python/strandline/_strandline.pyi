@@ -79,6 +79,7 @@ from strandline.typing import (
     Dataclass,
     Dataset,
     Duration,
+    ExceptionClasses,
     Headers,
     Input,
     KeyReading,
@@ -305,6 +306,10 @@ def _read_image_variables(
 def _join_types(types: bytes) -> bytes | None: ...
 def _json_rows(table: ArrowStream) -> NativeBatch: ...
 def _first_misfit(table: ArrowStream, schema: Schema, format: str | None) -> tuple[int, str] | None: ...
+def _key_hashes(messages: list[Any]) -> list[int | None]: ...
+def _partition_hashes(messages: list[Any]) -> list[int | None]: ...
+def _offset_ranges(messages: list[Any]) -> list[tuple[tuple[str, int], int, int, int, int | None]]: ...
+def _total_size(messages: list[Any]) -> int: ...
 def _json_texts(cells: list[Any], style: str, allow_nan: bool) -> list[str | None]: ...
 
 @final
@@ -3886,8 +3891,6 @@ class Message:
     @property
     def leader_epoch(self) -> int | None:
         """The epoch of the leader that wrote the record, or `None` if the broker did not report it."""
-    @property
-    def _size(self) -> int: ...
     def _repr_html_(self) -> str: ...
     def __eq__(self, other: object, /) -> bool: ...
     def __ne__(self, other: object, /) -> bool: ...
@@ -4401,6 +4404,8 @@ class Consumer(_Consumers):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> ProcessResult:
         """Process messages in a thread pool, with retries and at-least-once delivery.
@@ -4412,7 +4417,8 @@ class Consumer(_Consumers):
         A message is complete when `handler` returns. If the handler raises an exception, the message is
         retried. `order` determines which later messages must wait for it. After the last retry, the message
         is sent to `dead_letter`. Without a dead-letter topic, `process` waits for in-flight messages and
-        re-raises the exception, and the next run starts at the failed message.
+        re-raises the exception, and the next run starts at the failed message. A fatal client error, such as
+        `ProducerFencedError`, is re-raised immediately, and does not count against the message.
 
         Parameters
         ----------
@@ -4432,6 +4438,11 @@ class Consumer(_Consumers):
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
             each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message keeps its retries, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each message.
@@ -4456,7 +4467,7 @@ class Consumer(_Consumers):
         >>> [number for number in seen if number % 2 == 0]
         [0, 2, 4]
         """
-    def _poll(self, inbox: list[Message] | None, seconds: float) -> bool: ...
+    def _poll(self, inbox: list[Message] | None, seconds: float, max_records: int | None = None) -> bool: ...
     def process_batches(
         self,
         handler: Callable[[list[Message]], object],
@@ -4468,6 +4479,8 @@ class Consumer(_Consumers):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> ProcessResult:
         """Process batches of messages in a thread pool, with retries and at-least-once delivery.
@@ -4475,8 +4488,8 @@ class Consumer(_Consumers):
         This works like `process`, but `handler` receives a list of messages, which can come from several
         partitions. All of them are complete when `handler` returns.
 
-        If the handler raises an exception, the whole batch is retried. After the last retry, the batch is
-        split repeatedly to find the messages that fail alone. Only those are sent to `dead_letter`.
+        If the handler raises an exception, the batch is split repeatedly to find the messages that fail
+        alone. Only those are sent to `dead_letter`.
 
         Parameters
         ----------
@@ -4493,12 +4506,17 @@ class Consumer(_Consumers):
             Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
             share a batch, where they appear in order.
         retries : int, default 5
-            Maximum number of retries for a failed batch, and for each message that then fails alone.
+            Maximum number of retries for each message that fails alone.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
             each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message keeps its retries, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each batch.
@@ -4524,6 +4542,9 @@ class Consumer(_Consumers):
         """
     def _begin_processing(self, processor: object) -> str | None: ...
     def _max_poll_interval(self) -> float: ...
+    def _is_close_requested(self) -> bool: ...
+    def _throttle(self, partitions: list[tuple[str, int]]) -> None: ...
+    def _polled_offsets(self) -> dict[TopicPartition, CommittedOffset]: ...
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> Producer: ...
@@ -4643,6 +4664,8 @@ class AsyncConsumer(_Consumers):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> Coroutine[Any, Any, ProcessResult]:
         """Process messages concurrently, with retries and at-least-once delivery.
@@ -4668,6 +4691,11 @@ class AsyncConsumer(_Consumers):
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
             each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message keeps its retries, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each message.
@@ -4677,7 +4705,9 @@ class AsyncConsumer(_Consumers):
         ProcessResult
             The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
         """
-    def _poll(self, inbox: list[Message] | None, seconds: float) -> Coroutine[Any, Any, bool]: ...
+    def _poll(
+        self, inbox: list[Message] | None, seconds: float, max_records: int | None = None
+    ) -> Coroutine[Any, Any, bool]: ...
     def process_batches(
         self,
         handler: Callable[[list[Message]], Awaitable[object]],
@@ -4689,6 +4719,8 @@ class AsyncConsumer(_Consumers):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> Coroutine[Any, Any, ProcessResult]:
         """Process batches of messages concurrently, with retries and at-least-once delivery.
@@ -4711,12 +4743,17 @@ class AsyncConsumer(_Consumers):
             Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
             share a batch, where they appear in order.
         retries : int, default 5
-            Maximum number of retries for a failed batch, and for each message that then fails alone.
+            Maximum number of retries for each message that fails alone.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
             each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message keeps its retries, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each batch.
@@ -4734,6 +4771,9 @@ class AsyncConsumer(_Consumers):
         """Not available: use `process_batches` or `poll` instead of confluent-kafka's `consume`."""
     def _begin_processing(self, processor: object) -> str | None: ...
     def _max_poll_interval(self) -> float: ...
+    def _is_close_requested(self) -> bool: ...
+    def _throttle(self, partitions: list[tuple[str, int]]) -> None: ...
+    def _polled_offsets(self) -> dict[TopicPartition, CommittedOffset]: ...
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> AsyncProducer: ...
@@ -7647,6 +7687,8 @@ class HandlerMeter:
         """Record that a handler is called with these messages, and return the number of the call."""
     def end(self, call: int, has_failed: bool) -> None:
         """Record the end of a call."""
+    def set_paused(self, is_paused: bool) -> None:
+        """Record whether the workers are paused for an outage."""
     def record_dead_letter(self) -> None:
         """Record that a message was written to the dead-letter topic."""
 

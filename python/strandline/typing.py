@@ -58,6 +58,9 @@ TopicName: TypeAlias = str | Topic | DataDirTopic
 Topics: TypeAlias = TopicName | Iterable[TopicName]
 """One or more topics."""
 
+ExceptionClasses: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
+"""An exception class or a tuple of exception classes, as in an `except` clause."""
+
 Names: TypeAlias = str | Iterable[str]
 """One or more names, such as group IDs or usernames."""
 
@@ -368,6 +371,7 @@ __all__ = [
     "Dataclass",
     "Dataset",
     "Duration",
+    "ExceptionClasses",
     "ExportOptions",
     "Format",
     "FrameKind",

@@ -37,9 +37,10 @@ ORDER = {"id": 1234567, "customer": "customer-4711", "amount": 49.95, "currency"
 #: Settings for all producers: no lost or duplicated records, and a short linger time.
 LINGER, BATCH = 5, 128 << 10
 PRODUCER = {"acks": "all", "enable.idempotence": True, "linger.ms": LINGER, "batch.size": BATCH}
-#: The size of a batch handler's input, and how long it waits for a full batch, in seconds.
-MODEL_BATCH = 32
-MODEL_WAIT = 0.05
+#: The size of a batch handler's input, and the number of keys and partitions of its topic.
+HANDLER_BATCH = 100
+KEYS = 10_000
+KEYED_PARTITIONS = 6
 #: By default librdkafka pauses for a second whenever 100,000 messages are waiting.
 FETCH_AHEAD = {"queued.min.messages": 1_000_000, "queued.max.messages.kbytes": 1 << 20, "fetch.queue.backoff.ms": 1}
 
@@ -126,38 +127,6 @@ def their_iterate(cluster: sl.Cluster) -> float:
         return rate(sum(message.value() == VALUE for message in itertools.chain.from_iterable(batches)), began)
 
 
-def handle_batches(cluster: sl.Cluster) -> float:
-    counts = []
-    starts = []
-
-    def handle(messages: list[sl.Message]) -> None:
-        starts.append(time.perf_counter())
-        counts.append(sum(message.value == VALUE for message in messages))
-
-    with cluster.consumer("bytes", group_id=f"bench-{uuid.uuid4()}", start="earliest", stop_at_end=True) as consumer:
-        consumer.process_batches(handle, max_records=MODEL_BATCH, max_wait=MODEL_WAIT)
-        return rate(sum(counts), starts[0])
-
-
-def their_handle_batches(cluster: sl.Cluster) -> float:
-    """Run a `consume` loop that, like `process_batches`, commits only handled records, once per second."""
-    settings = {"bootstrap.servers": cluster.bootstrap_servers, "group.id": f"bench-{uuid.uuid4()}"}
-    commits = {"auto.offset.reset": "earliest", "enable.auto.offset.store": False, "auto.commit.interval.ms": 1000}
-    consumer = Consumer({**settings, **commits, **FETCH_AHEAD})
-    consumer.subscribe(["bytes"])
-    assert consumer.poll(60) is not None
-
-    began = time.perf_counter()
-    count = 0
-    while count < COUNT - 1:
-        if messages := consumer.consume(min(MODEL_BATCH, COUNT - 1 - count), MODEL_WAIT):
-            count += sum(message.value() == VALUE for message in messages)
-            consumer.store_offsets(messages[-1])
-    throughput = rate(count, began)
-    consumer.close()
-    return throughput
-
-
 def to_arrow(cluster: sl.Cluster) -> float:
     with sl.connect(cluster.bootstrap_servers) as client:
         began = time.perf_counter()
@@ -212,13 +181,48 @@ def dict_cpu(cluster: sl.Cluster) -> list[str]:
     return row(f"Send {COUNT:,} dicts", ours, **{"confluent-kafka with orjson": theirs})
 
 
+def batch_handler_cpu(cluster: sl.Cluster) -> list[str]:
+    """Compare `process_batches` with a `consume` loop that also commits only handled records, once per second."""
+    cluster.create_topic("keyed", num_partitions=KEYED_PARTITIONS)
+    with cluster.producer() as producer:
+        for number in range(COUNT):
+            producer.send("keyed", VALUE, key=f"customer-{number % KEYS}")
+
+    def ours() -> int:
+        counts = []
+
+        def handle(messages: list[sl.Message]) -> None:
+            counts.append(sum(message.value == VALUE for message in messages))
+
+        with cluster.consumer("keyed", group_id=str(uuid.uuid4()), start="earliest", stop_at_end=True) as consumer:
+            consumer.process_batches(handle, max_records=HANDLER_BATCH)
+        return sum(counts)
+
+    def theirs() -> int:
+        settings = {"bootstrap.servers": cluster.bootstrap_servers, "group.id": str(uuid.uuid4())}
+        commits = {"auto.offset.reset": "earliest", "enable.auto.offset.store": False, "auto.commit.interval.ms": 1000}
+        consumer = Consumer({**settings, **commits, "fetch.queue.backoff.ms": 10, "enable.metrics.push": False})
+        consumer.subscribe(["keyed"])
+
+        count = 0
+        while count < COUNT:
+            messages = consumer.consume(HANDLER_BATCH, 0.1)
+            count += sum(message.value() == VALUE for message in messages)
+            for last in {message.partition(): message for message in messages}.values():
+                consumer.store_offsets(last)
+        consumer.close()
+        return count
+
+    label = f"Handle {COUNT:,} records with {KEYS:,} keys, in batches of {HANDLER_BATCH}"
+    return row(label, ours, **{"confluent-kafka's `consume`": theirs})
+
+
 #: The Strandline workload and the peer's workload, keyed by row label.
 ROWS: dict[str, tuple[Work, Work]] = {
     "Send 100-byte records": (partial(send, VALUE), partial(their_send, False)),
     "Send dicts (the peer uses `json.dumps`)": (partial(send, ORDER), partial(their_send, True)),
     "Send concurrently with asyncio (the peer is aiokafka)": (await_sends, their_await_sends),
     "Iterate over a consumer": (iterate, their_iterate),
-    f"Handle batches of {MODEL_BATCH} (the peer calls `consume`)": (handle_batches, their_handle_batches),
     "Read a topic into Arrow": (to_arrow, their_to_arrow),
     "Read an Avro topic into polars": (avro_to_polars, their_avro_to_polars),
 }
@@ -238,9 +242,9 @@ def main(runs: int, write: bool) -> None:
             turns = [[work(cluster) for work in works] for _ in range(1 + runs)]
             ours, theirs = zip(*turns[1:], strict=True)
             rows.append([label, cell(theirs), cell(ours), times(ours, theirs)])
-        cpu = dict_cpu(cluster)
+        cpu_rows = [dict_cpu(cluster), batch_handler_cpu(cluster)]
     heads = ["Throughput (thousand records/s)", "confluent-kafka", "Strandline", "Improvement factor"]
-    publish("clients", table(heads, rows), table(HEADS, [cpu]), write=write)
+    publish("clients", table(heads, rows), table(HEADS, cpu_rows), write=write)
 
 
 if __name__ == "__main__":

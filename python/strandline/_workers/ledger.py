@@ -17,13 +17,17 @@ from __future__ import annotations
 import base64
 import re
 import zlib
+from contextlib import nullcontext
 from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, TypeAlias
 
+from strandline._strandline import _offset_ranges
+from strandline._workers.offset_set import OffsetSet
 from strandline.types import CommittedOffset, TopicPartition
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
+    from collections.abc import Iterable, Mapping
+    from contextlib import AbstractContextManager
 
     from strandline._strandline import Message
 
@@ -32,6 +36,7 @@ Partition: TypeAlias = tuple[str, int]
 # An inclusive range of consecutive offsets.
 Range: TypeAlias = tuple[int, int]
 
+MAX_OFFSET = 1 << 63
 PLAIN = "done:"
 DEFLATED = "done64:"
 # Maximum length of the commit metadata. Brokers accept 4096 bytes.
@@ -43,32 +48,56 @@ MAX_INFLATED_BYTES = 1 << 20
 class _Progress:
     """The progress of one partition: every offset before `next` is done, unless it is in `open`."""
 
-    __slots__ = ("epoch", "inherited", "next", "open")
+    __slots__ = ("epoch", "inherited", "next", "open", "open_bytes")
 
     def __init__(self, first: int, inherited: list[Range]) -> None:
         self.next = first
         self.epoch: int | None = None
-        self.open: set[int] = set()
+        self.open = OffsetSet()
+        self.open_bytes = 0
         # Ranges completed before this member was assigned the partition, in reverse order.
         self.inherited = inherited[::-1]
 
-    def commit(self, also_done: Container[int] = ()) -> CommittedOffset:
+    def commit(self, also_done: Iterable[tuple[int, int]] = ()) -> CommittedOffset:
         # Other threads admit and finish messages concurrently. Reading in this order ensures that no message appears
         # done early.
         inherited, end, epoch = self.inherited[::-1], self.next, self.epoch
-        holes = sorted(offset for offset in self.open.copy() if offset < end and offset not in also_done)
+        holes = self.open.copy()
+        for first, after in [*also_done, (end, MAX_OFFSET)]:
+            holes.remove(first, after)
 
-        done = [(hole + 1, after - 1) for hole, after in pairwise([*holes, end]) if after > hole + 1]
+        unfinished = [*holes.ranges(), (end, end)]
+        done = [(first, after - 1) for (_, first), (after, _) in pairwise(unfinished) if after > first]
         done += [(max(first, end), last) for first, last in inherited if last >= end]
-        offset = holes[0] if holes else end
+        offset = unfinished[0][0]
         return CommittedOffset(offset, listing(offset, done), None if holes else epoch)
+
+    def without_inherited(self, messages: list[Message]) -> list[Message]:
+        """Return the messages, which are in offset order, that an earlier owner has not completed."""
+        inherited = self.inherited
+        index = len(inherited) - 1
+        remaining = []
+        for message in messages:
+            while index >= 0 and inherited[index][1] < message.offset:
+                index -= 1
+            if index < 0 or message.offset < inherited[index][0]:
+                remaining.append(message)
+        return remaining
+
+    def advance(self, offset: int, epoch: int | None) -> None:
+        """Record that every message before `offset` has been admitted."""
+        # One statement, so that an interrupt cannot separate the offset from its epoch.
+        self.next, self.epoch = offset, epoch
+        while self.inherited and self.inherited[-1][1] < offset:
+            self.inherited.pop()
 
 
 class Ledger:
     """The messages that `process` has received. One thread admits them, and any thread may finish them."""
 
-    def __init__(self) -> None:
-        """Create an empty ledger."""
+    def __init__(self, lock: AbstractContextManager[object] | None = None) -> None:
+        """Create an empty ledger. If several threads use it, `lock` serializes changes. Reads need no lock."""
+        self._lock = lock or nullcontext()
         # Messages that the consumer has returned but that have not been admitted yet.
         self.inbox: list[Message] = []
         self._partitions: dict[Partition, _Progress] = {}
@@ -81,11 +110,11 @@ class Ledger:
 
     def new_partitions(self) -> dict[TopicPartition, int]:
         """Return the offset of the first inbox message in each partition that is not tracked yet."""
-        first: dict[TopicPartition, int] = {}
-        for message in self.inbox:
-            if (message.topic, message.partition) not in self._partitions:
-                first.setdefault(TopicPartition(message.topic, message.partition), message.offset)
-        return first
+        first_offsets: dict[TopicPartition, int] = {}
+        for name, first, _, _, _ in _offset_ranges(self.inbox):
+            if name not in self._partitions:
+                first_offsets.setdefault(TopicPartition(*name), first)
+        return first_offsets
 
     def begin(self, partition: Partition, first: int, committed: CommittedOffset | None) -> None:
         """Start tracking a partition at `first`, with the last commit's done ranges unless the consumer rewound."""
@@ -101,46 +130,62 @@ class Ledger:
 
     def admit(self) -> list[Message]:
         """Drain the inbox, and return the messages that are not already done."""
-        admitted = []
-        for message in self.inbox:
-            progress = self._partitions[message.topic, message.partition]
-            offset = message.offset
-            inherited = progress.inherited
-            if offset < progress.next:
+        admitted: list[Message] = []
+        index = 0
+        for name, first, end, size, epoch in _offset_ranges(self.inbox):
+            progress = self._partitions[name]
+            messages = self.inbox[index : index + end - first]
+            index += end - first
+            if first < progress.next:
                 # The consumer has rewound to reprocess these messages.
-                inherited.clear()
+                progress.inherited.clear()
 
-            while inherited and inherited[-1][1] < offset:
-                inherited.pop()
-            if not inherited or offset < inherited[-1][0]:
-                progress.open.add(offset)
-                admitted.append(message)
-            # One statement, so that an interrupt cannot separate the offset from its epoch.
-            progress.next, progress.epoch = offset + 1, message.leader_epoch
+            opened = [(name, first, end, size, epoch)]
+            if progress.inherited:
+                messages = progress.without_inherited(messages)
+                opened = _offset_ranges(messages)
+            with self._lock:
+                for _, opened_first, opened_end, opened_size, _ in opened:
+                    progress.open.add(opened_first, opened_end)
+                    progress.open_bytes += opened_size
+            progress.advance(end, epoch)
+            admitted += messages
 
         self.inbox.clear()
         return admitted
 
-    def finish(self, message: Message) -> None:
-        """Mark a message as done."""
-        # An untracked partition has been reassigned to another member.
-        if progress := self._partitions.get((message.topic, message.partition)):
-            progress.open.discard(message.offset)
+    def skip_to(self, positions: Mapping[TopicPartition, CommittedOffset]) -> None:
+        """Advance to the consumer's positions, past offsets without a message, such as transaction markers."""
+        if self.inbox:
+            return
+        for name, position in positions.items():
+            progress = self._partitions.get(name)
+            if progress is not None and position.offset > progress.next:
+                progress.advance(position.offset, position.leader_epoch)
+
+    def finish(self, messages: list[Message]) -> None:
+        """Mark messages as done."""
+        with self._lock:
+            for name, first, end, size, _ in _offset_ranges(messages):
+                # An untracked partition has been reassigned to another member.
+                progress = self._partitions.get(name)
+                if progress is not None and progress.open.remove(first, end):
+                    progress.open_bytes = progress.open_bytes - size if progress.open else 0
 
     def offsets(self) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets to commit."""
         return {TopicPartition(*name): progress.commit() for name, progress in self._partitions.copy().items()}
 
-    def offsets_with(self, messages: Iterable[Message]) -> dict[TopicPartition, CommittedOffset]:
+    def offsets_with(self, messages: list[Message]) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets to commit for the partitions of these messages, treating the messages as done."""
-        done: dict[TopicPartition, set[int]] = {}
-        for message in messages:
-            done.setdefault(TopicPartition(message.topic, message.partition), set()).add(message.offset)
+        done: dict[Partition, list[tuple[int, int]]] = {}
+        for name, first, end, _, _ in _offset_ranges(messages):
+            done.setdefault(name, []).append((first, end))
 
         offsets = {}
-        for name, done_offsets in done.items():
+        for name, ranges in done.items():
             if progress := self._partitions.get(name):
-                offsets[name] = progress.commit(done_offsets)
+                offsets[TopicPartition(*name)] = progress.commit(ranges)
         return offsets
 
     def is_open(self, message: Message) -> bool:
@@ -148,13 +193,24 @@ class Ledger:
         progress = self._partitions.get((message.topic, message.partition))
         return progress is not None and message.offset in progress.open
 
-    def unfinished(self) -> dict[Partition, set[int]]:
-        """Return the offsets of the messages that are in the inbox or open. Safe to call from any thread."""
+    def full_partitions(self, max_messages: int, max_bytes: int) -> list[Partition]:
+        """Return the partitions whose open messages have reached either limit."""
+        full = []
+        for name, progress in self._partitions.items():
+            if progress.open and (progress.open_bytes >= max_bytes or len(progress.open) >= max_messages):
+                full.append(name)
+        return full
+
+    def count_unfinished(self, excluded: list[Message]) -> dict[Partition, int]:
+        """Count the messages that are in the inbox or open, except for `excluded`. Safe to call from any thread."""
         inbox = self.inbox.copy()
         offsets = {name: progress.open.copy() for name, progress in self._partitions.copy().items()}
-        for message in inbox:
-            offsets.setdefault((message.topic, message.partition), set()).add(message.offset)
-        return offsets
+        for name, first, end, _, _ in _offset_ranges(inbox):
+            offsets.setdefault(name, OffsetSet()).add(first, end)
+        for name, first, end, _, _ in _offset_ranges(excluded):
+            if name in offsets:
+                offsets[name].remove(first, end)
+        return {name: len(unfinished) for name, unfinished in offsets.items()}
 
     def positions(self) -> dict[Partition, int]:
         """Return the offsets at which to resume, for partitions where the consumer has read past unfinished work."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
+    from collections.abc import Callable
 
     from strandline._strandline import Message
-    from strandline._workers.schedule import Task
+    from strandline._workers.schedule import OrderingKey, Task
 
 
 class Overdue:
@@ -22,18 +22,18 @@ class Overdue:
         """Start without any messages."""
         self.tasks: dict[Message, Task[Message]] = {}
         # The ordering keys for which only overdue messages have been redelivered so far.
-        self._keys: set[Hashable] = set()
+        self._keys: set[OrderingKey] = set()
 
     def add(self, task: Task[Message]) -> None:
         """Track the dropped messages of a task."""
         task.is_overdue = True
         dropped = task.dropped
-        for message, key, _ in task.entries:
+        for message, key in zip(task.messages, task.keys, strict=True):
             if message in dropped:
                 self.tasks[message] = task
                 self._keys.add(key)
 
-    def claim(self, message: Message, ordering_key: Hashable) -> Task[Message] | None:
+    def claim(self, message: Message, ordering_key: OrderingKey) -> Task[Message] | None:
         """Record the arrival of a message, and return the task whose result counts for it, if there is one."""
         task = self.tasks.pop(message, None)
         if task is None:
@@ -45,4 +45,4 @@ class Overdue:
     def retain(self, which: Callable[[Message, Task[Message]], bool]) -> None:
         """Stop tracking all other messages."""
         self.tasks = {message: task for message, task in self.tasks.items() if which(message, task)}
-        self._keys &= {key for task in set(self.tasks.values()) for _, key, _ in task.entries}
+        self._keys &= {key for task in set(self.tasks.values()) for key in task.keys}

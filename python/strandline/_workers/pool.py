@@ -1,76 +1,43 @@
-"""Worker pools that process messages concurrently, using threads or asyncio tasks.
+"""The part of a worker pool that is the same for threads and asyncio tasks.
 
-A loop adds messages while the pool has capacity. A worker calls the handler with one message or a batch, and
-reports the result to an `Outcomes`. The first error that is not specific to a message stops the pool before any other
-attempt starts.
+A loop adds messages while the pool accepts them. A worker calls the handler with one message or a batch, and reports
+the result to an `Outcomes`. The first error that is not specific to a message stops the pool before any other attempt
+starts.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import threading
-from collections import deque
-from contextlib import nullcontext
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from strandline._base.clock import monotonic
-from strandline._workers.control import CURRENT, TICK, complete
-from strandline._workers.handlers import WrongHandler, await_for, check, traced, wait_for
-from strandline._workers.reporting import FailureLog, batch_location
-from strandline._workers.schedule import MAX_BYTES, M, Schedule
+from strandline._workers.control import TICK
+from strandline._workers.failures import Failure, FailureClassifier, FailureKind
+from strandline._workers.handlers import WrongHandler
+from strandline._workers.pause import Pause, probe_delay
+from strandline._workers.read_ahead import ReadAhead
+from strandline._workers.reporting import FailureLog, batch_location, describe
+from strandline._workers.schedule import M, Schedule
+from strandline._workers.streak import FailureStreak
+from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Sequence
+    from collections.abc import Callable
     from contextlib import AbstractContextManager
 
-    from strandline._strandline import HandlerMeter, Message
+    from strandline._strandline import HandlerMeter
     from strandline._workers.control import Control
+    from strandline._workers.rules import Rules
     from strandline._workers.schedule import Task
 
 LOG = logging.getLogger("strandline")
-# Maximum number of failed messages or batches awaiting a retry, per worker.
-MAX_RETRYING_PER_WORKER = 10
-# How long a task whose handler never suspends may block the event loop before yielding, in seconds.
-TIME_SLICE = 0.02
 
 # The messages that the current handler is processing.
-CURRENT_MESSAGES: ContextVar[Sequence[Message]] = ContextVar("strandline_messages", default=())
+CURRENT_MESSAGES: ContextVar[list[Any] | None] = ContextVar("strandline_messages", default=None)
 
-
-class Rules(NamedTuple):
-    """The settings of a worker pool."""
-
-    handler: Callable[[Any], object]
-    workers: int
-    retries: int
-    backoff: float
-    # `None` if the handler takes one message instead of a list.
-    max_records: int | None = None
-    max_wait: float = 0.0
-
-    @property
-    def batch_size(self) -> int:
-        """The maximum number of messages in one handler call."""
-        return self.max_records or 1
-
-    def check(self, *, is_async: bool) -> None:
-        """Raise a `ValueError` if a number is out of range, and a `TypeError` for a handler of the wrong kind."""
-        minimums = {"workers": 1, "retries": 0, "backoff": 0}
-        if self.max_records is not None:
-            minimums.update(max_records=1, max_wait=0)
-
-        for name, minimum in minimums.items():
-            value = getattr(self, name)
-            if not value >= minimum:
-                error_message = f"{name} is {value}: it must be at least {minimum}"
-                raise ValueError(error_message)
-
-        check(self.handler, is_async=is_async, is_batched=self.max_records is not None)
-
-
-T = TypeVar("T", contravariant=True)
+T = TypeVar("T")
 
 
 class Outcomes(Protocol[T]):
@@ -82,14 +49,17 @@ class Outcomes(Protocol[T]):
     def is_decided(self, message: T) -> bool:
         """Return whether the handler has already acknowledged the message, in which case it is not retried."""
 
-    def counts_as(self, message: T, *, is_done: bool) -> bool | None:
-        """Classify a message after its final attempt: `True` for done, `False` for failed, `None` for neither."""
+    def is_closing(self) -> bool:
+        """Return whether the application is closing the client, along with the producers that handlers use."""
 
-    async def is_committed(self, messages: Sequence[T]) -> bool:
+    def count(self, messages: list[T], *, is_done: bool) -> tuple[int, int]:
+        """Return how many messages count as done, and how many as failed, after their final attempt."""
+
+    async def is_committed(self, messages: list[T]) -> bool:
         """Return whether the handler's own transaction has committed its messages, which makes them done."""
 
-    def finish(self, message: T) -> bool:
-        """Handle a message whose handler returned. Return `False` if `give_up` must be called for it anyway."""
+    def finish(self, messages: list[T]) -> list[T]:
+        """Handle messages whose handler returned. Return those for which `give_up` must be called anyway."""
 
     async def give_up(self, message: T, error: Exception | None, tries: int) -> None:
         """Handle a message whose final attempt failed."""
@@ -113,19 +83,19 @@ class Pool(Generic[M]):
         self.outcomes = outcomes
         self.control = control
         self._meter = meter
-        self.schedule: Schedule[M] = Schedule(rules.backoff, rules.batch_size, rules.max_wait)
         self._is_batched = rules.max_records is not None
-        self._failures = FailureLog(rules.retries + 1)
+        self._classifier = FailureClassifier(rules.reject_on, rules.pause_on)
+        self.log = FailureLog(rules.retries + 1)
+
+        self.schedule: Schedule[M] = Schedule(rules.ordering_keys, rules.batch_size, rules.max_wait)
+        self._streak: FailureStreak[M] = FailureStreak(rules.workers)
+        self._pause: Pause | None = None
+        self.read_ahead = ReadAhead(self.schedule, self._streak, rules, ahead)
 
         self.done = 0
         self.failed = 0
         # Called with the `done` and `failed` counts after each message or batch.
         self.report: Callable[[int, int], object] | None = None
-
-        self._capacity = rules.workers * rules.batch_size + ahead
-        self._max_retrying = MAX_RETRYING_PER_WORKER * rules.workers
-        # Low watermark. After waiting, the loop can add several messages at once, which amortizes the cost of the wait.
-        self._low_watermark = self._capacity - ahead // 4
 
     def start(self) -> None:
         """Start the workers."""
@@ -135,31 +105,42 @@ class Pool(Generic[M]):
         """Wake up to `count` idle workers. The caller holds the lock."""
         raise NotImplementedError
 
-    def add(
-        self, messages: Sequence[M], ordering_key: Callable[[M], Hashable] | None = None, *, alone: bool = False
-    ) -> None:
-        """Add messages. Only a single message can run `alone`."""
-        schedule = self.schedule
+    def add(self, messages: list[M]) -> None:
+        """Add messages."""
         with self._lock:
-            schedule.is_flushing = False
-            for message in messages:
-                key = None if ordering_key is None else ordering_key(message)
-                schedule.add(message, key, message._size, alone=alone)
+            # While reading is limited, a batch would take too long to fill.
+            self.schedule.is_flushing = self._streak.limits_reading
+            if self._streak.limits_reading:
+                self._streak.record_read(monotonic())
+            self.schedule.add(messages)
             self._wake(len(messages))
+
+    def add_alone(self, message: M) -> None:
+        """Add a message whose first attempt must run in isolation."""
+        with self._lock:
+            self.schedule.add_alone(message)
+            self._wake(1)
 
     def flush(self) -> None:
         """Start partial batches without waiting, until more messages are added."""
         with self._lock:
             self.schedule.is_flushing = True
-            if self.schedule.ready:
+            if self.schedule.has_new_messages:
                 self._wake(1)
 
     def drop(self, which: Callable[[M], bool]) -> list[Task[M]]:
         """Drop the matching messages. Return the running tasks that this affects, which finish their attempt."""
         with self._lock:
+            retrying = [task for _, _, task in self.schedule.retries]
             running = self.schedule.drop(which)
+            for task in retrying:
+                if not task.messages:
+                    self._streak.forget(task)
+            if not self.schedule.size:
+                self._resume()
+
             # A dropped message may have blocked a message of another partition.
-            self._wake(len(self.schedule.ready))
+            self._wake(self.rules.workers)
             return running
 
     def reclaim(self, task: Task[M], message: M) -> bool:
@@ -167,7 +148,7 @@ class Pool(Generic[M]):
         with self._lock:
             is_reclaimed = self.schedule.reclaim(task, message)
             if is_reclaimed and task not in self.schedule.running:
-                self.outcomes.finish(message)
+                self.outcomes.finish([message])
             return is_reclaimed
 
     def count_failed(self) -> None:
@@ -176,8 +157,8 @@ class Pool(Generic[M]):
             self.failed += 1
             self._report()
 
-    async def wait(self, condition: Callable[[], object]) -> bool:
-        """Wait until the condition holds, for at most one `TICK`. Return whether it holds."""
+    async def wait(self, condition: Callable[[], object], seconds: float = TICK) -> bool:
+        """Wait until the condition holds, or until the timeout. Return whether it holds."""
         raise NotImplementedError
 
     def close(self) -> None:
@@ -190,11 +171,14 @@ class Pool(Generic[M]):
 
     def is_full(self) -> bool:
         """Return whether the loop must wait before it adds messages."""
-        return self._has_reached(self._capacity)
+        with self._lock:
+            if self.read_ahead.is_exhausted() and self.schedule.retries:
+                self.log.log_full_read_ahead(self.schedule)
+            return self.read_ahead.is_full(monotonic())
 
     def has_room(self) -> bool:
         """Return whether a loop that was waiting for capacity can resume."""
-        return not self._has_reached(self._low_watermark) or self.control.is_stopping
+        return self.read_ahead.has_room(monotonic()) or self.control.is_stopping
 
     def is_idle(self) -> bool:
         """Return whether the pool is finished: no messages remain, or it is stopping and no attempt is running."""
@@ -202,24 +186,37 @@ class Pool(Generic[M]):
         schedule = self.schedule
         return not schedule.size or (control.is_stopping and not schedule.running) or control.is_abandoned
 
-    def _has_reached(self, messages: int) -> bool:
-        """Return whether this many messages are pending, or another limit keeps the pool from accepting more."""
-        schedule = self.schedule
-        return (
-            schedule.size - schedule.failed >= messages
-            or schedule.waiting_bytes >= MAX_BYTES
-            or len(schedule.retries) >= self._max_retrying
-            or schedule.alone is not None
-        )
+    def _start_next(self, now: float) -> Task[M] | None:
+        """Return the next task for an idle worker. The caller holds the lock."""
+        pause = self._pause
+        if pause is None:
+            return self.schedule.next(now)
+        if pause.delay(now) != 0:
+            return None
 
-    async def _after_failure(self, task: Task[M], error: BaseException) -> bool | None:
+        task = self.schedule.next(now, prefer_new=pause.prefers_new_messages)
+        if task is not None:
+            pause.record_start(task, is_new=task.is_new)
+        return task
+
+    def _idle_timeout(self, now: float) -> float | None:
+        """Return how long a worker without a task may wait, or `None` if it must wait to be woken."""
+        if self._pause is not None and (delay := self._pause.delay(now)) != 0:
+            return delay
+        return self.schedule.rest(now)
+
+    async def _after_failure(self, task: Task[M], raised: BaseException) -> bool | None:
         """Handle a handler's exception.
 
         Return `None` to retry or split the task, `False` if its message failed, or `True` if it is done.
         """
-        error = self._attempt_error(task, error)
+        error = self._attempt_error(task, raised)
+        failure = task.failure = Failure(self._classifier.classify(raised), error)
         messages = task.messages
         location = batch_location(messages)
+        if failure.kind is FailureKind.FATAL:
+            self._stop_after_fatal_error(location, error)
+
         if await self.outcomes.is_committed(messages):
             text = "%s was committed by its handler's transaction, and the handler then raised: %r"
             LOG.warning(text, location, error, exc_info=error)
@@ -235,7 +232,8 @@ class Pool(Generic[M]):
         else:
             await self._finish(acknowledged, task)
             task.settled = acknowledged
-            if self._plan_retry(task, error):
+            self.log.log_failure(task, failure)
+            if self._has_another_attempt(task, failure.kind):
                 return None
 
         await self.outcomes.give_up(messages[0], error, task.failures + 1)
@@ -257,48 +255,113 @@ class Pool(Generic[M]):
                 self.outcomes.crashed(message)
         raise error
 
-    def _plan_retry(self, task: Task[M], error: Exception) -> bool:
-        """Log a failed attempt, and return whether there is another. Only a message that fails alone is given up."""
-        is_batch = len(task.messages) > 1
-        has_retries = task.failures < self.rules.retries
-        if is_batch and task.is_part:
-            self._failures.log_part(task.messages, error)
-        else:
-            self._failures.log(task.messages, task.failures + 1, error)
-        task.must_split = is_batch and (task.is_part or not has_retries)
-
-        # The fate of a message whose partition was released is up to its next owner.
-        is_released = task.is_overdue and bool(task.dropped)
-        return is_batch or has_retries or is_released
-
-    async def _finish(self, messages: Sequence[M], task: Task[M]) -> None:
-        for message in messages:
-            if not self.outcomes.finish(message):
-                await self.outcomes.give_up(message, None, task.failures + 1)
-
-    def _end(self, task: Task[M], is_done: bool | None) -> None:
-        """Record the result of an attempt: done (`True`), failed permanently (`False`) or to be retried (`None`)."""
-        if is_done is None:
-            self._count(task.settled, is_done=True)
-            self.schedule.again(task, monotonic())
+    def _stop_after_fatal_error(self, location: str, error: Exception) -> None:
+        """Stop the pool. The error is raised to the caller, unless it only reports a shutdown that is under way."""
+        is_shutting_down = self.control.is_stopping or self.outcomes.is_closing()
+        if is_shutting_down and isinstance(error, ClosedError):
+            LOG.warning("the handler for %s did not finish before its client was closed: %s", location, describe(error))
+            self.control.stop()
             return
 
-        if task.is_reclaimed:
-            # The worker may have reported these messages just before they were reclaimed.
-            for message in task.messages:
-                self.outcomes.finish(message)
-        self.schedule.end(task)
-        self._count(task.messages, is_done=is_done)
+        self.control.stop(error)
+        if self.is_async:
+            # The exception of a background task goes unnoticed until the task is awaited.
+            LOG.error("process() is stopping because of a fatal error on %s: %s", location, describe(error))
 
-    def _count(self, messages: Sequence[M], *, is_done: bool) -> None:
-        has_changed = False
-        for message in messages:
-            if (counted := self.outcomes.counts_as(message, is_done=is_done)) is not None:
-                self.done += counted
-                self.failed += not counted
-                has_changed = True
+    def _has_another_attempt(self, task: Task[M], kind: FailureKind) -> bool:
+        """Return whether a failed task is retried or split. Only a message that fails alone is given up."""
+        # The fate of a message whose partition was released is up to its next owner.
+        is_released = task.is_overdue and bool(task.dropped)
+        if is_released or len(task.messages) > 1 or kind in (FailureKind.OUTAGE, FailureKind.FATAL):
+            return True
+        return kind is FailureKind.UNKNOWN and task.failures < self.rules.retries
 
-        if has_changed and self.report is not None:
+    async def _finish(self, messages: list[M], task: Task[M]) -> None:
+        for message in self.outcomes.finish(messages):
+            await self.outcomes.give_up(message, None, task.failures + 1)
+
+    def _end(self, task: Task[M], is_done: bool | None) -> bool:
+        """Record the result of an attempt: done (`True`), failed permanently (`False`) or to be retried (`None`).
+
+        Return whether the idle workers must recompute when their next task is due.
+        """
+        affects_idle_workers = is_done is None or task is self.schedule.alone or self._pause is not None
+        failure = task.failure
+        if failure is not None:
+            task.failure = None
+            self._record_failure(task, failure)
+        elif is_done and (self._pause is not None or self._streak.failed_calls):
+            self._streak.record_success()
+            self._resume()
+
+        if is_done is None:
+            self._count(list(task.settled), is_done=True)
+            self._retry(task, FailureKind.FATAL if failure is None else failure.kind)
+        else:
+            if task.is_reclaimed:
+                # The worker may have reported these messages just before they were reclaimed.
+                self.outcomes.finish(task.messages)
+            self.schedule.end(task)
+            self._count(task.messages, is_done=is_done)
+
+        if failure is not None:
+            if is_done is not None or not task.messages:
+                self._streak.forget(task)
+            if not self.schedule.size:
+                # No message is left to probe with.
+                self._resume()
+        return affects_idle_workers
+
+    def _record_failure(self, task: Task[M], failure: Failure) -> None:
+        """Update the pause and the streak after a failed call."""
+        now = monotonic()
+        if self._pause is not None:
+            self._pause.record_failure(task, now, is_bad_message=failure.kind is FailureKind.BAD_MESSAGE)
+        elif failure.kind is FailureKind.OUTAGE:
+            self._pause = Pause(task, now)
+            self._meter.set_paused(True)
+
+        if failure.kind is FailureKind.OUTAGE and self._pause is not None:
+            self.log.log_pause(task, failure.error, now - self._pause.began_at)
+        elif failure.kind is FailureKind.UNKNOWN:
+            self._streak.record_failure()
+            if self._streak.is_long:
+                self.log.log_long_streak(self._streak.failed_calls, failure.error)
+
+    def _resume(self) -> None:
+        """End the pause, if there is one."""
+        if self._pause is not None:
+            self.log.log_resume(monotonic() - self._pause.began_at)
+            self._pause = None
+            self._meter.set_paused(False)
+
+    def _retry(self, task: Task[M], kind: FailureKind) -> None:
+        """Split a failed batch, or schedule the task's next attempt."""
+        now = monotonic()
+        if len(task.messages) > 1 and not self._must_back_off_whole(task, kind):
+            self._streak.forget(task)
+            self.schedule.again(task, now, split=True)
+        elif kind is FailureKind.UNKNOWN:
+            task.failures += 1
+            self.schedule.again(task, now + self.rules.retry_delay(task.failures))
+            if task.failures == 1:
+                self._streak.record_first_retry(task)
+            if self._streak.limits_reading:
+                self.log.log_limited_reading(self._streak.max_retrying)
+        else:
+            task.outage_failures += 1
+            self.schedule.again(task, now + probe_delay(task.outage_failures))
+
+    def _must_back_off_whole(self, batch: Task[M], kind: FailureKind) -> bool:
+        """Return whether splitting a batch further is pointless for now, because every call fails."""
+        is_suspected_outage = kind is FailureKind.UNKNOWN and self._streak.is_long
+        return is_suspected_outage and batch.is_part and batch.failures < self.rules.retries
+
+    def _count(self, messages: list[M], *, is_done: bool) -> None:
+        done, failed = self.outcomes.count(messages, is_done=is_done)
+        self.done += done
+        self.failed += failed
+        if self.report is not None and (done or failed):
             self._report()
 
     def _report(self) -> None:
@@ -307,272 +370,3 @@ class Pool(Generic[M]):
                 self.report(self.done, self.failed)
             except BaseException as error:  # the caller raises it
                 self.control.stop(error)
-
-
-class Threads(Pool[M]):
-    """A pool of threads."""
-
-    is_async = False
-
-    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control, meter: HandlerMeter) -> None:
-        """Create a pool in which `ahead` messages may wait for a worker."""
-        super().__init__(rules, ahead, outcomes, control, meter)
-        self._lock = lock = threading.Lock()
-        self._idle = threading.Condition(lock)
-        self._loop = threading.Condition(lock)
-        # The condition that the loop is waiting for. Workers wake the loop only when it holds.
-        self._awaited: Callable[[], object] | None = None
-
-    def start(self) -> None:
-        """Start the threads."""
-        for number in range(self.rules.workers):
-            threading.Thread(target=self._work, name=f"strandline-worker-{number}", daemon=True).start()
-
-    def _wake(self, count: int) -> None:
-        self._idle.notify(count)
-
-    async def wait(self, condition: Callable[[], object]) -> bool:
-        """Block until the condition holds, for at most one `TICK`."""
-        with self._lock:
-            self._awaited = condition
-            holds = self._loop.wait_for(condition, TICK)
-            self._awaited = None
-            return bool(holds)
-
-    def close(self) -> None:
-        """Stop the threads after their current attempt."""
-        self.control.stop()
-        with self._lock:
-            self._idle.notify_all()
-
-    def _work(self) -> None:
-        CURRENT.set(self.control)
-        handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=False)
-        outcomes = self.outcomes
-
-        task: Task[M] | None = None
-        is_done: bool | None = None
-        while (task := self._next(task, is_done)) is not None:
-            messages = task.messages
-            CURRENT_MESSAGES.set(messages)
-            try:
-                if task is self.schedule.alone:
-                    complete(outcomes.isolate())
-
-                call = self._meter.begin(messages)
-                try:
-                    # The handler gets a copy of the list, which it may change.
-                    if (result := handler(messages[:] if self._is_batched else messages[0])) is not None:
-                        wait_for(result)
-                except BaseException as error:  # it may belong to the message
-                    self._meter.end(call, True)
-                    is_done = complete(self._after_failure(task, error))
-                    continue
-
-                self._meter.end(call, False)
-                for message in messages:
-                    if not outcomes.finish(message):
-                        complete(outcomes.give_up(message, None, task.failures + 1))
-                is_done = True
-            except BaseException as error:  # the caller raises it
-                self.control.stop(error)
-                is_done = None
-
-    def _next(self, ended: Task[M] | None, is_done: bool | None) -> Task[M] | None:
-        """Record the result of the previous attempt, and return the next task, or `None` if the pool is stopping."""
-        schedule = self.schedule
-        with self._lock:
-            if ended is not None:
-                was_alone = ended is schedule.alone
-                self._end(ended, is_done)
-                if is_done is None or was_alone:
-                    # Wake idle workers so that they recompute when the next attempt is due.
-                    self._idle.notify_all()
-
-            while True:
-                is_stopping = self.control.is_stopping
-                now = monotonic()
-                task = None if is_stopping else schedule.next(now)
-                # Both the end of an attempt and the start of one can make room.
-                if self._awaited is not None and self._awaited():
-                    self._loop.notify()
-                if task is not None or is_stopping:
-                    break
-                self._idle.wait(schedule.rest(now))
-
-            if self._is_batched and schedule.ready:
-                # The end of a batch can unblock more messages than this worker has taken.
-                self._wake(1)
-            return task
-
-
-class _AsyncCondition:
-    """A minimal condition variable for tasks in one event loop."""
-
-    def __init__(self) -> None:
-        self._waiting: deque[asyncio.Future[None]] = deque()
-
-    async def wait(self, seconds: float | None = None) -> None:
-        loop = asyncio.get_running_loop()
-        waiting: asyncio.Future[None] = loop.create_future()
-        self._waiting.append(waiting)
-        timer = None if seconds is None else loop.call_later(seconds, self._expire, waiting)
-        try:
-            await waiting
-        finally:
-            if timer is not None:
-                timer.cancel()
-
-    def notify(self) -> None:
-        while self._waiting:
-            if self._wake(self._waiting.popleft()):
-                return
-
-    def notify_all(self) -> None:
-        while self._waiting:
-            self._wake(self._waiting.popleft())
-
-    def _expire(self, waiting: asyncio.Future[None]) -> None:
-        if self._wake(waiting):
-            self._waiting.remove(waiting)
-
-    @staticmethod
-    def _wake(waiting: asyncio.Future[None]) -> bool:
-        if waiting.done():
-            return False
-        waiting.set_result(None)
-        return True
-
-
-class Tasks(Pool[M]):
-    """A pool of tasks in the running event loop."""
-
-    is_async = True
-
-    def __init__(self, rules: Rules, ahead: int, outcomes: Outcomes[M], control: Control, meter: HandlerMeter) -> None:
-        """Create a pool in which `ahead` messages may wait for a worker."""
-        super().__init__(rules, ahead, outcomes, control, meter)
-        self._lock = nullcontext()
-        self._idle = _AsyncCondition()
-        self._loop = _AsyncCondition()
-        self._awaited: Callable[[], object] | None = None
-        self._tasks: list[asyncio.Task[None]] = []
-        self._is_closed = False
-
-    def start(self) -> None:
-        """Start the tasks."""
-        for _ in range(self.rules.workers):
-            self._tasks.append(asyncio.create_task(self._work()))
-            self._tasks[-1].add_done_callback(self._ended)
-
-    def _wake(self, count: int) -> None:
-        for _ in range(min(count, self.rules.workers)):
-            self._idle.notify()
-
-    async def wait(self, condition: Callable[[], object]) -> bool:
-        """Wait until the condition holds, for at most one `TICK`."""
-        if not condition():
-            self._awaited = condition
-            await self._loop.wait(TICK)
-            self._awaited = None
-        return bool(condition())
-
-    def is_idle(self) -> bool:
-        """Return whether the pool is finished, allowing for cancelled handlers that are still cleaning up."""
-        if self._is_closed:
-            return all(task.done() for task in self._tasks) or self.control.is_abandoned
-        return super().is_idle()
-
-    def close(self) -> None:
-        """Cancel the tasks."""
-        self.control.stop()
-        if not self._is_closed:
-            for task in self._tasks:
-                task.cancel()
-            self._is_closed = True
-
-    def _ended(self, worker: asyncio.Task[None]) -> None:
-        # This also runs for a task that was cancelled before it started. An interrupt in the task's last step has
-        # already propagated out of the event loop, so its exception is only retrieved here.
-        if not worker.cancelled():
-            worker.exception()
-        self.control.stop()
-        self._loop.notify()
-
-    async def _work(self) -> None:
-        task = None
-        try:
-            CURRENT.set(self.control)
-            handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=True)
-
-            schedule = self.schedule
-            last_yield = monotonic()
-            while not self.control.is_stopping:
-                now = monotonic()
-                if now - last_yield > TIME_SLICE:
-                    # The loop must poll and commit, even if no handler ever suspends.
-                    self._wake_loop()
-                    await asyncio.sleep(0)
-                    last_yield = monotonic()
-                    continue
-
-                task = schedule.next(now)
-                # Both the end of an attempt and the start of one can make room.
-                self._wake_loop()
-                if task is None:
-                    await self._idle.wait(schedule.rest(now))
-                    last_yield = monotonic()
-                    continue
-                if self._is_batched and schedule.ready:
-                    # The end of a batch can unblock more messages than this worker has taken.
-                    self._idle.notify()
-
-                was_alone = task is schedule.alone
-                is_done = await self._try(task, handler)
-                self._end(task, is_done)
-                if is_done is None or was_alone:
-                    self._idle.notify_all()
-        except BaseException as error:  # the caller raises it
-            self.control.stop(None if self._is_closed and isinstance(error, asyncio.CancelledError) else error)
-            if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
-                self.close()
-            if task is not None:
-                self.schedule.running.discard(task)
-
-    def _wake_loop(self) -> None:
-        """Wake the loop if the condition that it awaits holds."""
-        if self._awaited is not None and self._awaited():
-            self._awaited = None
-            self._loop.notify()
-
-    async def _try(self, task: Task[M], handler: Callable[[Any], object]) -> bool | None:
-        messages = task.messages
-        CURRENT_MESSAGES.set(messages)
-        if task is self.schedule.alone:
-            await self.outcomes.isolate()
-
-        call = self._meter.begin(messages)
-        try:
-            await await_for(handler(messages[:] if self._is_batched else messages[0]))
-        except BaseException as error:  # it may belong to the message
-            self._meter.end(call, True)
-            if isinstance(error, asyncio.CancelledError):
-                await self._after_cancellation()
-            if self._is_closed or isinstance(error, GeneratorExit):
-                # Treat the handler as cancelled, regardless of what it raised.
-                raise asyncio.CancelledError from error
-            return await self._after_failure(task, error)
-
-        self._meter.end(call, False)
-        for message in messages:
-            if not self.outcomes.finish(message):
-                await self.outcomes.give_up(message, None, task.failures + 1)
-        return True
-
-    async def _after_cancellation(self) -> None:
-        """Yield so that the loop can close the pool if it was cancelled too, as happens when `asyncio.run` ends."""
-        for _ in range(3):
-            if not self._is_closed:
-                await asyncio.sleep(0)
-        if not self._is_closed and (uncancel := getattr(asyncio.current_task(), "uncancel", None)):
-            uncancel()

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import inspect
 import logging
+import threading
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
 from strandline._base.clock import monotonic
-from strandline._strandline import AsyncConsumer, Message
+from strandline._strandline import AsyncConsumer, Message, _key_hashes, _partition_hashes
 from strandline._workers.control import CURRENT, TICK, Control, complete
 from strandline._workers.ledger import Ledger, covers, listed
 from strandline._workers.overdue import Overdue
-from strandline._workers.pool import CURRENT_MESSAGES, Rules
+from strandline._workers.pool import CURRENT_MESSAGES
 from strandline._workers.reporting import (
+    FAIL_SOONER,
     FIRST_WARNING,
     WARNING_INTERVAL,
     HandlerWait,
@@ -25,17 +27,21 @@ from strandline._workers.reporting import (
     describe,
     location,
 )
+from strandline._workers.rules import Rules
 from strandline._workers.runner import Runner
-from strandline.types import TopicPartition
+from strandline._workers.schedule import no_ordering_keys
+from strandline.types import CommittedOffset, TopicPartition
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Hashable, Sequence
+    from collections.abc import Callable, Container, Sequence
     from typing import Literal, TypeAlias
 
     from strandline._strandline import Consumer
-    from strandline._workers.schedule import Task
+    from strandline._workers.ledger import Partition
+    from strandline._workers.schedule import OrderingKey, Task
     from strandline.scan import Progress
-    from strandline.types import CommittedOffset, ProcessResult
+    from strandline.types import ProcessResult
+    from strandline.typing import ExceptionClasses
 
     _Order: TypeAlias = Literal["key", "partition", "none"]
     _Change: TypeAlias = Literal["assigned", "revoked", "lost"]
@@ -46,7 +52,15 @@ COMMIT_INTERVAL = 1.0
 # How long to retry the final commit while the group is rebalancing, in seconds.
 FINAL_COMMIT_TIMEOUT = 30.0
 # The number of messages that may wait for a worker: enough to keep all workers busy even when many share a key.
+# It also limits each partition's unfinished messages to about as many as the commit metadata can list.
 READ_AHEAD = 1000
+# How often to poll the other partitions while a partition has used up its share of the read-ahead, in seconds.
+THROTTLED_POLL_INTERVAL = 0.02
+ORDERING_KEYS: dict[str, Callable[[list[Message]], list[OrderingKey]]] = {
+    "key": _key_hashes,
+    "partition": _partition_hashes,
+    "none": no_ordering_keys,
+}
 # The part of `max.poll.interval.ms` that a rebalance reserves for committing and rejoining, in seconds.
 REJOIN_TIME = 30.0
 # Errors that a commit returns during a rebalance, or after the group has removed the member.
@@ -69,27 +83,32 @@ class Processor(Runner[Message]):
             raise ValueError(error_message)
 
         is_async = isinstance(consumer, AsyncConsumer)
+        rules = rules._replace(ordering_keys=ORDERING_KEYS[order])
         read_ahead = max(READ_AHEAD, rules.batch_size)
         super().__init__(rules, Control(), consumer._handler_meter(), is_async=is_async, ahead=read_ahead)
 
         self.consumer = consumer
         self.client_identity = consumer._identity()
         self.order = order
-        self.ledger = Ledger()
+        self.ledger = Ledger(None if is_async else threading.Lock())
         self.overdue = Overdue()
+        # The partitions that polls skip, because they have used up their share of the read-ahead.
+        self.throttled: list[Partition] = []
+        self.next_stall_check = 0.0
 
         self.group_id: str | None = None
         self.committed: dict[TopicPartition, CommittedOffset] = {}
-        # Assigned partitions that have delivered no message yet, but already have a committed offset.
-        self.has_offset: set[TopicPartition] = set()
+        # The committed offsets of assigned partitions that had delivered no message when they were looked up.
+        self.initial_offsets: dict[TopicPartition, CommittedOffset] = {}
         self.next_commit = monotonic() + COMMIT_INTERVAL
 
         self.has_begun = False
         self.must_close = False
         # The messages of the last handler that has sent offsets to a transaction, by partition.
-        self.transacted: dict[tuple[str, int], Sequence[Message]] = {}
+        self.transacted: dict[tuple[str, int], list[Message]] = {}
         # The offsets that those handlers sent to their transactions.
         self.sent: dict[TopicPartition, CommittedOffset] = {}
+        self.has_concurrent_transactions = rules.workers > 1 and order != "partition"
 
     async def feed(self) -> None:
         """Feed messages to the pool until the consumer reaches its end and all messages are done."""
@@ -101,7 +120,7 @@ class Processor(Runner[Message]):
         while not self.control.is_stopping:
             if ledger.inbox or pool.is_full():
                 await self._wait(pool.has_room)
-            elif await pool.result(self.consumer._poll(ledger.inbox, TICK)):
+            elif await self._poll():
                 if pool.is_idle():
                     return
                 pool.flush()
@@ -124,8 +143,9 @@ class Processor(Runner[Message]):
         # A handler may have been cancelled after its transaction.
         for messages in list(self.transacted.values()):
             if self._has_open(messages) and not self.control.is_abandoned and await self.is_committed(messages):
-                for message in messages:
-                    self.finish(message)
+                self.finish(messages)
+        if not self.control.is_abandoned:
+            self._skip_markers()
 
         deadline = monotonic() + FINAL_COMMIT_TIMEOUT
         warn_at = monotonic() + FIRST_WARNING
@@ -174,6 +194,14 @@ class Processor(Runner[Message]):
         if not messages or CURRENT.get() is not self.control:
             return self.ledger.offsets()
 
+        if self.has_concurrent_transactions and self.pool.log.is_due("concurrent transactions"):
+            LOG.warning(
+                "send_offsets is not exactly-once with workers=%d and order=%r, because concurrent transactions "
+                "overwrite each other's offsets, so a crash can repeat their work: use order='partition' or one worker",
+                self.pool.rules.workers,
+                self.order,
+            )
+
         for message in messages:
             if message in self.overdue.tasks:
                 # The member is still in its group, so the coordinator would not fence this transaction.
@@ -193,11 +221,7 @@ class Processor(Runner[Message]):
 
     def waiting_counts(self) -> dict[tuple[str, int], int]:
         """Return how many messages of each partition no handler has received yet. Safe to call from any thread."""
-        unfinished = self.ledger.unfinished()
-        for message in self.pool.schedule.started():
-            if offsets := unfinished.get((message.topic, message.partition)):
-                offsets.discard(message.offset)
-        return {partition: len(offsets) for partition, offsets in unfinished.items()}
+        return self.ledger.count_unfinished(excluded=self.pool.schedule.started())
 
     def sought(self, partitions: list[TopicPartition]) -> None:
         """Record a seek by the application in these partitions."""
@@ -232,7 +256,8 @@ class Processor(Runner[Message]):
             for task in overdue:
                 self.overdue.add(task)
             self.ledger.forget(names)
-            self.has_offset -= names
+            for name in names:
+                self.initial_offsets.pop(name, None)
             self.committed = {name: offset for name, offset in self.committed.items() if name not in names}
 
     async def _wait_for_revoked(self, tasks: list[Task[Message]]) -> list[Task[Message]]:
@@ -288,6 +313,44 @@ class Processor(Runner[Message]):
         finally:
             CURRENT.reset(token)
 
+    async def _poll(self) -> bool:
+        """Poll the partitions that are within their share of the read-ahead. Return whether all are at their end."""
+        pool = self.pool
+        read_ahead = pool.read_ahead
+        throttled = []
+        if read_ahead.is_extended():
+            throttled = self.ledger.full_partitions(read_ahead.capacity, read_ahead.partition_bytes)
+        if throttled or self.throttled:
+            self.consumer._throttle(throttled)
+            self.throttled = throttled
+
+        # A poll that waits would not notice that a throttled partition needs messages again.
+        timeout = 0.0 if throttled else TICK
+        is_at_end: bool = await pool.result(self.consumer._poll(self.ledger.inbox, timeout, read_ahead.max_records))
+        if throttled and not is_at_end and not self.ledger.inbox:
+            self._log_stalled_partitions()
+            await pool.wait(read_ahead.is_low, THROTTLED_POLL_INTERVAL)
+        return is_at_end
+
+    def _log_stalled_partitions(self) -> None:
+        """Warn if a partition is throttled while one of its messages waits for a retry."""
+        if monotonic() < self.next_stall_check:
+            return
+        self.next_stall_check = monotonic() + COMMIT_INTERVAL
+
+        throttled = set(self.throttled)
+        retrying = (message for _, _, task in self.pool.schedule.retries.copy() for message in task.messages)
+        blocking = next((message for message in retrying if (message.topic, message.partition) in throttled), None)
+        if blocking is not None and self.pool.log.is_due("stalled partition"):
+            LOG.warning(
+                "reading of %s-%d has stopped, because its share of the read-ahead is full of messages that wait for "
+                "retries, including the retry of offset %d. %s",
+                blocking.topic,
+                blocking.partition,
+                blocking.offset,
+                FAIL_SOONER,
+            )
+
     async def _wait(self, condition: Callable[[], object]) -> None:
         await self.pool.wait(condition)
         await self._keep_alive()
@@ -314,24 +377,18 @@ class Processor(Runner[Message]):
         if self.overdue.tasks:
             messages = [message for message in messages if not self._reclaim(message)]
         if messages:
-            self.pool.add(messages, self._ordering_key)
+            self.pool.add(messages)
 
     def _reclaim(self, message: Message) -> bool:
         """Return whether a handler that outlasted a rebalance has processed this message, or still does."""
-        task = self.overdue.claim(message, self._ordering_key(message))
+        [ordering_key] = self.pool.rules.ordering_keys([message])
+        task = self.overdue.claim(message, ordering_key)
         if task is None or (message.topic, message.partition) in self.ledger.sought:
             return False
         return self.pool.reclaim(task, message)
 
     def _has_open(self, messages: Sequence[Message]) -> bool:
         return any(map(self.ledger.is_open, messages))
-
-    def _ordering_key(self, message: Message) -> Hashable:
-        if self.order == "partition":
-            return message.topic, message.partition
-        if self.order == "key" and (key := message.key) is not None:
-            return message.topic, key
-        return None
 
     async def _preserve_done_ranges(self) -> None:
         """Recommit the done ranges of partitions that have delivered no message, because `close` would erase them."""
@@ -344,6 +401,7 @@ class Processor(Runner[Message]):
 
     async def _commit_if_due(self) -> None:
         if monotonic() >= self.next_commit:
+            self._skip_markers()
             # A transaction may have committed a message whose handler has not returned yet.
             in_transaction = {name for name, messages in self.transacted.copy().items() if self._has_open(messages)}
             error = await self._commit(in_transaction) or await self._commit_quiet_partitions()
@@ -351,11 +409,22 @@ class Processor(Runner[Message]):
             if error is not None:
                 LOG.warning("could not commit for group %s, trying again: %s", self.group_id, error)
 
+    def _skip_markers(self) -> None:
+        """Let commits pass trailing transaction markers and aborted records, which would otherwise count as lag."""
+        if self.group_id is None or self.ledger.inbox:
+            return
+
+        positions = self.consumer._polled_offsets()
+        for name, committed in self.initial_offsets.items():
+            if name not in self.ledger and name in positions and positions[name].offset > committed.offset:
+                self.ledger.begin(name, committed.offset, committed)
+        self.ledger.skip_to(positions)
+
     async def _commit_quiet_partitions(self) -> errors.KafkaError | None:
         """Commit the position of each partition that has no commit and no message, so that a restart skips nothing."""
         consumer = self.consumer
         result = self.pool.result
-        quiet = [name for name in consumer.assignment() if name not in self.ledger and name not in self.has_offset]
+        quiet = [name for name in consumer.assignment() if name not in self.ledger and name not in self.initial_offsets]
         # Lag is known only after a partition's first fetch. Before that, querying its position would block.
         quiet = [name for name in quiet if consumer.lag(name) is not None]
         if self.group_id is None or self.ledger.inbox or not quiet:
@@ -370,7 +439,8 @@ class Processor(Runner[Message]):
                 raise
             return error
 
-        self.has_offset.update(quiet)
+        self.initial_offsets.update(committed)
+        self.initial_offsets.update({name: CommittedOffset(offset) for name, offset in offsets.items()})
         return None
 
     async def _commit(self, without: Container[tuple[str, int]] = ()) -> errors.KafkaError | None:
@@ -399,7 +469,15 @@ class Processor(Runner[Message]):
         """Return `False`, because only queue handlers acknowledge messages themselves."""
         return False
 
-    async def is_committed(self, messages: Sequence[Message]) -> bool:
+    def is_closing(self) -> bool:
+        """Return whether the consumer's client is being closed."""
+        return self.consumer._is_close_requested()
+
+    def count(self, messages: list[Message], *, is_done: bool) -> tuple[int, int]:
+        """Return how many messages count as done, and how many as failed, after their final attempt."""
+        return (len(messages), 0) if is_done else (0, len(messages))
+
+    async def is_committed(self, messages: list[Message]) -> bool:
         """Return whether the offsets that the handler of these messages sent to a transaction were committed."""
         # A transaction is atomic, so any one of its messages shows whether all are committed.
         samples = {TopicPartition(message.topic, message.partition): message for message in messages}
@@ -420,11 +498,12 @@ class Processor(Runner[Message]):
             for name, known in committed.items()
         )
 
-    def finish(self, message: Message) -> bool:
-        """Mark a message as done. An overdue message is marked only when it is redelivered."""
-        if not (self.overdue.tasks and message in self.overdue.tasks):
-            self.ledger.finish(message)
-        return True
+    def finish(self, messages: list[Message]) -> list[Message]:
+        """Mark messages as done. An overdue message is marked only when it is redelivered."""
+        if overdue := self.overdue.tasks:
+            messages = [message for message in messages if message not in overdue]
+        self.ledger.finish(messages)
+        return []
 
     async def give_up(self, message: Message, error: Exception, tries: int) -> None:
         """Write a message to the dead-letter topic, or raise the error if no such topic is set."""
@@ -436,7 +515,7 @@ class Processor(Runner[Message]):
             raise error
 
         await self.dead_letters.write(message, self.group_id or "", tries, error)
-        self.finish(message)
+        self.finish([message])
 
     def crashed(self, _message: Message) -> None:
         """Do nothing. The message stays uncommitted, so the next run starts with it."""
@@ -451,12 +530,15 @@ def process(
     retries: int,
     backoff: float,
     dead_letter: str | None,
+    reject_on: ExceptionClasses | None,
+    pause_on: ExceptionClasses | None,
     progress: Progress,
     max_records: int | None = None,
     max_wait: float = 0.0,
 ) -> ProcessResult:
     """See `Consumer.process`, and `Consumer.process_batches`, which passes `max_records`."""
-    processor = Processor(consumer, Rules(handler, workers, retries, backoff, max_records, max_wait), order)
+    rules = Rules(handler, workers, retries, backoff, reject_on, pause_on, max_records, max_wait)
+    processor = Processor(consumer, rules, order)
     return processor.run(dead_letter, consumer._producer, progress, "messages", "messages")
 
 
@@ -469,10 +551,13 @@ async def process_later(
     retries: int,
     backoff: float,
     dead_letter: str | None,
+    reject_on: ExceptionClasses | None,
+    pause_on: ExceptionClasses | None,
     progress: Progress,
     max_records: int | None = None,
     max_wait: float = 0.0,
 ) -> ProcessResult:
     """See `AsyncConsumer.process`, and `AsyncConsumer.process_batches`, which passes `max_records`."""
-    processor = Processor(consumer, Rules(handler, workers, retries, backoff, max_records, max_wait), order)
+    rules = Rules(handler, workers, retries, backoff, reject_on, pause_on, max_records, max_wait)
+    processor = Processor(consumer, rules, order)
     return await processor.run_later(dead_letter, consumer._producer, progress, "messages", "messages")

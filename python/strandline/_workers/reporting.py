@@ -8,12 +8,14 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from strandline._base.clock import monotonic
+from strandline._workers.failures import FailureKind, is_producer_busy
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from strandline._strandline import Message
-    from strandline._workers.schedule import M, Schedule
+    from strandline._workers.failures import Failure
+    from strandline._workers.schedule import M, Schedule, Task
 
 LOG = logging.getLogger("strandline")
 # The maximum number of warnings per exception type in each window, and the window's length in seconds.
@@ -22,6 +24,7 @@ WINDOW = 60.0
 # The delay before a wait for handlers is first logged, and the interval between later warnings, in seconds.
 FIRST_WARNING = 2.0
 WARNING_INTERVAL = 10.0
+FAIL_SOONER = "To give bad messages up sooner, pass reject_on=, or lower retries or backoff"
 
 
 def _escape_surrogates(record: logging.LogRecord) -> bool:
@@ -49,7 +52,7 @@ def batch_location(messages: Sequence[Message]) -> str:
 
 
 class FailureLog:
-    """Logs the first exception for each message or batch as a warning with its traceback. Thread-safe."""
+    """Logs failed calls, and their effects on the pool. Each kind of warning is rate-limited. Thread-safe."""
 
     def __init__(self, attempts: int) -> None:
         """Create the log for a pool that calls the handler up to `attempts` times per message."""
@@ -57,20 +60,99 @@ class FailureLog:
         self._lock = threading.Lock()
         self._window_end = monotonic() + WINDOW
         self._counts: Counter[type[Exception]] = Counter()
+        # The earliest time of the next warning about each subject.
+        self._quiet_until: dict[str, float] = {}
+        self._has_logged_pause = False
 
-    def log(self, messages: Sequence[Message], attempt: int, error: Exception) -> None:
-        """Log a failed attempt. Attempts are counted from 1."""
-        text = f"handler failed on {batch_location(messages)} (attempt {attempt} of {self._attempts})"
-        if attempt > 1 or (count := self._count(error)) > MAX_TRACEBACKS:
+    def log_failure(self, task: Task[M], failure: Failure) -> None:
+        """Log a failed call. The first exception for a message or batch is a warning with its traceback."""
+        if failure.kind in (FailureKind.OUTAGE, FailureKind.FATAL):
+            return
+
+        error = failure.error
+        text = f"handler failed on {batch_location(task.messages)}"
+        is_batch = len(task.messages) > 1
+        if is_batch and task.is_part:
+            LOG.info("%s, which is part of a split batch: %s", text, describe(error))
+            return
+
+        if failure.kind is FailureKind.BAD_MESSAGE:
+            text += " (not retried, because of reject_on)"
+        else:
+            text += f" (attempt {task.failures + 1} of {self._attempts})"
+        if task.failures or (count := self._count(error)) > MAX_TRACEBACKS:
             LOG.info("%s: %s", text, describe(error))
             return
 
         note = "; similar errors are logged at INFO level for up to a minute" if count == MAX_TRACEBACKS else ""
         LOG.warning("%s: %s%s", text, describe(error), note, exc_info=error)
 
-    def log_part(self, messages: Sequence[Message], error: Exception) -> None:
-        """Log the only attempt at a part of a split batch."""
-        LOG.info("handler failed on %s, which is split again: %s", batch_location(messages), describe(error))
+    def log_pause(self, task: Task[M], error: Exception, paused_seconds: float) -> None:
+        """Log a call that failed because of an outage."""
+        location = batch_location(task.messages)
+        if is_producer_busy(error):
+            if self.is_due("busy producer"):
+                LOG.warning(
+                    "the handler for %s is retried later, because its producer is in another transaction: give each "
+                    "worker its own producer and transactional_id, or use one worker",
+                    location,
+                )
+        elif self._has_logged_pause and self.is_due("pause"):
+            text = "still paused after %d s, because the handler failed on %s: %s"
+            LOG.warning(text, paused_seconds, location, describe(error))
+        elif not self._has_logged_pause and self._count(error) <= MAX_TRACEBACKS:
+            self._has_logged_pause = True
+            self._quiet_until["pause"] = monotonic() + WINDOW
+            text = "paused until a handler call succeeds, because the handler failed on %s (pause_on): %s"
+            LOG.warning(text, location, describe(error), exc_info=error)
+        else:
+            LOG.info("paused, because the handler failed on %s: %s", location, describe(error))
+
+    def log_resume(self, paused_seconds: float) -> None:
+        """Log the end of a pause, at the level at which its beginning was logged."""
+        level = logging.WARNING if self._has_logged_pause else logging.INFO
+        self._has_logged_pause = False
+        LOG.log(level, "resumed after a pause of %.1f s", paused_seconds)
+
+    def log_long_streak(self, failed_calls: int, error: Exception) -> None:
+        """Suggest declaring the exception that many calls in a row have raised."""
+        if self.is_due("long streak"):
+            LOG.warning(
+                "%d handler calls in a row have failed, most recently with %s. If a dependency is down, pass the "
+                "exception class as pause_on=, so that good messages do not use up their retries. If the messages "
+                "are bad, pass it as reject_on=",
+                failed_calls,
+                describe(error),
+            )
+
+    def log_limited_reading(self, retrying: int) -> None:
+        """Explain why the pool reads only one message at a time."""
+        if self.is_due("limited reading"):
+            LOG.warning(
+                "reading only one message per second until a handler call succeeds, because %d messages or batches "
+                "that failed since the last success are waiting for their retries",
+                retrying,
+            )
+
+    def log_full_read_ahead(self, schedule: Schedule[M]) -> None:
+        """Explain why the pool reads nothing, although a worker is idle."""
+        if self.is_due("full read-ahead"):
+            LOG.warning(
+                "reading has stopped, because the read-ahead is full: %d messages (%d MiB) are waiting for retries, "
+                "including the retry of %s. %s",
+                schedule.size,
+                schedule.waiting_bytes >> 20,
+                batch_location(schedule.retries[0][2].messages),
+                FAIL_SOONER,
+            )
+
+    def is_due(self, subject: str) -> bool:
+        """Return whether to log a warning about a subject. If so, the next one is due after a minute."""
+        now = monotonic()
+        if now < self._quiet_until.get(subject, now):
+            return False
+        self._quiet_until[subject] = now + WINDOW
+        return True
 
     def _count(self, error: Exception) -> int:
         with self._lock:

@@ -3,46 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic
 
 from strandline._base.progress import counted
-from strandline._strandline import _at_exit
-from strandline._workers.control import DEADLINE, LOG, TICK, Supervisor, _Termination, complete, terminable
+from strandline._workers.control import DEADLINE, LOG, TICK, Supervisor, complete, terminable
 from strandline._workers.dead_letters import DeadLetters
 from strandline._workers.exiting import RunningCall, suspend_if_overdue, suspend_task_if_exiting
-from strandline._workers.pool import Tasks, Threads
 from strandline._workers.reporting import HandlerWait
 from strandline._workers.schedule import M
+from strandline._workers.sigterm_exit import exit_hooks_after_sigterm
+from strandline._workers.task_pool import Tasks
+from strandline._workers.thread_pool import Threads
 from strandline.types import ProcessResult
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from strandline._strandline import HandlerMeter
     from strandline._workers.control import Control
-    from strandline._workers.pool import Pool, Rules
+    from strandline._workers.pool import Pool
+    from strandline._workers.rules import Rules
     from strandline.scan import Progress
-
-
-@contextmanager
-def _closing_clients(control: Control) -> Iterator[None]:
-    """Close all clients if SIGTERM will terminate the process after the block, so that producers flush."""
-    try:
-        yield
-    finally:
-        handler: object = signal.getsignal(signal.SIGTERM)
-        # The default SIGTERM action does not terminate PID 1 in a container.
-        if (
-            isinstance(handler, _Termination)
-            and handler.has_arrived
-            and handler.controls == [control]
-            and os.getpid() != 1
-        ):
-            handler.wait_for_threads()
-            _at_exit()
 
 
 class Runner(Generic[M]):
@@ -78,16 +59,12 @@ class Runner(Generic[M]):
         """Close the queue or consumer if its lifetime ends with this call. Safe to call repeatedly."""
         raise NotImplementedError
 
-    def counts_as(self, _message: M, *, is_done: bool) -> bool | None:
-        """Classify a message after its final attempt: `True` for done, `False` for failed, `None` for neither."""
-        return is_done
-
     def run(
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
     ) -> ProcessResult:
         """Run the loop with threads. `names` are the progress bar's label and unit."""
         supervisor = self.supervisor or Supervisor(self.control, self._watch)
-        with RunningCall(self.control), terminable(self.control), _closing_clients(self.control):
+        with terminable(self.control), exit_hooks_after_sigterm(self.control), RunningCall(self.control):
             try:
                 complete(self._prepare(dead_letter, producer))
                 with counted(progress, *names) as self.pool.report:
@@ -101,9 +78,9 @@ class Runner(Generic[M]):
     ) -> ProcessResult:
         """Run the loop with asyncio tasks."""
         with (
-            RunningCall(self.control, asyncio.get_running_loop()),
             terminable(self.control),
-            _closing_clients(self.control),
+            exit_hooks_after_sigterm(self.control),
+            RunningCall(self.control, asyncio.get_running_loop()),
         ):
             try:
                 await self._prepare(dead_letter, producer)
@@ -187,6 +164,7 @@ class Runner(Generic[M]):
 
     def _end(self) -> None:
         self.pool.close()
+        self.meter.set_paused(False)
         self.detach()
 
     async def _close(self) -> None:

@@ -5,44 +5,54 @@ at most one task, which contains that key's oldest unfinished messages in order.
 and different keys concurrently. A failed task keeps its keys until its retries have finished.
 
 ```text
-add --key is free--> ready --next--> running --end--> finished
- |                     ^              |   ^
- +--> blocked ---------+        again v   | next
-      (the key is released)      awaiting a retry, whole or split in two
+add --> incoming --key is free--> next batch --next--> running --end--> finished
+           |                          ^                 |   ^
+           +--> blocked --------------+           again v   | next
+                       (the key is released)      awaiting a retry, whole or split in two
 ```
+Messages move as slices of a list. A slice is examined message by message only if another task has one of its keys.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections import deque
+from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
+from strandline._strandline import _total_size
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from strandline._strandline import Message
+    from strandline._workers.failures import Failure
 
 M = TypeVar("M", bound="Message")
-# A message, its ordering key and its size in bytes. A plain tuple, because one is created for every message.
-Entry: TypeAlias = tuple[M, "Hashable", int]
+# Messages with the same ordering key run in order. A message whose key is `None` waits for no other message.
+OrderingKey: TypeAlias = int | None
 
-# Maximum retry backoff, in seconds.
-MAX_BACKOFF = 60.0
-# Cap on the backoff exponent, which keeps the power of two from overflowing a float.
-MAX_DOUBLINGS = 1000
-# The byte budget of one batch, and of all messages that wait for a worker. The last message may exceed it.
+# The longest wait that `rest` returns, in seconds. `max_wait` may be longer than a lock's timeout can be.
+MAX_REST = 60.0
+# The byte budget of one batch, and of the messages that wait for busy workers. The last message may exceed it.
 MAX_BYTES = 32 << 20
 
 
-class Task(Generic[M]):
-    """Messages that the handler processes in one call. Those with the same ordering key are adjacent."""
+def no_ordering_keys(messages: list[M]) -> list[OrderingKey]:
+    """Return the ordering keys of messages that can run in any order."""
+    return [None] * len(messages)
 
+
+class Task(Generic[M]):
+    """Messages that the handler processes in one call."""
+
+    # The number of attempts that have been used up, and the number of calls that failed because of an outage.
     failures = 0
-    # Whether the task was split from a batch that exhausted its retries.
+    outage_failures = 0
+    # Whether the task was split from a failed batch.
     is_part = False
-    # Set after a failed attempt: whether to split the batch, and which messages its handler acknowledged.
-    must_split = False
+    # Set after a failed call: its cause, and the messages that its handler acknowledged.
+    failure: Failure | None = None
     settled: Sequence[M] = ()
     # The messages that were dropped during the current attempt. They are not retried.
     dropped: frozenset[M] = frozenset()
@@ -50,24 +60,42 @@ class Task(Generic[M]):
     is_overdue = False
     is_reclaimed = False
 
-    def __init__(self, entries: list[Entry[M]], messages: list[M]) -> None:
-        """Create a task with no attempts yet."""
-        self.entries = entries
+    def __init__(self, messages: list[M], keys: list[OrderingKey], size: int) -> None:
+        """Create a task with no attempts yet. `keys` has each message's ordering key, and `size` is in bytes."""
         self.messages = messages
+        self.keys = keys
+        self.size = size
+
+    @property
+    def is_new(self) -> bool:
+        """Whether no handler has received the messages yet."""
+        return not (self.failures or self.outage_failures or self.is_part)
 
 
 class Schedule(Generic[M]):
     """Chooses the next messages to process. Not thread-safe."""
 
-    def __init__(self, backoff: float, max_records: int = 1, max_wait: float = 0.0) -> None:
-        """Create a schedule. The initial retry backoff and the wait for a full batch are in seconds."""
-        self._backoff = backoff
+    def __init__(
+        self,
+        ordering_keys: Callable[[list[M]], list[OrderingKey]] = no_ordering_keys,
+        max_records: int = 1,
+        max_wait: float = 0.0,
+    ) -> None:
+        """Create a schedule. `max_wait` is the wait for a full batch, in seconds."""
+        self._ordering_keys = ordering_keys
         self._max_records = max_records
         self._max_wait = max_wait
-        # The messages that wait only for a worker.
-        self.ready: deque[Entry[M]] = deque()
-        # For each key that is ready or belongs to a task, its later messages.
-        self._blocked: dict[Hashable, deque[Entry[M]]] = {}
+
+        # The messages from `_incoming_start` onward have not been examined yet.
+        self._incoming: list[M] = []
+        self._incoming_start = 0
+        # The keys of running and failed tasks, and the keys with blocked messages.
+        self._busy_keys: set[OrderingKey] = set()
+        self._blocked: dict[OrderingKey, deque[M]] = {}
+        # The keys whose blocked messages wait only for a worker.
+        self._released_keys: deque[OrderingKey] = deque()
+        self._batch: Task[M] = Task([], [], 0)
+
         # A min-heap of pending retries: the due time, a unique tiebreaker and the task.
         self.retries: list[tuple[float, int, Task[M]]] = []
         self._retry_count = 0
@@ -75,9 +103,8 @@ class Schedule(Generic[M]):
         # The task whose first attempt must run in isolation. Cleared when that attempt ends.
         self.alone: Task[M] | None = None
 
-        # The number of unfinished messages, and how many of them await a retry.
+        # The number of unfinished messages.
         self.size = 0
-        self.failed = 0
         # The size of the unfinished messages that are not running.
         self.waiting_bytes = 0
 
@@ -86,45 +113,44 @@ class Schedule(Generic[M]):
         # Set while no more messages are expected, so that a partial batch starts immediately.
         self.is_flushing = False
 
-    def add(self, message: M, ordering_key: Hashable = None, size: int = 0, *, alone: bool = False) -> None:
-        """Add a message of `size` bytes.
+    @property
+    def has_new_messages(self) -> bool:
+        """Whether there are messages that have never run, and are not known to be blocked."""
+        return bool(self._incoming_start < len(self._incoming) or self._released_keys or self._batch.messages)
 
-        Without an ordering key, it waits for no other message. An `alone` message must have no key.
-        """
+    @property
+    def needs_messages(self) -> bool:
+        """Whether the next batch cannot be filled without further messages."""
+        return not (self._incoming_start < len(self._incoming) or self._released_keys or self._is_batch_full())
+
+    def add(self, messages: list[M]) -> None:
+        """Add messages."""
+        self.size += len(messages)
+        self.waiting_bytes += _total_size(messages)
+
+        del self._incoming[: self._incoming_start]
+        self._incoming_start = 0
+        self._incoming += messages
+
+    def add_alone(self, message: M) -> None:
+        """Add a message that has no ordering key, and whose first attempt must run in isolation."""
+        self.alone = _task_of([message], [None])
         self.size += 1
-        self.waiting_bytes += size
+        self.waiting_bytes += self.alone.size
 
-        entry = (message, ordering_key, size)
-        if alone:
-            self.alone = Task([entry], [message])
-        elif ordering_key is None:
-            self.ready.append(entry)
-        elif (blocked := self._blocked.get(ordering_key)) is not None:
-            blocked.append(entry)
-        else:
-            self._blocked[ordering_key] = deque()
-            self.ready.append(entry)
-
-    def next(self, now: float) -> Task[M] | None:
-        """Return the next task that is ready to run."""
-        if self.retries and self.retries[0][0] <= now and self.alone is None:
-            task = heapq.heappop(self.retries)[2]
-            self.failed -= len(task.entries)
-            self.waiting_bytes -= _bytes(task.entries)
-        elif self.ready and self._max_records == 1:
-            entry = self.ready.popleft()
-            task = Task([entry], [entry[0]])
-            self.waiting_bytes -= entry[2]
-        elif self.ready:
-            if not self._is_batch_due(now):
+    def next(self, now: float, *, prefer_new: bool = False) -> Task[M] | None:
+        """Return the next task that is ready to run. Retries come first, unless `prefer_new` is set."""
+        is_retry_due = bool(self.retries) and self.retries[0][0] <= now and self.alone is None
+        task = None if is_retry_due and not prefer_new else self._take_batch(now)
+        if task is None:
+            if is_retry_due:
+                task = heapq.heappop(self.retries)[2]
+            elif self.alone is not None and not self.running:
+                task = self.alone
+            else:
                 return None
-            task = self._take_batch()
-        elif self.alone is not None and not self.running:
-            task = self.alone
-            self.waiting_bytes -= _bytes(task.entries)
-        else:
-            return None
 
+        self.waiting_bytes -= task.size
         self.running.add(task)
         return task
 
@@ -139,28 +165,18 @@ class Schedule(Generic[M]):
         if self.retries and self.alone is None:
             due_times.append(self.retries[0][0])
         if self._batch_deadline is not None:
-            # `max_wait` may be longer than a lock's timeout can be.
-            due_times.append(min(self._batch_deadline, now + MAX_BACKOFF))
+            due_times.append(min(self._batch_deadline, now + MAX_REST))
         return max(min(due_times) - now, 0.0) if due_times else None
 
     def end(self, task: Task[M]) -> None:
         """Remove a running task whose messages are finished."""
-        self.running.discard(task)
-        if task is self.alone:
-            self.alone = None
-        self.size -= len(task.entries)
+        self._stop(task)
+        self.size -= len(task.messages)
+        self._release(task.keys)
 
-        previous_key = None
-        for _, key, _ in task.entries:
-            if key is not None and key != previous_key:
-                self._release(key)
-            previous_key = key
-
-    def again(self, task: Task[M], now: float) -> None:
-        """Schedule a retry of a failed task, without its settled and dropped messages."""
-        self.running.discard(task)
-        if task is self.alone:
-            self.alone = None
+    def again(self, task: Task[M], due: float, *, split: bool = False) -> None:
+        """Schedule a retry of a failed task or of its two halves, without its settled and dropped messages."""
+        self._stop(task)
 
         if task.settled or task.dropped:
             # A queue can deliver a message again while its earlier delivery is unfinished, and the two are equal.
@@ -169,38 +185,34 @@ class Schedule(Generic[M]):
         task.settled = ()
         task.dropped = frozenset()
         task.is_overdue = False
-        if not task.entries:
+        if not task.messages:
             return
 
-        if task.must_split:
-            for part in self._split(task.entries):
-                self._retry_at(part, now)
-        else:
-            backoff = min(self._backoff * 2.0 ** min(task.failures, MAX_DOUBLINGS), MAX_BACKOFF)
-            task.failures += 1
-            self._retry_at(task, now + backoff)
+        self.waiting_bytes += task.size
+        for retried in self._split(task) if split else [task]:
+            self._retry_count += 1
+            heapq.heappush(self.retries, (due, self._retry_count, retried))
 
     def drop(self, which: Callable[[M], bool]) -> list[Task[M]]:
         """Drop the matching messages. Return the running tasks that this affects, which finish their attempt."""
-        for key, blocked in self._blocked.items():
-            self._blocked[key] = deque(entry for entry in blocked if not self._discard_if(entry, which))
+        self._incoming = self._without(self._incoming[self._incoming_start :], which)
+        self._incoming_start = 0
 
-        ready = self.ready
-        self.ready = deque()
-        for entry in ready:
-            if not self._discard_if(entry, which):
-                self.ready.append(entry)
-            elif entry[1] is not None:
-                self._release(entry[1])
-        if not self.ready:
-            self._batch_deadline = None
+        for key, blocked in list(self._blocked.items()):
+            self._blocked[key] = deque(self._without(blocked, which))
+            if not self._blocked[key]:
+                del self._blocked[key]
+        self._busy_keys.difference_update(key for key in self._released_keys if key not in self._blocked)
+        self._released_keys = deque(key for key in self._released_keys if key in self._blocked)
+        # The next batch claims its keys only when it starts, unless they have blocked messages.
+        self._busy_keys.difference_update(key for key in self._batch.keys if key not in self._blocked)
 
-        for _, _, task in self.retries:
-            removed = self._remove(task, which)
-            self.failed -= len(removed)
-            self.waiting_bytes -= _bytes(removed)
-        self.retries = [retry for retry in self.retries if retry[2].entries]
+        for task in [self._batch, *(task for _, _, task in self.retries)]:
+            self.waiting_bytes -= self._remove(task, which)
+        self.retries = [retry for retry in self.retries if retry[2].messages]
         heapq.heapify(self.retries)
+        if not self._batch.messages:
+            self._batch_deadline = None
 
         affected = []
         for task in self.running:
@@ -217,99 +229,154 @@ class Schedule(Generic[M]):
         task.is_reclaimed = True
         return True
 
-    def _is_batch_due(self, now: float) -> bool:
-        """Return whether the ready messages should start as a batch. If not, begin the wait for more."""
-        can_grow = not self.is_flushing and self.alone is None and self.waiting_bytes < MAX_BYTES
-        if not can_grow or self._is_batch_full():
+    def _stop(self, task: Task[M]) -> None:
+        self.running.discard(task)
+        if task is self.alone:
+            self.alone = None
+
+    def _take_batch(self, now: float) -> Task[M] | None:
+        """Fill the next batch, and return it if it should start."""
+        is_full = self._is_batch_full()
+        while not is_full and (self._released_keys or self._incoming_start < len(self._incoming)):
+            if self._released_keys:
+                self._take_released()
+            else:
+                self._take_incoming()
+            is_full = self._is_batch_full()
+
+        batch = self._batch
+        if not is_full and not (batch.messages and self._is_partial_batch_due(now)):
+            return None
+
+        self._busy_keys.update(batch.keys)
+        self._busy_keys.discard(None)
+        self._batch = Task([], [], 0)
+        self._batch_deadline = None
+        return batch
+
+    def _is_batch_full(self) -> bool:
+        return len(self._batch.messages) >= self._max_records or self._batch.size >= MAX_BYTES
+
+    def _is_partial_batch_due(self, now: float) -> bool:
+        """Return whether a partial batch should start. If not, begin the wait for more messages."""
+        if self.is_flushing or self.alone is not None or self.waiting_bytes >= MAX_BYTES:
             return True
 
         if self._batch_deadline is None:
             self._batch_deadline = now + self._max_wait
         return now >= self._batch_deadline
 
-    def _is_batch_full(self) -> bool:
-        count = len(self.ready)
-        if count < self._max_records <= self.size and self._blocked:
-            count += sum(len(self._blocked[key]) for _, key, _ in self.ready if key is not None)
-        return count >= self._max_records
+    def _take_released(self) -> None:
+        """Move the blocked messages of the first released key to the next batch, as far as they fit."""
+        batch = self._batch
+        key = self._released_keys.popleft()
+        blocked = self._blocked[key]
 
-    def _take_batch(self) -> Task[M]:
-        """Take the ready messages in order, each followed by the later messages of its key."""
-        entries: list[Entry[M]] = []
-        size = 0
-        blocked = None
-        while (source := blocked or self.ready) and len(entries) < self._max_records and size < MAX_BYTES:
-            entry = source.popleft()
-            entries.append(entry)
-            size += entry[2]
-            blocked = self._blocked.get(entry[1])
+        while blocked and not self._is_batch_full():
+            messages, size = self._fitting(list(islice(blocked, self._max_records - len(batch.messages))))
+            for _ in messages:
+                blocked.popleft()
+            batch.messages += messages
+            batch.keys += [key] * len(messages)
+            batch.size += size
 
-        self.waiting_bytes -= size
-        self._batch_deadline = None
-        return _task_of(entries)
+        if not blocked:
+            del self._blocked[key]
+            self._busy_keys.discard(key)
 
-    def _split(self, entries: list[Entry[M]]) -> list[Task[M]]:
+    def _take_incoming(self) -> None:
+        """Move a slice of the incoming messages to the next batch, except for those that must wait for their key."""
+        batch = self._batch
+        start = self._incoming_start
+        messages, size = self._fitting(self._incoming[start : start + self._max_records - len(batch.messages)])
+        keys = self._ordering_keys(messages)
+
+        # Do not keep finished messages alive until the next `add`.
+        self._incoming_start += len(messages)
+        if 2 * self._incoming_start >= len(self._incoming):
+            del self._incoming[: self._incoming_start]
+            self._incoming_start = 0
+
+        if not self._busy_keys or self._busy_keys.isdisjoint(keys):
+            batch.messages += messages
+            batch.keys += keys
+            batch.size += size
+            return
+
+        for message, key in zip(messages, keys, strict=True):
+            if key not in self._busy_keys:
+                batch.messages.append(message)
+                batch.keys.append(key)
+            elif key in self._blocked:
+                self._blocked[key].append(message)
+            else:
+                self._blocked[key] = deque([message])
+        batch.size = _total_size(batch.messages)
+
+    def _fitting(self, messages: list[M]) -> tuple[list[M], int]:
+        """Return at least one of the first messages, and their size. Only a single message may fill the byte budget."""
+        size = _total_size(messages)
+        while self._batch.size + size >= MAX_BYTES and len(messages) > 1:
+            messages = messages[: len(messages) // 2]
+            size = _total_size(messages)
+        return messages, size
+
+    def _split(self, task: Task[M]) -> list[Task[M]]:
         """Split a batch between two keys. If it has only one key, keep its first half and block the rest again."""
-        keys = [key for _, key, _ in entries]
-        cuts = [index for index in range(1, len(keys)) if keys[index] is None or keys[index] != keys[index - 1]]
-        middle = (len(entries) + 1) // 2
-        if cuts:
-            cut = min(cuts, key=lambda index: abs(index - middle))
-            parts = [_task_of(entries[:cut]), _task_of(entries[cut:])]
-        else:
-            parts = [_task_of(entries[:middle])]
-            if later := entries[middle:]:
-                self._blocked[keys[0]].extendleft(reversed(later))
-                self.waiting_bytes += _bytes(later)
+        indexes_by_key: dict[object, list[int]] = {}
+        for index, key in enumerate(task.keys):
+            indexes_by_key.setdefault((index,) if key is None else key, []).append(index)
+        groups = list(indexes_by_key.values())
+        middle = (len(task.messages) + 1) // 2
 
-        for part in parts:
-            part.is_part = True
+        if len(groups) > 1:
+            cuts = list(accumulate(map(len, groups[:-1])))
+            cut = min(cuts, key=lambda index: abs(index - middle))
+            order = [index for group in groups for index in group]
+            parts = [_part_of(task, sorted(order[:cut])), _part_of(task, sorted(order[cut:]))]
+        else:
+            parts = [_part_of(task, range(middle))]
+            if later := task.messages[middle:]:
+                self._blocked.setdefault(task.keys[0], deque()).extendleft(reversed(later))
         return parts
 
-    def _retry_at(self, task: Task[M], due: float) -> None:
-        self.failed += len(task.entries)
-        self.waiting_bytes += _bytes(task.entries)
-        self._retry_count += 1
-        heapq.heappush(self.retries, (due, self._retry_count, task))
+    def _release(self, keys: Collection[OrderingKey]) -> None:
+        """Free the keys of a task, and make their blocked messages available."""
+        self._busy_keys.difference_update(keys)
+        if self._blocked:
+            waiting_keys = dict.fromkeys(filter(self._blocked.__contains__, keys))
+            self._busy_keys.update(waiting_keys)
+            self._released_keys.extend(waiting_keys)
 
-    def _release(self, key: Hashable) -> None:
-        """Make the next message of a key ready."""
-        if blocked := self._blocked[key]:
-            self.ready.append(blocked.popleft())
-        else:
-            del self._blocked[key]
+    def _remove(self, task: Task[M], which: Callable[[M], bool]) -> int:
+        """Remove the matching messages from a task that is not running, and return their size in bytes."""
+        kept = [index for index, message in enumerate(task.messages) if not which(message)]
+        remainder = _part_of(task, kept)
+        removed_size = task.size - remainder.size
+        self.size -= len(task.messages) - len(kept)
+        self._release(set(task.keys).difference(remainder.keys))
 
-    def _remove(self, task: Task[M], which: Callable[[M], bool]) -> list[Entry[M]]:
-        """Remove the matching messages from a task that is not running, and return them."""
-        kept: list[Entry[M]] = []
-        removed: list[Entry[M]] = []
-        for entry in task.entries:
-            (removed if which(entry[0]) else kept).append(entry)
-        if not removed:
-            return removed
+        task.messages = remainder.messages
+        task.keys = remainder.keys
+        task.size = remainder.size
+        return removed_size
 
-        task.entries = kept
-        task.messages = [message for message, _, _ in kept]
-        self.size -= len(removed)
-
-        kept_keys = {key for _, key, _ in kept}
-        for key in dict.fromkeys(key for _, key, _ in removed):
-            if key is not None and key not in kept_keys:
-                self._release(key)
-        return removed
-
-    def _discard_if(self, entry: Entry[M], which: Callable[[M], bool]) -> bool:
-        """Return whether a waiting message matches, in which case it stops counting as unfinished."""
-        if not which(entry[0]):
-            return False
-        self.size -= 1
-        self.waiting_bytes -= entry[2]
-        return True
+    def _without(self, messages: Collection[M], which: Callable[[M], bool]) -> list[M]:
+        """Return the waiting messages that do not match. The others stop counting as unfinished."""
+        kept = [message for message in messages if not which(message)]
+        self.size -= len(messages) - len(kept)
+        self.waiting_bytes -= _total_size(list(messages)) - _total_size(kept)
+        return kept
 
 
-def _task_of(entries: list[Entry[M]]) -> Task[M]:
-    return Task(entries, [message for message, _, _ in entries])
+def _task_of(messages: list[M], keys: list[OrderingKey]) -> Task[M]:
+    return Task(messages, keys, _total_size(messages))
 
 
-def _bytes(entries: list[Entry[M]]) -> int:
-    return sum(size for _, _, size in entries)
+def _part_of(task: Task[M], indexes: Sequence[int]) -> Task[M]:
+    """Return a task with some messages of another. A single message gets its own attempts."""
+    part = _task_of([task.messages[index] for index in indexes], [task.keys[index] for index in indexes])
+    part.is_part = True
+    if len(indexes) > 1:
+        part.failures = task.failures
+    return part

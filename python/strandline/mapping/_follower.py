@@ -50,7 +50,10 @@ class Failure(NamedTuple):
 
     def raise_error(self) -> NoReturn:
         """Raise a new exception, because raising the same one again would keep extending its traceback."""
-        raise self.kind(self.message) from self.cause
+        error = self.kind(self.message)
+        # This stops a worker whose handler uses the mapping, instead of failing each of its messages.
+        vars(error)["_strandline_is_fatal"] = True
+        raise error from self.cause
 
 
 class _Check(NamedTuple):

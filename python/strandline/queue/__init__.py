@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from strandline.queue._runner import QueueRunner
     from strandline.scan import Progress
     from strandline.types import ProcessResult
-    from strandline.typing import Duration, TopicName
+    from strandline.typing import Duration, ExceptionClasses, TopicName
 
 __all__ = ["AsyncQueue", "Queue"]
 
@@ -122,10 +122,10 @@ class _Base:
         if self._runner is not None:
             self._runner.control.stop()
 
-    def _begin(self, handler: Callable[[Any], object], *numbers: Any, is_async: bool) -> QueueRunner:
-        """Create the runner for `process` or `process_batches`. `numbers` are the remaining fields of `Rules`."""
+    def _begin(self, handler: Callable[[Any], object], *settings: Any, is_async: bool) -> QueueRunner:
+        """Create the runner for `process` or `process_batches`. `settings` are the next fields of `Rules`."""
         # Import lazily, because the worker modules take longer to load than the rest of the package.
-        from strandline._workers.pool import Rules
+        from strandline._workers.rules import Rules
         from strandline.queue._runner import QueueRunner
 
         if self._runner is not None and self._runner.has_begun and not self._runner.ended.is_set():
@@ -133,7 +133,7 @@ class _Base:
                 f"process is already running on {self!r}: give that call more workers, or create another queue"
             )
             raise InvalidRequestError(error_message)
-        self._runner = QueueRunner(self._native, Rules(handler, *numbers), is_async=is_async)
+        self._runner = QueueRunner(self._native, Rules(handler, *settings), is_async=is_async)
         return self._runner
 
     def _hand_back(self) -> None:
@@ -203,13 +203,16 @@ class Queue(_Base):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> ProcessResult:
         """Process messages in a thread pool until stopped, then close the queue.
 
         A message is accepted when `handler` returns, unless the handler has already acknowledged it. If the
         handler raises an exception, the message is retried. After the last retry, it is sent to
-        `dead_letter`, or rejected if there is no dead-letter topic.
+        `dead_letter`, or rejected if there is no dead-letter topic. A fatal client error, such as
+        `ProducerFencedError`, is re-raised instead, and the message is returned to the group.
 
         On Ctrl-C, SIGTERM, `stop` or `close`, in-flight messages finish, and the rest are returned to the
         group without increasing their delivery count. A second Ctrl-C returns the in-flight messages too,
@@ -229,6 +232,11 @@ class Queue(_Base):
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
             delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message stays locked, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each message.
@@ -257,7 +265,8 @@ class Queue(_Base):
         (b'grace', b"ValueError('no address')")
         """
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
-        runner = self._begin(handler, workers, retries, convert.seconds("backoff", backoff), is_async=False)
+        backoff = convert.seconds("backoff", backoff)
+        runner = self._begin(handler, workers, retries, backoff, reject_on, pause_on, is_async=False)
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     run = process
@@ -272,6 +281,8 @@ class Queue(_Base):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> ProcessResult:
         """Process batches of messages in a thread pool until stopped, then close the queue.
@@ -279,9 +290,8 @@ class Queue(_Base):
         This works like `process`, but `handler` receives a list of messages. When it returns, all messages
         that it has not acknowledged itself are accepted.
 
-        If the handler raises an exception, the unacknowledged messages are retried together. After the last
-        retry, the batch is split repeatedly to find the messages that fail alone. Only those are sent to
-        `dead_letter`, or rejected if there is no dead-letter topic.
+        If the handler raises an exception, the unacknowledged messages are split repeatedly to find those
+        that fail alone. Only those are sent to `dead_letter`, or rejected if there is no dead-letter topic.
 
         Parameters
         ----------
@@ -295,12 +305,17 @@ class Queue(_Base):
         workers : int, default 1
             Number of worker threads.
         retries : int, default 5
-            Maximum number of retries for a failed batch, and for each message that then fails alone.
+            Maximum number of retries for each message that fails alone.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
             delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message stays locked, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each batch.
@@ -327,7 +342,7 @@ class Queue(_Base):
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         backoff = convert.seconds("backoff", backoff)
         batching = _batching(max_records, max_wait)
-        runner = self._begin(handler, workers, retries, backoff, *batching, is_async=False)
+        runner = self._begin(handler, workers, retries, backoff, reject_on, pause_on, *batching, is_async=False)
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     def close(self) -> None:
@@ -410,6 +425,8 @@ class AsyncQueue(_Base):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> ProcessResult:
         """Process messages concurrently until stopped, then close the queue.
@@ -431,6 +448,11 @@ class AsyncQueue(_Base):
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
             delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message stays locked, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each message.
@@ -442,7 +464,8 @@ class AsyncQueue(_Base):
             (`failed`). Released messages are not counted.
         """
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
-        runner = self._begin(handler, workers, retries, convert.seconds("backoff", backoff), is_async=True)
+        backoff = convert.seconds("backoff", backoff)
+        runner = self._begin(handler, workers, retries, backoff, reject_on, pause_on, is_async=True)
         return await runner.run_later(
             dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
         )
@@ -459,6 +482,8 @@ class AsyncQueue(_Base):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> ProcessResult:
         """Process batches of messages concurrently until stopped, then close the queue.
@@ -478,12 +503,17 @@ class AsyncQueue(_Base):
         workers : int, default 1
             Maximum number of batches to process concurrently.
         retries : int, default 5
-            Maximum number of retries for a failed batch, and for each message that then fails alone.
+            Maximum number of retries for each message that fails alone.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
             delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message stays locked, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each batch.
@@ -497,7 +527,7 @@ class AsyncQueue(_Base):
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         backoff = convert.seconds("backoff", backoff)
         batching = _batching(max_records, max_wait)
-        runner = self._begin(handler, workers, retries, backoff, *batching, is_async=True)
+        runner = self._begin(handler, workers, retries, backoff, reject_on, pause_on, *batching, is_async=True)
         return await runner.run_later(
             dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
         )

@@ -20,13 +20,11 @@ from strandline._base.clock import monotonic
 from strandline._strandline import QueueMessage
 from strandline._workers.control import TICK, Control
 from strandline._workers.runner import Runner
-from strandline.errors import ClosedError, InvalidRequestError
+from strandline.errors import InvalidRequestError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from strandline._strandline import NativeQueue
-    from strandline._workers.pool import Rules
+    from strandline._workers.rules import Rules
 
 LOG = logging.getLogger("strandline")
 
@@ -57,25 +55,29 @@ class QueueRunner(Runner[QueueMessage]):
         native.set_batch_size(pool.rules.batch_size)
         native.begin_run(self.dead_letters is not None)
 
+        # Set while messages are unfinished after the idle timeout, which starts again once they have finished.
+        is_past_idle_timeout = False
         while not control.is_stopping:
+            timeout = TICK if is_past_idle_timeout else None
             if pool.is_full():
                 if not await pool.wait(pool.has_room):
                     await self._rescue()
                     if native.ended:
                         break
-            elif (job := await native.next_later(None) if pool.is_async else native.next(None)) is None:
-                if native.ended or pool.is_idle():
+            elif (job := await native.next_later(timeout) if pool.is_async else native.next(timeout)) is None:
+                if native.ended or (pool.is_idle() and not is_past_idle_timeout):
                     break
                 pool.flush()
                 # The broker does not lock messages far beyond a slow one, so more may arrive once it finishes.
-                while not native.ended and not await pool.wait(pool.is_idle):
-                    await self._rescue()
+                is_past_idle_timeout = not await pool.wait(pool.is_idle)
             elif job._is_last and self.dead_letters is not None:
                 await self._give_up_untried(job)
+            elif job._is_suspect:
+                pool.add_alone(job)
+                await self._wait_for(job)
             else:
-                pool.add([job], alone=job._is_suspect)
-                if job._is_suspect:
-                    await self._wait_for(job)
+                pool.add([job])
+                is_past_idle_timeout = False
 
         while not native.ended and not await pool.wait(pool.is_idle):
             await self._rescue()
@@ -130,9 +132,14 @@ class QueueRunner(Runner[QueueMessage]):
         """Return whether the handler has accepted, released or rejected the message."""
         return job.decided
 
-    def counts_as(self, job: QueueMessage, *, is_done: bool) -> bool | None:
-        """Classify a message: `True` for done, `False` for failed, `None` if its handler released it."""
-        return self._declined.pop(id(job), is_done)
+    def is_closing(self) -> bool:
+        """Return whether the queue or its client is being closed."""
+        return self.native.ended
+
+    def count(self, jobs: list[QueueMessage], *, is_done: bool) -> tuple[int, int]:
+        """Return how many messages count as done, and how many as failed. Released messages count as neither."""
+        outcomes = [self._declined.pop(id(job), is_done) for job in jobs]
+        return outcomes.count(True), outcomes.count(False)
 
     def _note_decision(self, job: QueueMessage) -> None:
         """Record whether the handler accepted, rejected or released a message.
@@ -149,27 +156,28 @@ class QueueRunner(Runner[QueueMessage]):
         else:
             self._declined[id(job)] = False
 
-    async def is_committed(self, _jobs: Sequence[QueueMessage]) -> bool:
+    async def is_committed(self, _jobs: list[QueueMessage]) -> bool:
         """Return `False`, because messages are never acknowledged in a transaction."""
         return False
 
-    def finish(self, job: QueueMessage) -> bool:
-        """Accept a message unless its handler acknowledged it. Return `False` if it awaits dead-lettering."""
-        if job.decided:
+    def finish(self, jobs: list[QueueMessage]) -> list[QueueMessage]:
+        """Accept the messages that their handler has not acknowledged. Return those that await dead-lettering."""
+        rejected = []
+        for job in jobs:
+            if not job.decided:
+                job.accept()
+                continue
+
             self._note_decision(job)
-            return not job._awaits_letter
-        job.accept()
-        return True
+            if job._awaits_letter:
+                rejected.append(job)
+        return rejected
 
     async def give_up(self, job: QueueMessage, error: Exception | None, _tries: int) -> None:
         """Write a message to the dead-letter topic, or reject it if no such topic is set."""
         if job.decided and not job._awaits_letter:
             self._note_decision(job)
             return
-        if isinstance(error, ClosedError) and self.native.ended:
-            # The client was closed, along with the handler's producer. The message is not at fault, so return it to the
-            # group.
-            raise error
 
         if self.dead_letters is not None:
             await self._write_letter(job, "rejected by its handler" if error is None else error)

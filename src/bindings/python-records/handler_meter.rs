@@ -65,6 +65,11 @@ impl HandlerMeter {
         self.counters.lock().end(self.created_at.elapsed(), call, has_failed);
     }
 
+    /// Record whether the workers are paused for an outage.
+    fn set_paused(&self, is_paused: bool) {
+        self.counters.lock().set_paused(self.created_at.elapsed(), is_paused);
+    }
+
     /// Record that a message was written to the dead-letter topic.
     fn record_dead_letter(&self) {
         self.counters.lock().record_dead_letter();

@@ -11,6 +11,7 @@ pub mod delivery;
 mod handler_meter;
 mod identity;
 pub mod message;
+mod message_lists;
 mod metrics;
 mod objects;
 mod plain_schemas;
@@ -29,6 +30,10 @@ use pyo3::prelude::*;
 /// Adds the classes to the extension module. This must happen here, because a class's deallocation code is compiled in
 /// the crate that registers the class, at that crate's optimization level.
 pub fn add_classes(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(message_lists::_key_hashes, module)?)?;
+    module.add_function(wrap_pyfunction!(message_lists::_offset_ranges, module)?)?;
+    module.add_function(wrap_pyfunction!(message_lists::_partition_hashes, module)?)?;
+    module.add_function(wrap_pyfunction!(message_lists::_total_size, module)?)?;
     module.add_function(wrap_pyfunction!(metrics::_client_metric_table, module)?)?;
     module.add_function(wrap_pyfunction!(send_table::_first_misfit, module)?)?;
     module.add_class::<async_delivery::AsyncDelivery>()?;

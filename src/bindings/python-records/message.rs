@@ -102,6 +102,8 @@ pub struct Message {
     key: Option<Py<PyBytes>>,
     value: Option<Py<PyBytes>>,
     headers: OwnedHeaders,
+    /// The number of bytes in the key, the value and the headers.
+    size: u32,
     /// The encoded size of the record if a consumer fetched it, and otherwise 0.
     pub(crate) record_size: u32,
     /// Whether a handler has received the message.
@@ -119,6 +121,7 @@ impl Message {
             key: record.key.map(|key| PyBytes::new(py, key).unbind()),
             value: record.value.map(|value| PyBytes::new(py, value).unbind()),
             headers: record.headers.into(),
+            size: payload_size(record.key, record.value, record.headers),
             record_size: 0,
             is_received: AtomicBool::new(false),
         }
@@ -156,7 +159,16 @@ impl Message {
         (&self.origin.partition.topic, self.origin.partition.partition, self.offset)
     }
 
-    fn key_bytes(&self, py: Python<'_>) -> Option<&[u8]> {
+    pub(crate) fn topic_partition(&self) -> &TopicPartition {
+        self.origin.partition()
+    }
+
+    /// Returns the number of bytes in the key, the value and the headers.
+    pub(crate) fn size(&self) -> usize {
+        self.size as usize
+    }
+
+    pub(crate) fn key_bytes(&self, py: Python<'_>) -> Option<&[u8]> {
         self.key.as_ref().map(|key| key.as_bytes(py))
     }
 
@@ -174,6 +186,7 @@ impl Message {
     )]
     #[allow(clippy::too_many_arguments)]
     fn made(
+        py: Python<'_>,
         topic: String,
         partition: i32,
         offset: Offset,
@@ -200,8 +213,21 @@ impl Message {
             registry: None,
             registry_location: OnceLock::new(),
         };
+        let key_bytes = key.as_ref().map(|key| key.as_bytes(py));
+        let value_bytes = value.as_ref().map(|value| value.as_bytes(py));
+        let size = payload_size(key_bytes, value_bytes, headers.iter());
         let is_received = AtomicBool::new(false);
-        Ok(Message { origin: Arc::new(origin), offset, timestamp, key, value, headers, record_size: 0, is_received })
+        Ok(Message {
+            origin: Arc::new(origin),
+            offset,
+            timestamp,
+            key,
+            value,
+            headers,
+            size,
+            record_size: 0,
+            is_received,
+        })
     }
 
     /// A pickled copy has only its own bytes, not those of the whole batch. A copy of a job is a plain message.
@@ -243,7 +269,7 @@ impl Message {
 
     /// The offset within the partition.
     #[getter]
-    fn offset(&self) -> Offset {
+    pub(crate) fn offset(&self) -> Offset {
         self.offset
     }
 
@@ -419,18 +445,9 @@ impl Message {
         PyList::new(py, self.headers.iter().map(pair))
     }
 
-    /// The number of bytes in the key, the value and the headers.
-    #[getter]
-    fn _size(&self, py: Python<'_>) -> usize {
-        let key_size = self.key_bytes(py).map_or(0, <[u8]>::len);
-        let value_size = self.value_bytes(py).map_or(0, <[u8]>::len);
-        let header_sizes = self.headers.iter().map(|header| header.key.len() + header.value.map_or(0, <[u8]>::len));
-        key_size + value_size + header_sizes.sum::<usize>()
-    }
-
     /// The epoch of the leader that wrote the record, or `None` if the broker did not report it.
     #[getter]
-    fn leader_epoch(&self) -> Option<LeaderEpoch> {
+    pub(crate) fn leader_epoch(&self) -> Option<LeaderEpoch> {
         (self.origin.leader_epoch >= 0).then_some(self.origin.leader_epoch)
     }
 
@@ -465,6 +482,14 @@ impl Message {
         self.parts().hash(&mut hasher);
         hasher.finish()
     }
+}
+
+/// Returns the number of bytes in a key, a value and headers.
+#[inline]
+fn payload_size<'a>(key: Option<&[u8]>, value: Option<&[u8]>, headers: impl Iterator<Item = Header<'a>>) -> u32 {
+    let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
+    let headers_size: usize = headers.map(|header| header.key.len() + length(header.value)).sum();
+    u32::try_from(length(key) + length(value) + headers_size).unwrap_or(u32::MAX)
 }
 
 /// Formats bytes as a Python literal, truncating long values.

@@ -17,6 +17,11 @@ use strandline_python_scan::stream;
 use crate::consumer::group_offsets;
 use crate::producer_state::ProducerState;
 
+/// Marks the error for a transaction that could not begin because another is open. `_workers/failures.py` reads it.
+const BUSY_ATTRIBUTE: &str = "_strandline_producer_is_busy";
+/// Marks an exception that left the transaction of a fenced producer. `_workers/failures.py` reads it.
+const FATAL_ATTRIBUTE: &str = "_strandline_is_fatal";
+
 /// A context manager that writes records atomically, returned by `Producer.transaction`.
 ///
 /// Every record that the producer sends inside the `with` block is part of the transaction. The
@@ -74,17 +79,28 @@ impl Shared {
     fn begin(&self, transaction: Py<PyAny>) -> PyResult<Call> {
         let inner = self.inner.get()?.clone();
         let is_open = self.is_open.clone();
+        let is_transactional = inner.sender().config().transactional.is_some();
         let beginning = async move {
             inner.sender().begin_transaction().await?;
             is_open.store(true, Ordering::Release);
             Ok(())
         };
-        Ok(Call::new(beginning, move |_, ()| Ok(transaction)))
+        let begun = move |py: Python<'_>, result: Result<()>| {
+            let Err(error) = result else { return Ok(transaction) };
+            let is_busy = is_transactional && matches!(error, ClientError::Invalid(_));
+            let exception = errors::client(error);
+            if is_busy {
+                exception.value(py).setattr(BUSY_ATTRIBUTE, true)?;
+            }
+            Err(exception)
+        };
+        Ok(Call::raw(beginning, begun))
     }
 
     /// Commits the transaction when its block exits, or aborts it if the block raised an exception.
     fn end(&self, exception: &Bound<'_, PyTuple>) -> PyResult<Call> {
         let has_failed = exception.get_item(0).is_ok_and(|kind| !kind.is_none());
+        let block_exception = exception.get_item(1).ok().map(Bound::unbind);
         let inner = self.inner.get()?.clone();
         let is_open = self.is_open.clone();
 
@@ -97,6 +113,12 @@ impl Shared {
 
         let ended = move |py: Python<'_>, ended: Result<()>| match ended {
             Err(error) if has_failed => {
+                if error.code() == Some(ErrorCode::PRODUCER_FENCED)
+                    && let Some(exception) = &block_exception
+                {
+                    // An exception that rejects attributes stays unmarked, and the next transaction raises instead.
+                    let _ = exception.setattr(py, FATAL_ATTRIBUTE, true);
+                }
                 // Only log this error, so that it does not replace the block's exception.
                 log::now(py, Level::Warning, &format!("could not abort a transaction: {error}"))?;
                 Ok(py.None())

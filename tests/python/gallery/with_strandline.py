@@ -89,6 +89,28 @@ def process_batches_in_transactions(run: Run) -> None:
         consumer.process_batches(bill, max_records=2, max_wait="10ms", retries=0)
 
 
+def process_with_declared_failures(run: Run) -> None:
+    """Every instance starts during an outage, and must end up billing each order exactly once."""
+    outage = iter([True, True])
+
+    def bill(batch: list[sl.Message]) -> None:
+        if next(outage, False):
+            raise ConnectionRefusedError("the database is down")
+        with producer.transaction() as tx:
+            for message in batch:
+                producer.send("invoices", message.value.decode())
+            tx.send_offsets(consumer)
+
+    producer = sl.Producer(transactional_id="billing", **run.producer_config("strandline"))
+    with (
+        producer,
+        sl.Consumer(group_id="billing", enable_auto_commit=False, **run.consumer_config("strandline")) as consumer,
+    ):
+        consumer.subscribe(["orders"])
+        declared = {"pause_on": ConnectionRefusedError, "reject_on": UnicodeDecodeError}
+        consumer.process_batches(bill, max_records=2, max_wait="10ms", retries=0, **declared)
+
+
 def queue_batches(run: Run) -> None:
     with sl.connect(run.bootstrap_servers) as client:
         queue = client.queue("orders", group_id="billing")

@@ -129,6 +129,7 @@ OWN = {
     "process_in_transactions": (with_strandline.process_in_transactions, {"expect": "exactly_once"}),
     "process_batches": (with_strandline.process_batches, {"outcome": shop.saved}),
     "process_batches_in_transactions": (with_strandline.process_batches_in_transactions, {"expect": "exactly_once"}),
+    "process_with_declared_failures": (with_strandline.process_with_declared_failures, {"expect": "exactly_once"}),
     "queue_batches": (with_strandline.queue_batches, {"outcome": shop.saved}),
     "queue_run": (with_strandline.queue_run, {"outcome": shop.saved}),
     "pipeline": (

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._workers import pool, schedule
+from strandline._workers import pool, read_ahead, schedule
 from support.waiting import until
 
 from .helpers import KINDS, WAIT, fill, letters, reader, work
@@ -94,7 +94,7 @@ def test_only_the_bad_messages_of_a_batch_are_dead_lettered(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_transient_failure_retries_the_whole_batch(
+def test_transient_failure_retries_the_halves_without_backoff(
     cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture, kind: str
 ) -> None:
     fill(cluster, topic, 4)
@@ -102,11 +102,11 @@ def test_transient_failure_retries_the_whole_batch(
 
     def handle(batch: list[sl.Message]) -> None:
         calls.append(numbers(batch))
-        if len(calls) < 3:
+        if len(calls) == 1:
             raise ConnectionError
 
-    assert work(cluster, topic, kind, handle, 4, max_records=4, max_wait=WAIT, retries=2, backoff=0) == (4, 0)
-    assert calls == [[0, 1, 2, 3]] * 3
+    assert work(cluster, topic, kind, handle, 4, max_records=4, max_wait=WAIT, retries=2, backoff=WAIT) == (4, 0)
+    assert calls == [[0, 1, 2, 3], [0, 1], [2, 3]]
     assert f"a batch of 4 messages that starts with {topic.name}-0 at offset 0 (attempt 1 of 3)" in caplog.text
 
 
@@ -134,11 +134,12 @@ def test_acknowledged_jobs_are_not_retried_with_their_batch(cluster: sl.Cluster,
             batch[0].accept()
             batch[1].reject()
             raise ConnectionError
-        batch[0].reject()
+        if numbers(batch) == [2]:
+            batch[0].reject()
 
     options = {"max_records": 4, "max_wait": WAIT, "backoff": 0, "dead_letter": f"{topic.name}.dead"}
     assert work(cluster, topic, kind, handle, 4, **options) == (2, 2)
-    assert calls == [[0, 1, 2, 3], [2, 3]]
+    assert calls == [[0, 1, 2, 3], [2], [3]]
     assert numbers(letters(cluster, f"{topic.name}.dead")) == [1, 2]
 
 
@@ -208,7 +209,7 @@ BUDGET_RECORDS = 10
 @pytest.fixture
 def large_backlog(cluster: sl.Cluster, topic: sl.Topic, monkeypatch: pytest.MonkeyPatch) -> int:
     """Shrink the byte budget, and fill `topic` with ten times as much, half of it in headers. Returns the count."""
-    for module in (pool, schedule):
+    for module in (read_ahead, schedule):
         monkeypatch.setattr(module, "MAX_BYTES", BUDGET_RECORDS * RECORD_BYTES)
     half = bytes(RECORD_BYTES // 2)
     with cluster.producer() as producer:
@@ -224,17 +225,17 @@ def test_read_ahead_is_bounded_in_bytes(
     is_waiting = threading.Event()
     has_room = pool.Pool.has_room
     monkeypatch.setattr(pool.Pool, "has_room", lambda self: is_waiting.set() or has_room(self))
-    read_ahead = []
+    distances = []
 
     def handle(message: sl.Message) -> None:
         if message.offset == 0:
             until("the loop waits", lambda: is_waiting.is_set() or consumer.position(partition) == large_backlog)
-        read_ahead.append(consumer.position(partition) - message.offset)
+        distances.append(consumer.position(partition) - message.offset)
 
     with reader(cluster, topic, max_poll_records=2) as consumer:
         assert consumer.process(handle) == (large_backlog, 0)
     # One poll may exceed the budget, and one message is running.
-    assert BUDGET_RECORDS <= max(read_ahead) <= BUDGET_RECORDS + 2
+    assert BUDGET_RECORDS <= max(distances) <= BUDGET_RECORDS + 2
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -248,7 +249,7 @@ def test_batches_are_bounded_in_bytes(cluster: sl.Cluster, topic: sl.Topic, larg
 def test_message_above_the_byte_budget_is_processed(
     cluster: sl.Cluster, topic: sl.Topic, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    for module in (pool, schedule):
+    for module in (read_ahead, schedule):
         monkeypatch.setattr(module, "MAX_BYTES", 2)
     fill(cluster, topic, 3, key="long key")
     batches: list[list[sl.Message]] = []

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline._workers.schedule import MAX_BACKOFF, Schedule
+from strandline._workers.rules import MAX_BACKOFF, Rules
 from support.waiting import until
 
 from .helpers import KINDS, WAIT, fill, queue_of, reader, work
@@ -126,13 +126,8 @@ def test_thousands_of_retries_are_supported(cluster: sl.Cluster, topic: sl.Topic
 
 
 def test_backoff_is_capped_at_its_maximum() -> None:
-    schedule: Schedule[Any] = Schedule(1.0)
-    schedule.add(None)
-    for number in range(2000):
-        task = schedule.next(number * MAX_BACKOFF)
-        assert task is not None
-        schedule.again(task, number * MAX_BACKOFF)
-    assert schedule.rest(1999 * MAX_BACKOFF) == MAX_BACKOFF
+    rules = Rules(print, workers=1, retries=2000, backoff=1.0)
+    assert [rules.retry_delay(failures) for failures in (1, 2, 3, 2000)] == [1, 2, 4, MAX_BACKOFF]
 
 
 @pytest.mark.parametrize("kind", ["run", "async run"])

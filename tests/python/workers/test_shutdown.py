@@ -165,6 +165,32 @@ def test_sigterm_sends_the_records_of_finished_jobs(cluster: sl.Cluster, topic: 
     assert [message.value for message in letters(cluster, out.name)] == [b"0"]
 
 
+EXIT_HOOKS = """
+import atexit, os, signal, sys, threading, strandline as sl
+from strandline._workers import sigterm_exit
+sigterm_exit.HOOKS_TIMEOUT = 1 if sys.argv[3] == "hangs" else 60
+if sys.argv[3] == "hangs":
+    atexit.register(threading.Event().wait)
+atexit.register(print, "flushed", flush=sys.argv[3] == "hangs")
+def handle(message):
+    os.kill(os.getpid(), signal.SIGTERM)
+    raise ConnectionError
+sl.connect(sys.argv[1]).consumer(sys.argv[2], start="earliest").process(handle, pause_on=ConnectionError)
+"""
+
+
+@pytest.mark.parametrize("last_hook", ["returns", "hangs"])
+def test_sigterm_stops_a_paused_worker_and_runs_exit_hooks(
+    cluster: sl.Cluster, topic: sl.Topic, last_hook: str
+) -> None:
+    fill(cluster, topic, 1)
+    command = [sys.executable, "-c", EXIT_HOOKS, cluster.bootstrap_servers, topic.name, last_hook]
+    worker = subprocess.run(command, capture_output=True, text=True, timeout=WAIT, check=False)
+    assert worker.returncode == -signal.SIGTERM
+    assert worker.stdout == "flushed\n"
+    assert ("atexit hooks have not finished" in worker.stderr) == (last_hook == "hangs")
+
+
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_sigterm_terminates_a_process_forked_by_a_handler(cluster: sl.Cluster, topic: sl.Topic) -> None:
     forking, codes = multiprocessing.get_context("fork"), []

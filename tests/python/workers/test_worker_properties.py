@@ -25,11 +25,14 @@ from strandline._workers import ledger, pool
 from strandline.queue import _runner as jobs
 from support.soak import IS_SOAK, TIMES, sample
 
+from .helpers import letters
+
 PACKAGE = str(Path(sl.__file__).parent)
 FILES = {str(file) for file in Path(PACKAGE, "_workers").glob("*.py") if file.stem not in ("__init__", "loops")}
 KINDS = ["process", "async process", "run", "async run"]
 # The same four with `process_batches`.
 BATCH_KINDS = [kind.replace("process", "batch process").replace("run", "batch run") for kind in KINDS]
+DECLARED_FAILURES = ["outage", "stop during an outage", "rejection", "fencing"]
 KEYS = 3
 MAX_RECORDS = 4
 NAMES = itertools.count()
@@ -39,6 +42,14 @@ Line = tuple[str, int]
 
 class FailureError(Exception):
     """An error raised by a test handler."""
+
+
+class OutageError(Exception):
+    """The `pause_on` error of a test handler."""
+
+
+class BadMessageError(Exception):
+    """The `reject_on` error of a test handler."""
 
 
 @contextlib.contextmanager
@@ -71,6 +82,9 @@ class Workload:
         self.group = f"model-{next(NAMES)}"
         self.topic = topic or cluster.create_topic(self.group).name
         self.count = count
+        self.dead_letter = f"{self.group}.dead"
+        # The offsets that a handler has rejected. They count as done, because they are dead-lettered.
+        self.rejected: list[int] = []
         # The offsets whose handler has returned, in completion order.
         self.done: list[int] = []
         # The number of duplicates allowed, because asyncio can be interrupted just after a handler has returned.
@@ -89,9 +103,12 @@ class Workload:
             return
         tries, closers = itertools.count(), []
         failing: set[int] = set()
+        bad: set[int] = set()
         options: dict[str, Any] = {"workers": workers, "retries": 1, "backoff": 0}
         if how == "stop before a retry":
             options.update(backoff=60)
+        if how in DECLARED_FAILURES:
+            options.update(retries=0, pause_on=OutageError, reject_on=BadMessageError, dead_letter=self.dead_letter)
         method = self.kind.split()[-1]
         if "batch" in self.kind:
             method = "process_batches"
@@ -105,7 +122,21 @@ class Workload:
             """Record a handler call, and return whether it should trigger the stop."""
             deliveries = [getattr(message, "deliveries", 1) for message in messages]
             self.most_deliveries = max(self.most_deliveries, *deliveries)
-            is_due = next(tries) == after
+            call = next(tries)
+            is_due = call == after
+            if how == "outage" and after <= call < after + 3:
+                raise OutageError
+            if how == "stop during an outage" and call > after:
+                raise OutageError
+            if how == "fencing" and call >= after:
+                raise sl.errors.ProducerFencedError
+            if how == "rejection" and is_due:
+                bad.add(messages[len(messages) // 2].offset)
+            if any(message.offset in bad for message in messages):
+                if len(messages) == 1:
+                    self.rejected.append(messages[0].offset)
+                    end(messages)
+                raise BadMessageError
             if is_due and how == "fail" and self.kind.endswith("process"):
                 failing.add(messages[len(messages) // 2].offset)
             if is_due and how == "cancelled handler":
@@ -129,6 +160,9 @@ class Workload:
                 elif how == "stop before a retry":
                     client.close()
                     raise FailureError
+                elif how == "stop during an outage":
+                    client.close()
+                    raise OutageError
             end(as_list(received))
 
         async def main() -> None:
@@ -146,13 +180,16 @@ class Workload:
                     elif how == "stop before a retry":
                         await client.close()
                         raise FailureError
+                    elif how == "stop during an outage":
+                        await client.close()
+                        raise OutageError
                 await asyncio.sleep(0)
                 end(as_list(received))
 
             async with client:
                 await getattr(client, method)(handle, **options)
 
-        with contextlib.suppress(FailureError, asyncio.CancelledError):
+        with contextlib.suppress(FailureError, sl.errors.ProducerFencedError, asyncio.CancelledError):
             if self.kind.startswith("async"):
                 asyncio.run(main())
             else:
@@ -187,10 +224,16 @@ class Workload:
         self.check()
         assert set(self.done) == set(range(self.count)), "a message is lost"
 
+        has_letters = self.dead_letter in self.cluster.admin().list_topics()
+        dead_letters = (
+            [int(letter.value or b"") for letter in letters(self.cluster, self.dead_letter)] if has_letters else []
+        )
+        assert sorted(dead_letters) == sorted(self.rejected), "the dead letters are not the rejected messages"
+
 
 def explore(cluster: sl.Cluster, kind: str, examples: int, *, shrinks: bool = True) -> None:
     """Run random sequences of produces and stops."""
-    stops = ["close", "cancel", "fail", "cancelled handler", "stop before a retry"]
+    stops = ["close", "cancel", "fail", "cancelled handler", "stop before a retry", *DECLARED_FAILURES]
 
     class Machine(RuleBasedStateMachine):
         def __init__(self) -> None:
@@ -274,6 +317,17 @@ pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 )
 def test_invariants_hold_after_random_stops(cluster: sl.Cluster, kind: str) -> None:
     explore(cluster, kind, 8 * TIMES if IS_SOAK else 4)
+
+
+@pytest.mark.parametrize("kind", KINDS + BATCH_KINDS)
+def test_invariants_hold_after_each_declared_failure(cluster: sl.Cluster, kind: str) -> None:
+    load = Workload(cluster, kind)
+    for how in DECLARED_FAILURES:
+        load.produce(20)
+        load.work(how, after=1)
+        load.check()
+    load.finish()
+    assert len(load.rejected) == 1
 
 
 @pytest.mark.soak

@@ -289,7 +289,8 @@ impl Inner {
                     self.explain_end(&reader);
                     return Ok(Advanced::AtEnd);
                 }
-                self.fetch(&mut reader, max_records, if to_end { END_CHECK_INTERVAL } else { remaining }).await?;
+                let timeout = if to_end { remaining.min(END_CHECK_INTERVAL) } else { remaining };
+                self.fetch(&mut reader, max_records, timeout).await?;
                 Ok(Advanced::Look)
             };
 

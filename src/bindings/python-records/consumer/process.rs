@@ -1,7 +1,7 @@
 //! The native methods behind `Consumer.process`, which `python/strandline/_workers/process.py` uses to process messages
 //! concurrently.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -35,14 +35,21 @@ struct Polling {
     /// The list that receives the messages. The processor owns it before the call, so an interrupt after the call loses
     /// no messages. If `None`, the consumer only handles rebalance events.
     inbox: Option<Py<PyList>>,
+    /// The maximum number of messages to fetch, if it is not `max.poll.records`.
+    max_records: Option<usize>,
     deadline: Instant,
     has_waited: bool,
 }
 
 impl Polling {
-    fn new(inner: &Arc<Inner>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Polling> {
+    fn new(
+        inner: &Arc<Inner>,
+        inbox: Option<Py<PyList>>,
+        seconds: f64,
+        max_records: Option<usize>,
+    ) -> PyResult<Polling> {
         let deadline = Instant::now() + convert::timeout(Some(seconds))?.unwrap_or_default();
-        Ok(Polling { inner: inner.clone(), inbox, deadline, has_waited: false })
+        Ok(Polling { inner: inner.clone(), inbox, max_records, deadline, has_waited: false })
     }
 
     /// Moves the fetched messages to the inbox. Returns the next future to wait for, or `None` if the call is complete.
@@ -65,7 +72,7 @@ impl Polling {
         if remaining.is_zero() && has_waited {
             return Ok(None);
         }
-        Ok(Some(Box::pin(self.inner.clone().advance(None, remaining, self.inner.stop_at_end))))
+        Ok(Some(Box::pin(self.inner.clone().advance(self.max_records, remaining, self.inner.stop_at_end))))
     }
 }
 
@@ -184,6 +191,26 @@ faces! {
             Ok(reader.config().max_poll_interval.as_secs_f64())
         }
 
+        /// Return whether the consumer's client is being closed.
+        fn _is_close_requested(&self, py) -> bool {
+            let processing = self.inner()?.processing.borrow().clone();
+            Ok(processing.is_some_and(|processing| processing.must_close.load(Ordering::Acquire)))
+        }
+
+        /// Make polls skip exactly these partitions, independently of `pause`.
+        fn _throttle(&self, py, partitions: Vec<PartitionArgument>) -> () {
+            let partitions = partitions.into_iter().map(|PartitionArgument(name)| name).collect();
+            self.inner()?.reader(py)?.throttle(&partitions);
+            Ok(())
+        }
+
+        /// Return the offset that follows the polled messages and any transaction markers, in each partition.
+        fn _polled_offsets(&self, py) -> Py<PyDict> {
+            let inner = self.inner()?;
+            let offsets = inner.handed_out(&*inner.reader(py)?);
+            Ok(types::by_partition(py, &offsets, |offset| types::committed(py, offset))?.unbind())
+        }
+
         /// Continue at these offsets, in the partitions that are still assigned.
         fn _rewind(&self, py, positions: HashMap<PartitionArgument, Offset>) -> () {
             let inner = self.inner()?;
@@ -202,6 +229,7 @@ faces! {
             match runtime::wait(py, inner.acquire())? {
                 Ok(mut reader) => {
                     inner.rewind(&mut reader, positions);
+                    reader.throttle(&HashSet::new());
                     reader.set_auto_commit(processing.auto_commit);
                 }
                 Err(client::ClientError::Closed(_)) => {}
@@ -227,7 +255,8 @@ impl Consumer {
     /// A message is complete when `handler` returns. If the handler raises an exception, the message is
     /// retried. `order` determines which later messages must wait for it. After the last retry, the message
     /// is sent to `dead_letter`. Without a dead-letter topic, `process` waits for in-flight messages and
-    /// re-raises the exception, and the next run starts at the failed message.
+    /// re-raises the exception, and the next run starts at the failed message. A fatal client error, such as
+    /// `ProducerFencedError`, is re-raised immediately, and does not count against the message.
     ///
     /// Parameters
     /// ----------
@@ -247,6 +276,11 @@ impl Consumer {
     /// dead_letter : str or Topic, optional
     ///     Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
     ///     each message's origin and error.
+    /// reject_on : type or tuple of type, optional
+    ///     Exceptions that mean that a message is bad. The message fails immediately, without retries.
+    /// pause_on : type or tuple of type, optional
+    ///     Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+    ///     time until a call succeeds. The message keeps its retries, and is never dead-lettered.
     /// progress : bool or callable, default False
     ///     Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
     ///     after each message.
@@ -271,8 +305,8 @@ impl Consumer {
     /// >>> [number for number in seen if number % 2 == 0]
     /// [0, 2, 4]
     #[pyo3(
-        signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
-        text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"
+        signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
+        text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn process<'py>(
@@ -283,9 +317,13 @@ impl Consumer {
         retries: i64,
         #[pyo3(from_py_with = arg::backoff)] backoff: f64,
         #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
+        reject_on: Option<&Bound<'py, PyAny>>,
+        pause_on: Option<&Bound<'py, PyAny>>,
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
+        options.set_item("reject_on", reject_on)?;
+        options.set_item("pause_on", pause_on)?;
         names::process::process.get(slf.py())?.call((slf, handler), Some(&options))
     }
 
@@ -294,8 +332,8 @@ impl Consumer {
     /// This works like `process`, but `handler` receives a list of messages, which can come from several
     /// partitions. All of them are complete when `handler` returns.
     ///
-    /// If the handler raises an exception, the whole batch is retried. After the last retry, the batch is
-    /// split repeatedly to find the messages that fail alone. Only those are sent to `dead_letter`.
+    /// If the handler raises an exception, the batch is split repeatedly to find the messages that fail
+    /// alone. Only those are sent to `dead_letter`.
     ///
     /// Parameters
     /// ----------
@@ -312,12 +350,17 @@ impl Consumer {
     ///     Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
     ///     share a batch, where they appear in order.
     /// retries : int, default 5
-    ///     Maximum number of retries for a failed batch, and for each message that then fails alone.
+    ///     Maximum number of retries for each message that fails alone.
     /// backoff : float, str or timedelta, default 1.0
     ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
     /// dead_letter : str or Topic, optional
     ///     Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
     ///     each message's origin and error.
+    /// reject_on : type or tuple of type, optional
+    ///     Exceptions that mean that a message is bad. The message fails immediately, without retries.
+    /// pause_on : type or tuple of type, optional
+    ///     Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+    ///     time until a call succeeds. The message keeps its retries, and is never dead-lettered.
     /// progress : bool or callable, default False
     ///     Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
     ///     after each batch.
@@ -341,8 +384,8 @@ impl Consumer {
     /// 2
     /// ProcessResult(done=5, failed=0)
     #[pyo3(
-        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
-        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"
+        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
+        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn process_batches<'py>(
@@ -355,19 +398,29 @@ impl Consumer {
         retries: i64,
         #[pyo3(from_py_with = arg::backoff)] backoff: f64,
         #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
+        reject_on: Option<&Bound<'py, PyAny>>,
+        pause_on: Option<&Bound<'py, PyAny>>,
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
+        options.set_item("reject_on", reject_on)?;
+        options.set_item("pause_on", pause_on)?;
         options.set_item("max_records", max_records)?;
         options.set_item("max_wait", max_wait)?;
         names::process::process.get(slf.py())?.call((slf, handler), Some(&options))
     }
 
     /// Add the next messages to `inbox`; without one, only take part in the group. Returns whether the consumer is at its end.
-    #[pyo3(signature = (inbox, seconds))]
-    fn _poll(&self, py: Python<'_>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<bool> {
+    #[pyo3(signature = (inbox, seconds, max_records=None))]
+    fn _poll(
+        &self,
+        py: Python<'_>,
+        inbox: Option<Py<PyList>>,
+        seconds: f64,
+        max_records: Option<usize>,
+    ) -> PyResult<bool> {
         let inner = self.0.inner()?;
-        let mut polling = Polling::new(inner, inbox, seconds)?;
+        let mut polling = Polling::new(inner, inbox, seconds, max_records)?;
         loop {
             inner.check_reading()?;
             inner.run_callbacks(py)?;
@@ -409,6 +462,11 @@ impl AsyncConsumer {
     /// dead_letter : str or Topic, optional
     ///     Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
     ///     each message's origin and error.
+    /// reject_on : type or tuple of type, optional
+    ///     Exceptions that mean that a message is bad. The message fails immediately, without retries.
+    /// pause_on : type or tuple of type, optional
+    ///     Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+    ///     time until a call succeeds. The message keeps its retries, and is never dead-lettered.
     /// progress : bool or callable, default False
     ///     Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
     ///     after each message.
@@ -418,8 +476,8 @@ impl AsyncConsumer {
     /// ProcessResult
     ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
     #[pyo3(
-        signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
-        text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"
+        signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
+        text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn process<'py>(
@@ -430,9 +488,13 @@ impl AsyncConsumer {
         retries: i64,
         #[pyo3(from_py_with = arg::backoff)] backoff: f64,
         #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
+        reject_on: Option<&Bound<'py, PyAny>>,
+        pause_on: Option<&Bound<'py, PyAny>>,
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
+        options.set_item("reject_on", reject_on)?;
+        options.set_item("pause_on", pause_on)?;
         names::process::process_later.get(slf.py())?.call((slf, handler), Some(&options))
     }
 
@@ -456,12 +518,17 @@ impl AsyncConsumer {
     ///     Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
     ///     share a batch, where they appear in order.
     /// retries : int, default 5
-    ///     Maximum number of retries for a failed batch, and for each message that then fails alone.
+    ///     Maximum number of retries for each message that fails alone.
     /// backoff : float, str or timedelta, default 1.0
     ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
     /// dead_letter : str or Topic, optional
     ///     Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
     ///     each message's origin and error.
+    /// reject_on : type or tuple of type, optional
+    ///     Exceptions that mean that a message is bad. The message fails immediately, without retries.
+    /// pause_on : type or tuple of type, optional
+    ///     Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+    ///     time until a call succeeds. The message keeps its retries, and is never dead-lettered.
     /// progress : bool or callable, default False
     ///     Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
     ///     after each batch.
@@ -471,8 +538,8 @@ impl AsyncConsumer {
     /// ProcessResult
     ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
     #[pyo3(
-        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, progress=None),
-        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, progress=False)"
+        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
+        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn process_batches<'py>(
@@ -485,19 +552,28 @@ impl AsyncConsumer {
         retries: i64,
         #[pyo3(from_py_with = arg::backoff)] backoff: f64,
         #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
+        reject_on: Option<&Bound<'py, PyAny>>,
+        pause_on: Option<&Bound<'py, PyAny>>,
         progress: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = options(slf.py(), workers, order, retries, backoff, dead_letter.as_deref(), progress)?;
+        options.set_item("reject_on", reject_on)?;
+        options.set_item("pause_on", pause_on)?;
         options.set_item("max_records", max_records)?;
         options.set_item("max_wait", max_wait)?;
         names::process::process_later.get(slf.py())?.call((slf, handler), Some(&options))
     }
 
     /// As `Consumer._poll`.
-    #[pyo3(signature = (inbox, seconds))]
-    fn _poll(slf: &Bound<'_, Self>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Coroutine> {
+    #[pyo3(signature = (inbox, seconds, max_records=None))]
+    fn _poll(
+        slf: &Bound<'_, Self>,
+        inbox: Option<Py<PyList>>,
+        seconds: f64,
+        max_records: Option<usize>,
+    ) -> PyResult<Coroutine> {
         let inner = slf.get().0.inner()?.clone();
-        let mut polling = Polling::new(&inner, inbox, seconds)?;
+        let mut polling = Polling::new(&inner, inbox, seconds, max_records)?;
         let mut running: Option<RunningFuture<client::Result<Advanced>>> = None;
 
         Ok(Coroutine::new("AsyncConsumer._poll", slf, move |py| {

@@ -34,6 +34,9 @@ use crate::{ClientError, Result};
 const TOPIC_IDS: i16 = 13;
 /// The prefetch budget per broker if `fetch.max.bytes` is smaller, so that small fetches still overlap with processing.
 const MIN_PREFETCH_BYTES: usize = 16 << 20;
+/// The limit on `fetch.max.wait.ms` while a partition is throttled. That partition can resume at any moment, and cannot
+/// be fetched until the broker has responded.
+const THROTTLED_MAX_WAIT: Duration = Duration::from_millis(25);
 
 /// Prefetches records for the assigned partitions. Clones share the same state.
 #[derive(Debug, Clone)]
@@ -299,8 +302,13 @@ impl Fetcher {
         if session_request.epoch == 0 {
             topics.shuffle(&mut rand::rng());
         }
+
+        let mut max_wait = self.config.fetch_max_wait;
+        if self.assignment.lock().iter().any(|partition| partition.is_throttled) {
+            max_wait = max_wait.min(THROTTLED_MAX_WAIT);
+        }
         FetchRequest {
-            max_wait_ms: self.config.fetch_max_wait.as_millis() as i32,
+            max_wait_ms: max_wait.as_millis() as i32,
             min_bytes: self.config.fetch_min_bytes,
             max_bytes,
             isolation_level: i8::from(self.config.read_committed),

@@ -102,7 +102,7 @@ impl Consumer {
 
     /// Returns whether a partition is expected to be idle, because the consumer had caught up as of the last response.
     fn has_read(&self, partition: &AssignedPartition) -> bool {
-        if partition.paused {
+        if partition.is_skipped() {
             // Once the consumer has received records, assume that a pause is intentional.
             return self.silence.has_received;
         }

@@ -1,6 +1,6 @@
 //! A consumer's positions: reading them, seeking and pausing.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -108,6 +108,13 @@ impl Consumer {
             assignment.get_mut(name).ok_or_else(|| not_assigned(name))?.paused = paused;
         }
         Ok(())
+    }
+
+    /// Makes polls skip exactly these partitions, independently of [`Consumer::pause`], for a short time.
+    pub fn throttle(&mut self, partitions: &HashSet<TopicPartition>) {
+        for partition in self.assignment.lock().iter_mut() {
+            partition.is_throttled = partitions.contains(&*partition.name);
+        }
     }
 
     /// Returns the paused partitions.

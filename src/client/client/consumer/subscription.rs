@@ -41,6 +41,8 @@ pub(super) struct AssignedPartition {
     /// Changes on every seek, which invalidates in-flight requests.
     pub(super) stamp: u64,
     pub(super) paused: bool,
+    /// Whether the partition is skipped like a paused one, because the caller has read far enough ahead in it.
+    pub(super) is_throttled: bool,
     /// The `auto.offset.reset` strategy that set the position, if the committed offset was missing or out of range.
     pub(super) reset_by: Option<OffsetResetStrategy>,
     /// The next offset to fetch: the position, or ahead of it.
@@ -125,6 +127,7 @@ impl Assignment {
             leader_epoch: -1,
             stamp,
             paused: false,
+            is_throttled: false,
             reset_by: None,
             fetch_from: -1,
             fetching: false,
@@ -266,7 +269,7 @@ impl Assignment {
         }
 
         // Paused partitions are excluded, because their batches could occupy the budget indefinitely.
-        let unpaused = self.partitions.values().filter(|partition| !partition.paused);
+        let unpaused = self.partitions.values().filter(|partition| !partition.is_skipped());
         let next_fetches = unpaused.filter_map(|partition| partition.fetched.front());
         let decompressed_bytes = next_fetches.map(FetchedPartition::decompressed_bytes).sum();
         let mut taken =
@@ -276,7 +279,7 @@ impl Assignment {
         let (before, after): (Vec<_>, Vec<_>) =
             self.partitions.values_mut().enumerate().partition(|(index, _)| *index < self.turn);
         for (index, partition) in after.into_iter().chain(before) {
-            if partition.paused {
+            if partition.is_skipped() {
                 continue;
             }
 
@@ -373,11 +376,16 @@ impl AssignedPartition {
         }
     }
 
+    /// Returns whether polls and fetches omit the partition.
+    pub(super) fn is_skipped(&self) -> bool {
+        self.paused || self.is_throttled
+    }
+
     /// Returns whether the partition is ready for another fetch, regardless of whether its broker is busy.
     pub(super) fn wants_more(&self, now: Duration) -> bool {
         let waits = self.is_draining && !self.fetched.is_empty();
         matches!(self.place, ConsumerPosition::At(_))
-            && !self.paused
+            && !self.is_skipped()
             && !self.fetching
             && !waits
             && now >= self.not_before

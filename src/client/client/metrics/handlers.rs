@@ -15,6 +15,8 @@ pub struct HandlerCounters {
     /// The start time of each call in progress, by call number.
     running: BTreeMap<u64, Duration>,
     next_call: u64,
+    /// When the workers paused for an outage, if they have not resumed.
+    paused_at: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -34,6 +36,7 @@ pub struct HandlerSnapshot {
     pub(super) totals: HandlerTotals,
     pub(super) running: u64,
     pub(super) longest_running: Duration,
+    pub(super) paused_for: Duration,
 }
 
 impl HandlerCounters {
@@ -59,6 +62,11 @@ impl HandlerCounters {
         self.totals.dead_letters += 1;
     }
 
+    /// Records whether the workers are paused for an outage.
+    pub fn set_paused(&mut self, now: Duration, is_paused: bool) {
+        self.paused_at = if is_paused { self.paused_at.or(Some(now)) } else { None };
+    }
+
     /// Returns a snapshot for reading the [handler metrics](super::HANDLER).
     pub fn snapshot(&self, now: Duration) -> HandlerSnapshot {
         let oldest_start = self.running.values().next().copied().unwrap_or(now);
@@ -67,6 +75,7 @@ impl HandlerCounters {
             totals: self.totals,
             running: self.running.len() as u64,
             longest_running: now.saturating_sub(oldest_start),
+            paused_for: now.saturating_sub(self.paused_at.unwrap_or(now)),
         }
     }
 }
