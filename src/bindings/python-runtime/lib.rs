@@ -203,7 +203,8 @@ pub fn raise_open_files_limit() {
     }
 }
 
-fn is_ending() -> bool {
+/// Returns whether the process is exiting, in which case its clients are closed.
+pub fn is_ending() -> bool {
     ENDING.load(Ordering::SeqCst)
 }
 

@@ -6,6 +6,8 @@ A job is accepted on the next iteration, `break` or `return`, and released if it
 import asyncio
 import contextlib
 import gc
+import subprocess
+import sys
 import threading
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -280,3 +282,19 @@ def test_stored_async_iterator_releases_the_job_when_the_body_raises(cluster: sl
             return (await anext(jobs)).deliveries
 
     assert asyncio.run(main()) == 2
+
+
+ITERATOR_IN_A_GLOBAL = """
+import sys, strandline as sl
+messages = iter(sl.connect(sys.argv[1]).queue(sys.argv[2], group_id=sys.argv[2]))
+next(messages)
+"""
+
+
+def test_iterator_in_a_global_is_dropped_quietly_at_exit(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    fill(cluster, topic, 1)
+    command = [sys.executable, "-c", ITERATOR_IN_A_GLOBAL, cluster.bootstrap_servers, topic.name]
+    program = subprocess.run(command, capture_output=True, text=True, timeout=WAIT, check=True)
+    assert "Traceback" not in program.stderr
+    with cluster.queue(topic, group_id=topic.name) as queue, queue.next(WAIT) as redelivered:
+        assert redelivered.offset == 0

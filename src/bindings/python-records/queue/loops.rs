@@ -21,8 +21,8 @@ use pyo3::sync::PyOnceLock;
 use strandline_client::queue::ShareRecordOutcome;
 use strandline_python_names as names;
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::errors;
 use strandline_python_runtime::loops::has_raised;
+use strandline_python_runtime::{errors, is_ending};
 
 use super::NativeQueue;
 use super::message::{QueueMessage, outcome_for_exception};
@@ -126,8 +126,8 @@ impl Current {
     fn end(&self) {
         // Do not rely on the message being dropped: a traceback may keep it alive for a long time.
         let Some(job) = self.take_undecided() else { return };
-        // In a forked child the queue does not exist.
-        if job.get().0.queue.get().queue().is_err() {
+        // In a forked child the queue does not exist. At exit it is closed, and the watcher's module may be gone.
+        if job.get().0.queue.get().queue().is_err() || is_ending() {
             return;
         }
 
@@ -168,6 +168,10 @@ impl Current {
 
     /// Records whether a `for` loop over a stored iterator exited without an exception.
     fn leave(&self, py: Python<'_>) {
+        if is_ending() {
+            return;
+        }
+
         let job = self.0.lock().job.as_ref().map(|job| job.clone_ref(py));
         let Some((watcher, job)) = self.watcher(py).zip(job) else { return };
         let pending = PyErr::take(py);
