@@ -21,6 +21,7 @@ from strandline.export._specs import DELETED, OFFSET, OWN, PARTITION, TIMESTAMP
 from strandline.export._target import visible
 from strandline.scan import _formats as formats, _latest as latest, _reading as reading
 from strandline.scan._arrays import for_parquet
+from strandline.scan._limited_read import LimitedRead
 from strandline.scan._selection import selected
 
 if TYPE_CHECKING:
@@ -53,6 +54,13 @@ class MicroBatch(NamedTuple):
     # The `partition`, `offset` and `reason` of each invalid record, in order.
     misfits: pa.Table
     # Whether compaction has removed any records in the range.
+    has_gaps: bool
+
+
+class _ScanResult(NamedTuple):
+    # `None` if a record has fields that the scan's schema lacks.
+    batches: list[pa.RecordBatch] | None
+    next_offsets: dict[int, int]
     has_gaps: bool
 
 
@@ -108,13 +116,14 @@ class Reader:
         """Read records until the rows reach `MICRO_BATCH_BYTES`, or read all of them if `is_whole` is set."""
         if (scan := self._scan(records)) is None:
             ends = {partition: end for partition, _, end in records.ranges}
-            return MicroBatch(ends, records.count(), None, pa.table({}), False)
+            return MicroBatch(ends, records.count(), rows=None, misfits=pa.table({}), has_gaps=False)
 
-        batches, ends, has_gaps = self._batches(scan, is_whole)
-        if batches is None:
+        max_bytes = None if is_whole else MICRO_BATCH_BYTES
+        result = self._read_batches(scan, max_bytes)
+        if result.batches is None:
             scan = scan.widened()
-            batches, ends, has_gaps = self._batches(scan, is_whole)
-        scanned = pa.Table.from_batches(batches or [], reading.schema(scan))
+            result = self._read_batches(scan, max_bytes)
+        scanned = pa.Table.from_batches(result.batches or [], reading.schema(scan))
         rows = self._decoded(scanned, scan)
         record_count = rows.num_rows
 
@@ -133,7 +142,7 @@ class Reader:
             self._warn_of_missing_fields(scanned, scan, records)
             if self._spec.value_format == "debezium":
                 self._warn_of_dropped_columns(scanned, scan, records, rows)
-        return MicroBatch(ends, record_count, rows if rows.num_rows else None, misfits, has_gaps)
+        return MicroBatch(result.next_offsets, record_count, rows if rows.num_rows else None, misfits, result.has_gaps)
 
     def _flag_missing_values(
         self, rows: pa.Table, scanned: pa.Table, scan: NativeScan, records: NativeScan
@@ -220,27 +229,15 @@ class Reader:
         batches = latest.shaped(self._topic, records, columns=["value"], batch_rows=1000).to_batches()
         return any(batch["value"].null_count < batch.num_rows for batch in batches)
 
-    def _batches(self, scan: NativeScan, is_whole: bool) -> tuple[list[pa.RecordBatch] | None, dict[int, int], bool]:
-        """Return the batches, their end offsets, and `has_gaps`.
-
-        The batches are `None` if a record has fields that the scan's schema lacks.
-        """
-        names = {content: name for name, content in scan.columns}
-        ends = {partition: end for partition, _, end in scan.ranges}
-        reader = scan.batches(False, whole=True)
-
+    def _read_batches(self, scan: NativeScan, max_bytes: int | None) -> _ScanResult:
+        read = LimitedRead(scan, max_bytes, stops_if_outgrown=True)
         batches = []
-        size = 0
-        for batch in map(pa.record_batch, reader):
+        for batch in read:
             self._runner.pause(0)
             batches.append(batch)
-            size += batch.nbytes
-            if size >= MICRO_BATCH_BYTES and batch.num_rows and not is_whole:
-                last_partition = batch[names["partition"]][-1].as_py()
-                ends = {partition: end for partition, end in ends.items() if partition < last_partition}
-                ends[last_partition] = batch[names["offset"]][-1].as_py() + 1
-                break
-        return None if reader.outgrown else batches, ends, reader.has_gaps
+
+        next_offsets = read.next_offsets({partition: end for partition, _, end in scan.ranges})
+        return _ScanResult(None if read.reader.outgrown else batches, next_offsets, read.reader.has_gaps)
 
     def _named(self, table: pa.Table, scan: NativeScan) -> pa.Table:
         """Return the columns under their output names, followed by the reader's internal columns."""

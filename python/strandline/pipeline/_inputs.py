@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import logging
-from bisect import bisect_right
+from collections import deque
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
@@ -32,6 +32,7 @@ from strandline.pipeline._fields import (
 from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
 from strandline.scan import _formats as formats, _reading as reading
+from strandline.scan._limited_read import LimitedRead
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.topics import Ranges
-    from strandline._strandline import NativeBatches, NativeScan
+    from strandline._strandline import NativeScan
     from strandline.pipeline._fields import Path
     from strandline.pipeline._specs import Spec
     from strandline.scan import Scan
@@ -80,18 +81,20 @@ def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
     return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
 
 
-def _batches(reader: NativeBatches, max_bytes: int | None) -> list[pa.RecordBatch]:
-    """Return all batches. With `max_bytes`, raise `_MayNotFit` if they are larger or must be read again."""
-    batches = []
-    size = 0
-    for batch in map(pa.record_batch, reader):
-        batches.append(batch)
-        size += batch.nbytes
-        if max_bytes is not None and size > max_bytes:
-            raise _MayNotFit
-    if max_bytes is not None and reader.outgrown:
+def _batches_within(scan: NativeScan, max_bytes: int) -> list[pa.RecordBatch]:
+    """Return all of a scan's batches. Raise `_MayNotFit` if they exceed `max_bytes` or must be read again."""
+    read = LimitedRead(scan, max_bytes, stops_if_outgrown=True)
+    batches = list(read)
+    if read.has_exceeded_limit or read.reader.outgrown:
         raise _MayNotFit
     return batches
+
+
+def _batches_unless_outgrown(scan: NativeScan) -> list[pa.RecordBatch] | None:
+    """Return all of a scan's batches, or `None` if a record requires a wider schema."""
+    reader = scan.batches(views=False, whole=True)
+    batches = [pa.record_batch(batch) for batch in reader]
+    return None if reader.outgrown else batches
 
 
 def _starts_and_ends(ranges: Ranges) -> list[dict[int, int]]:
@@ -369,7 +372,7 @@ class Reader:
         else:
             scan = self._scan(ranges, **options)
 
-        for batch in map(pa.record_batch, scan._native.batches(False, whole=True)):
+        for batch in map(pa.record_batch, scan._native.batches(views=False, whole=True)):
             for name, column in zip(fields.names, column_names(fields.names), strict=True):
                 yield from leaves(batch[column], (name,))
 
@@ -452,16 +455,10 @@ class Reader:
         columns = ["partition", "offset", "timestamp", "key", "value", *["headers"] * self.wants_headers]
         scan = self.cursor.scan(ranges, allow_expired=isinstance(self.input, Table), columns=columns)
 
-        bytes_left = max_bytes
-        for batch in map(pa.record_batch, scan._native.batches(False)):
-            if batch.nbytes > bytes_left:
-                # End after the record that crosses the limit.
-                index = bisect_right(range(1, batch.num_rows), bytes_left, key=lambda count: batch[:count].nbytes)
-                last = batch["partition"][index].as_py()
-                earlier = {partition: offsets for partition, offsets in ranges.items() if partition < last}
-                return earlier | {last: (ranges[last][0], batch["offset"][index].as_py() + 1)}
-            bytes_left -= batch.nbytes
-        return ranges
+        read = LimitedRead(scan._native, max_bytes, splits_last_batch=True)
+        deque(read, maxlen=0)
+        next_offsets = read.next_offsets({partition: end for partition, (_, end) in ranges.items()})
+        return {partition: (ranges[partition][0], end) for partition, end in next_offsets.items()}
 
     def read(self, ranges: Ranges) -> pa.Table:
         """Return the committed rows in these offset ranges."""
@@ -500,20 +497,17 @@ class Reader:
         if not self._infers:
             if max_bytes is None:
                 return scan.to_pyarrow()
-            batches = _batches(scan._native.batches(False, whole=True), max_bytes)
-            return pa.Table.from_batches(batches, reading.schema(scan._native))
+            return pa.Table.from_batches(_batches_within(scan._native, max_bytes), reading.schema(scan._native))
 
         native = scan._native.continued()
         if self._wanted is not None and self.fields is not None:
             # Selecting the known columns makes the scan ignore all other fields.
             native = native.select(scan.columns)
 
-        reader = native.batches(False, whole=True)
-        batches = _batches(reader, max_bytes)
-        if not reader.outgrown:
+        batches = _batches_unless_outgrown(native) if max_bytes is None else _batches_within(native, max_bytes)
+        if batches is not None:
             return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
 
-        del batches
         self._widen(native, ranges)
         self._init_fields()
         return self._scan(ranges, schema=self.fields or pa.schema([])).to_pyarrow()
@@ -523,8 +517,8 @@ class Reader:
         try:
             scan = self._scan(ranges)._native
             if max_bytes is None:
-                return _table(*reading.whole(scan, False, False))
-            return _table(scan, _batches(scan.batches(False, whole=True), max_bytes))
+                return _table(*reading.whole(scan, views=False, progress=False))
+            return _table(scan, _batches_within(scan, max_bytes))
         except ValueError as error:
             if not self._has_fields or isinstance(error, errors.KafkaError):
                 raise

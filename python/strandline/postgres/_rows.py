@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -16,6 +16,7 @@ from strandline._sql.capture_state import BYTEA, TIMESTAMP, TIMESTAMPTZ
 from strandline.errors import PipelineError
 from strandline.postgres._database import quoted
 from strandline.scan import _formats as formats
+from strandline.scan._limited_read import LimitedRead
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,6 +36,20 @@ _NO_TEXT = null(pa.string())
 UNDECODABLE = "it cannot be decoded"
 NULL_KEY = "it has no value for the key column"
 UNREADABLE_TOMBSTONE = "it is a tombstone whose key has no value for the key column"
+
+
+class MicroBatch(NamedTuple):
+    """The result of reading one micro-batch."""
+
+    rows: pa.Table
+    record_count: int
+    next_offsets: dict[int, int]
+
+
+class _ScanResult(NamedTuple):
+    batches: list[pa.RecordBatch]
+    undeclared_fields: list[str]
+    next_offsets: dict[int, int]
 
 
 def _text(value: object) -> str | None:
@@ -100,14 +115,14 @@ class Reader:
         self.left_out: list[str] = []
         self.empty_fields: set[str] = set()
 
-    def read(self, ranges: Ranges) -> tuple[pa.Table, int, dict[int, int]]:
-        """Return the rows in `ranges` up to the size limit, the number of records read, and the next offsets."""
-        batches, left_out, ends = self._scan_fields(ranges)
-        self.left_out = [name.removeprefix("after.") if self.is_change else name for name in left_out]
-        if not batches:
-            return pa.table({}), 0, ends
+    def read(self, ranges: Ranges) -> MicroBatch:
+        """Read the records in `ranges`, up to the size limit."""
+        result = self._scan_fields(ranges)
+        self.left_out = [name.removeprefix("after.") if self.is_change else name for name in result.undeclared_fields]
+        if not result.batches:
+            return MicroBatch(pa.table({}), 0, result.next_offsets)
 
-        rows = pa.Table.from_batches(batches)
+        rows = pa.Table.from_batches(result.batches)
         count = rows.num_rows
         chosen = chosen_fields(self.spec)
         for index, column in enumerate(self.target.written):
@@ -118,10 +133,10 @@ class Reader:
         if not self.spec.key:
             rows = rows.filter(pc.invert(rows["deleted"]))
         turns = pc.cumulative_sum(pa.repeat(integer(1), rows.num_rows))
-        return rows.append_column("turn", turns), count, ends
+        return MicroBatch(rows.append_column("turn", turns), count, result.next_offsets)
 
-    def _scan_fields(self, ranges: Ranges) -> tuple[list[pa.RecordBatch], list[str], dict[int, int]]:
-        """Call `_batches` with the fields that the target needs, and again if one shadows a metadata column."""
+    def _scan_fields(self, ranges: Ranges) -> _ScanResult:
+        """Call `_read_batches` with the fields that the target needs, and again if one shadows a metadata column."""
         fields = [source.removeprefix("value.") for source in self.sources.values() if source not in RECORD_COLUMNS]
         if self.spec.columns is None:
             fields += [column.name for column in self.target.columns if column.is_generated]
@@ -132,15 +147,16 @@ class Reader:
         wanted_metadata = [name for name in change_columns if name in fields]
 
         while True:
-            batches, left_out, ends = self._batches(ranges, declared)
+            result = self._read_batches(ranges, declared)
+            undeclared = result.undeclared_fields
             # If the changed row has its own `op` field, a column with that name receives the field.
-            shadowed = [name for name in wanted_metadata if name in left_out or f"after.{name}" in left_out]
+            shadowed = [name for name in wanted_metadata if name in undeclared or f"after.{name}" in undeclared]
             if set(shadowed) <= set(declared):
-                return batches, left_out, ends
+                return result
             declared += shadowed
 
-    def _batches(self, ranges: Ranges, declared: list[str]) -> tuple[list[pa.RecordBatch], list[str], dict[int, int]]:
-        """Return the converted batches, the undeclared fields, and the next offsets."""
+    def _read_batches(self, ranges: Ranges, declared: list[str]) -> _ScanResult:
+        """Scan the `declared` fields as strings, and convert each batch to the target's columns."""
         sources = dict(self.sources)
         operation = None
         if self.is_change:
@@ -172,21 +188,12 @@ class Reader:
             batch_rows=_SCANNED_ROWS,
         )
 
-        reader = scan._native.continued().batches(False)
-        reader.keep_quiet()
-        batches = []
-        size = 0
-        ends = {partition: end for partition, (_, end) in ranges.items()}
-        for batch in map(pa.record_batch, reader):
-            if batch.num_rows:
-                batches.append(self._converted(batch, sources, operation))
-            size += batch.nbytes
-            if size > MICRO_BATCH_BYTES:
-                last_partition = batch["partition"][-1].as_py()
-                ends = {partition: end for partition, end in ends.items() if partition < last_partition}
-                ends[last_partition] = batch["offset"][-1].as_py() + 1
-                break
-        return batches, reader.left_out, ends
+        read = LimitedRead(scan._native.continued(), MICRO_BATCH_BYTES)
+        read.reader.keep_quiet()
+        batches = [self._converted(batch, sources, operation) for batch in read if batch.num_rows]
+
+        next_offsets = read.next_offsets({partition: end for partition, (_, end) in ranges.items()})
+        return _ScanResult(batches, read.reader.left_out, next_offsets)
 
     def _converted(self, batch: pa.RecordBatch, sources: dict[str, str], operation: str | None) -> pa.RecordBatch:
         reasons = pc.struct_field(batch["error"], "reason").cast(pa.string())
