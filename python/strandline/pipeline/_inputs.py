@@ -1,9 +1,7 @@
-"""Reads a pipeline's inputs by offset range, keeping their columns consistent across micro-batches."""
+"""Reads a pipeline's inputs by offset range, optionally within a byte limit."""
 
 from __future__ import annotations
 
-import base64
-import logging
 from collections import deque
 from contextlib import suppress
 from functools import partial
@@ -13,25 +11,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
-from strandline._base.arrow import empty_table, text
+from strandline._base.arrow import text
 from strandline._jobs.cursor import InputCursor
 from strandline.pipeline._columns import prepare_input
-from strandline.pipeline._fields import (
-    as_inferred,
-    column_names,
-    concat,
-    conformed,
-    grown,
-    leaf_types,
-    leaves,
-    mixed_type_fields,
-    moved_branches,
-    paths,
-    retyped,
-)
+from strandline.pipeline._fields import concat, conformed
+from strandline.pipeline._input_schema import InputSchema, table_of
 from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
-from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
-from strandline.scan import _formats as formats, _reading as reading
+from strandline.pipeline._specs import PipelineError, Rows, Table
+from strandline.scan import _reading as reading
 from strandline.scan._limited_read import LimitedRead
 
 if TYPE_CHECKING:
@@ -41,15 +28,11 @@ if TYPE_CHECKING:
     from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.topics import Ranges
     from strandline._strandline import NativeScan
-    from strandline.pipeline._fields import Path
     from strandline.pipeline._specs import Spec
     from strandline.scan import Scan
 
-LOG = logging.getLogger("strandline")
 # Schema inference samples every record of a single-partition scan of up to this many offsets.
 _SAMPLE_RECORDS = 500
-# A float64 represents every integer up to this value exactly.
-_MAX_EXACT_INTEGER = 2**53
 
 
 class _MayNotFit(Exception):
@@ -63,22 +46,6 @@ def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
         count = count_before(table[PARTITION], partition + 1)
         yield partition, table[:count]
         table = table[count:]
-
-
-def _inferred(scan: NativeScan) -> pa.Schema:
-    """Return the value fields that a scan inferred. Fields that had no value have the null type."""
-    return pa.ipc.read_schema(pa.py_buffer(scan.state()["json"]))
-
-
-def _table(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
-    """Build a table from the batches of a scan that selects all fields. Fields without values get the null type."""
-    table = pa.Table.from_batches(map(pa.record_batch, batches), reading.schema(scan))
-    names = [name for name, content in scan.columns if content == "field"]
-    inferred = dict(zip(names, _inferred(scan), strict=True)) if names else {}
-    schema = pa.schema(
-        [as_inferred(field, inferred[field.name]) if field.name in inferred else field for field in table.schema]
-    )
-    return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
 
 
 def _batches_within(scan: NativeScan, max_bytes: int) -> list[pa.RecordBatch]:
@@ -97,11 +64,6 @@ def _batches_unless_outgrown(scan: NativeScan) -> list[pa.RecordBatch] | None:
     return None if reader.outgrown else batches
 
 
-def _starts_and_ends(ranges: Ranges) -> list[dict[int, int]]:
-    """Split offset ranges into the `start` and `end` arguments of a scan."""
-    return [{partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1)]
-
-
 def _fully_sampled_pieces(ranges: Ranges) -> Iterator[Ranges]:
     """Split offset ranges into pieces that are so short that schema inference samples every record."""
     for partition, (start, end) in sorted(ranges.items()):
@@ -109,31 +71,8 @@ def _fully_sampled_pieces(ranges: Ranges) -> Iterator[Ranges]:
             yield {partition: (offset, min(end, offset + _SAMPLE_RECORDS))}
 
 
-def _has_inexact_integer(integers: Any) -> bool:
-    """Return whether an array has a value that float64 may round."""
-    bounds = pc.min_max(integers).as_py().values()
-    return any(abs(bound or 0) > _MAX_EXACT_INTEGER for bound in bounds)
-
-
-def _saved_format(saved: dict[str, Any], part: str) -> str | None:
-    return formats.canonical(saved[part]) if part in saved else None
-
-
-def _decode_schema(text: str | None) -> pa.Schema | None:
-    return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else None
-
-
-def _encode_schema(fields: pa.Schema | None) -> str | None:
-    return base64.b64encode(fields.serialize()).decode() if fields else None
-
-
 class Reader:
-    """Reads one pipeline input.
-
-    The inferred JSON schema carries over between micro-batches. Fields that have a value in the first sample keep their
-    types, except that a fractional value widens an integer field to float64. Any other field gets the type of its first
-    value, and is widened by the same rules as in a scan.
-    """
+    """Reads one pipeline input."""
 
     def __init__(self, spec: Spec, name: str, client: Connected, saved: dict[str, Any] | None = None) -> None:
         """Create a reader, restoring the topic ID and schema from `saved`, an earlier result of `state()`."""
@@ -143,10 +82,8 @@ class Reader:
         self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
         self.topic = client.topic(self.input.topic)
 
-        self.options = dict(self.input.options)
-        self.partitions = self.options.pop("partitions", None)
-        selection = self.options.pop("columns", None)
-        self.wants_headers = "headers" in (selection or {}).values()
+        self.partitions = self.input.options.get("partitions")
+        self.wants_headers = "headers" in (self.input.options.get("columns") or {}).values()
 
         saved = saved if saved and saved["topic"] == self.input.topic else {}
         # A `table` input is reread in full at every start, so its topic may have been recreated.
@@ -155,111 +92,14 @@ class Reader:
             spec.job, client, self.input.topic, self._error_for, partitions=self.partitions, saved_id=saved_id
         )
 
-        declared_schema = self.options.pop("schema", None)
-        self._is_declared = declared_schema is not None
-        # The record parts ("key", "value") whose format is auto-detected, and those not yet detected.
-        self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
-        self._open: set[str] = set()
-        self._restore_formats(saved)
-
-        has_same_format = "value" not in self._open and _saved_format(saved, "value") == self.options["value_format"]
-        if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
-            saved = {}
-        self.fields = _decode_schema(saved.get("fields")) if declared_schema is None else pa.schema(declared_schema)
-        # The schema of the first sample. Its non-null types are fixed.
-        self._fixed = (_decode_schema(saved.get("fixed")) if declared_schema is None else None) or self.fields
+        self.schema = InputSchema(spec, name, self.topic, saved)
+        # The cached result of `empty`, and the schema revision that it was built from.
         self._empty: pa.Table | None = None
-
-        # The columns that the input refers to by name. `_wanted` limits the columns to read; `None` means all.
-        self._named, self._wanted = self._referenced_columns(selection)
-        self._has_searched = False
-        self._left_out: set[str] = set()
-        self._rounded: set[Path] = set()
-        self._mixed: set[str] = set()
-
-        # A checkpoint without "fractions" may have rejected a fractional value in an open window. Recovery must reject
-        # that value again.
-        is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
-        self._takes_fractions = not is_strict
-
-    def _referenced_columns(self, selection: dict[str, str] | None) -> tuple[set[str], set[str] | None]:
-        """Return the columns that the input names, and those that it must read given its `columns=` selection."""
-        named = {*(selection or {}).values(), *self.spec.session_sources(self.name)}
-        if isinstance(self.input, Rows):
-            main_column = self.input.time_source
-            named.add(main_column)
-        else:
-            main_column = source_of(self.input.options, self.input.key)
-        if selection is None:
-            return named, None
-
-        parents = {path[:index] for path in named for index, char in enumerate(path) if char == "."}
-        return named, {main_column, *named, *parents}
-
-    def _restore_formats(self, saved: dict[str, Any]) -> None:
-        """Restore the formats detected in an earlier run. Undetected parts use a placeholder format for now."""
-        for part in self._chosen:
-            saved_format = _saved_format(saved, part)
-            is_decided = part in saved.get("decided", ())
-            if self.options[f"{part}_format"] is None:
-                has_inferred = bool(saved.get("fields")) and not self._is_declared
-                is_decided = saved_format in ("json", "schema") and (is_decided or has_inferred)
-            if not is_decided:
-                self._open.add(part)
-                saved_format = "json" if part == "value" else "binary"
-            self.options[f"{part}_format"] = saved_format
-
-    def _detect_formats(self, ranges: Ranges | None = None) -> None:
-        """Detect any undetected formats from the records in `ranges`, or from a sample of the whole topic."""
-        scan = partial(self.topic.scan, partitions=self.partitions)
-        if ranges is not None:
-            scan = partial(self.topic.scan, *_starts_and_ends(ranges), partitions=sorted(ranges))
-
-        for part in sorted(self._open):
-            if self.input.options[f"{part}_format"] is None:
-                detected = formats.of_fields(scan, reads_all=ranges is not None)
-            else:
-                detected = formats.of_auto(scan, part, self.options["errors"])
-            if detected is None:
-                continue
-
-            if part == "value" and detected in ("text", "binary"):
-                if self._is_declared:
-                    detected = "json"
-                else:
-                    message = "pipeline %r reads %s as %s, because not all values are JSON objects or have a schema"
-                    LOG.warning(message, self.spec.name, self.input.topic, detected)
-
-            self.options[f"{part}_format"] = detected
-            self._open.remove(part)
-            self._empty = None
-
-    @property
-    def _has_fields(self) -> bool:
-        return self.options["value_format"] in formats.STRUCTURED
-
-    @property
-    def _infers(self) -> bool:
-        return self.options["value_format"] == "json" and not self._is_declared
+        self._empty_revision = 0
 
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
-        return {
-            "topic": self.input.topic,
-            "id": self.cursor.id_to_save,
-            "key": self.options["key_format"],
-            "value": self.options["value_format"],
-            "decided": sorted(self._chosen - self._open),
-            "dates": self.options["parse_dates"],
-            "fields": _encode_schema(self.fields),
-            "fixed": _encode_schema(self._fixed) if self._infers and self._fixed != self.fields else None,
-            "fractions": self._takes_fractions,
-        }
-
-    @property
-    def has_columns(self) -> bool:
-        """Whether the columns of the input are known."""
-        return self.fields is not None or not self._has_fields
+        return {"topic": self.input.topic, "id": self.cursor.id_to_save, **self.schema.state()}
 
     def bounds(
         self,
@@ -278,165 +118,21 @@ class Reader:
     def _scan(self, ranges: Ranges, **options: Any) -> Scan:
         is_table = isinstance(self.input, Table)
         options |= {"tombstones": TOMBSTONE if is_table else None, "headers": self.wants_headers}
-        return self.cursor.scan(ranges, allow_expired=is_table, **self.options | options)
-
-    def _init_fields(self) -> None:
-        """Infer the initial schema from a sample. If a referenced column is missing from it, search the whole topic."""
-        if not self.has_columns and "value" not in self._open:
-            # If the sample yields no columns, `errors=` is applied to the records when they are read.
-            with suppress(ValueError):
-                scan = self.topic.scan(partitions=self.partitions, **self.options)
-                if self._infers:
-                    self._merge_fields(_inferred(scan._native))
-                else:
-                    self._with_known_fields(self._without_errors(_table(scan._native)))
-
-        if self._infers and self.fields is not None and not self._has_searched:
-            self._has_searched = True
-            if self._named - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
-                self.search()
-
-    def search(self) -> bool:
-        """Scan the whole topic for new fields, and add them to the schema. Return whether the schema changed."""
-        known = self.fields
-        if "value" in self._open:
-            return False
-        if self._infers and known is not None:
-            self._widen(self.topic.scan(partitions=self.partitions, **self.options, schema=known)._native)
-        elif self._has_fields and self.options["value_format"] != "json":
-            with suppress(ValueError):
-                scan = self.topic.scan(partitions=self.partitions, **self.options)._native.widened()
-                self._with_known_fields(self._without_errors(_table(scan)))
-        return self.fields != known
-
-    def _widen(self, scan: NativeScan, ranges: Ranges | None = None) -> None:
-        """Widen the schema to cover every record of `scan`, which reads `ranges`, or the whole topic if `None`."""
-        try:
-            found = pa.ipc.read_schema(pa.py_buffer(scan.infer_keeping(self._fixed or pa.schema([]))))
-            self._widen_to_floats(found, ranges)
-            self._merge_fields(found)
-            self._warn_of_rounding(found)
-        except ValueError as error:
-            if self.fields is None:
-                raise
-            self._warn_of_ignored_fields(str(error))
-
-    def _warn_of_rounding(self, found: pa.Schema) -> None:
-        """Warn once per field that remains float64 even though float64 cannot represent all its values."""
-        floats = {path for path, kind in leaf_types(self.fields or found).items() if kind == pa.float64()}
-        for path, kind in leaf_types(found).items():
-            if kind == pa.string() and path in floats and path not in self._rounded:
-                self._rounded.add(path)
-                problem = f"{'.'.join(path)} of {self.input.topic} has values that float64 cannot represent"
-                advice = "Numeric values are rounded: give the input a schema with a decimal type"
-                LOG.warning("pipeline %r: %s. %s", self.spec.name, problem, advice)
-
-    def _widen_to_floats(self, found: pa.Schema, ranges: Ranges | None) -> None:
-        """Widen integer fields that have a fractional value to float64, unless that would round an integer.
-
-        The values must be read, because `found` reports a string type for a field that has both a fractional and an
-        undecodable value.
-        """
-        if self.fields is None or self._fixed is None or not self._takes_fractions:
-            return
-        candidates = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
-        candidates &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
-        # Never widen output keys, because floats are serialized and partitioned differently from integers.
-        candidates -= {(source_of(self.input.options, key).removeprefix("value."),) for key in self.spec.key_names()}
-        if not candidates:
-            return
-
-        fractional = set()
-        for path, cells in self._values(retyped(self.fields, candidates, pa.float64()), ranges):
-            if path in candidates and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
-                fractional.add(path)
-        if not fractional:
-            return
-
-        for path, cells in self._values(self.fields, None):
-            if path in fractional and _has_inexact_integer(cells):
-                fractional.remove(path)
-            if not fractional:
-                return
-
-        self.fields = retyped(self.fields, fractional, pa.float64())
-        self._fixed = retyped(self._fixed, fractional, pa.float64())
-        names = sorted(map(".".join, fractional))
-        LOG.info("pipeline %r found fractional values in %s: %s", self.spec.name, self.name, names)
-
-    def _values(self, fields: pa.Schema, ranges: Ranges | None) -> Iterator[tuple[Path, Any]]:
-        """Yield the leaf values in `ranges`, or in the whole topic. Values that do not match `fields` are null."""
-        options = self.options | {"schema": fields, "errors": "null"}
-        if ranges is None:
-            scan = self.topic._job_scan(partitions=self.partitions, **options)
-        else:
-            scan = self._scan(ranges, **options)
-
-        for batch in map(pa.record_batch, scan._native.batches(views=False, whole=True)):
-            for name, column in zip(fields.names, column_names(fields.names), strict=True):
-                yield from leaves(batch[column], (name,))
-
-    def _merge_fields(self, found: pa.Schema) -> None:
-        if not found.names:
-            return
-        if self._wanted is not None:
-            found = self._only_wanted(found, self._wanted)
-
-        known = self.fields
-        if known is None or self._fixed is None:
-            self.fields = self._fixed = found
-        else:
-            self.fields = self._grown(known, found, self._fixed)
-        self._warn_of_mixed_types(mixed_type_fields(known, found, self.fields))
-        self._empty = None
-
-    def _only_wanted(self, found: pa.Schema, wanted: set[str]) -> pa.Schema:
-        kept = [field for field in found if field.name in wanted or f"value.{field.name}" in wanted]
-        if isinstance(self.input, Table):
-            # Reserve a table's key field. It is filled from the record key until a value contains it.
-            key = source_of(self.input.options, self.input.key)
-            if key not in (*RECORD_COLUMNS, *found.names) and "." not in key:
-                kept.append(pa.field(key, pa.null()))
-
-        # If no field is wanted, keep one so that the schema is not empty. A string field accepts any value.
-        return pa.schema(kept or [found.field(0).with_type(pa.string())])
-
-    def _grown(self, known: pa.Schema, found: pa.Schema, fixed: pa.Schema) -> pa.Schema:
-        """Return the `known` fields, extended and widened by the `found` ones, and log the changes."""
-        both, reasons = grown(pa.struct(known), pa.struct(found), pa.struct(fixed))
-        for reason in reasons:
-            self._warn_of_ignored_fields(f"{reason}: give the input a schema")
-
-        # Joining int64 and uint64 yields a decimal, which JSON scans do not support, so use a string.
-        decimals = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
-        fields = retyped(pa.schema(both), decimals, pa.string())
-        if changed := [field.name for field in fields if field not in list(known)]:
-            LOG.info("pipeline %r found new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
-        return fields
-
-    def _warn_of_mixed_types(self, names: set[str]) -> None:
-        for name in sorted(names - self._mixed):
-            problem = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
-            is_json = self.options["value_format"] == "json"
-            quotes = "" if is_json else ', in which a string such as "5" may keep its quotes'
-            LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, problem, quotes)
-        self._mixed |= names
-
-    def _warn_of_ignored_fields(self, reason: str) -> None:
-        if reason not in self._left_out:
-            LOG.warning("pipeline %r ignores new fields in %s because %s", self.spec.name, self.input.topic, reason)
-        self._left_out.add(reason)
+        return self.cursor.scan(ranges, allow_expired=is_table, **self.schema.options | options)
 
     def empty(self) -> pa.Table:
         """Return an empty table with the input's columns."""
-        if self._empty is None:
-            self._detect_formats()
-            self._init_fields()
-            if not self.has_columns:
+        schema = self.schema
+        if self._empty is None or self._empty_revision != schema.revision:
+            schema.detect_formats()
+            schema.init_fields()
+            if not schema.has_columns:
                 message = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
                 raise PipelineError(f"{message}: give the input a schema")
+
             ends = {index: (end, end) for index, (_, end) in self.cursor.known_ranges.items()}
             self._empty = self.read(ends).slice(0, 0)
+            self._empty_revision = schema.revision
         return self._empty
 
     def read_within(self, ranges: Ranges, max_bytes: int) -> tuple[pa.Table, Ranges]:
@@ -465,11 +161,11 @@ class Reader:
         return self._read(ranges, None)
 
     def _read(self, ranges: Ranges, max_bytes: int | None) -> pa.Table:
-        self._detect_formats()
-        self._detect_formats(ranges)
-        self._init_fields()
+        self.schema.detect_formats()
+        self.schema.detect_formats(ranges)
+        self.schema.init_fields()
 
-        decode = self._json if self.options["value_format"] == "json" else self._records
+        decode = self._json if self.schema.options["value_format"] == "json" else self._records
         try:
             table = decode(ranges, max_bytes)
         except errors.InvalidRecordError as error:
@@ -477,30 +173,30 @@ class Reader:
 
         internal = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
         internal[ERROR] = pa.nulls(table.num_rows, pa.string())
-        if self.options["errors"] == "column":
+        if self.schema.options["errors"] == "column":
             reasons = pc.struct_field(table["error"], "reason").cast(pa.string())
             internal[ERROR] = pc.binary_join_element_wise(text("undecodable"), reasons, text(": "))
 
-        table = self._without_errors(table)
-        if self.options["value_format"] != "json" and self._has_fields:
-            table = self._with_known_fields(table)
+        table = self.schema.without_errors(table)
+        if self.schema.options["value_format"] != "json" and self.schema.has_fields:
+            table = self.schema.with_known_fields(table)
         if isinstance(self.input, Table):
             internal[KEY] = table["key"]
 
         for name, column in internal.items():
             table = table.append_column(name, column)
-        return prepare_input(self.spec, self.name, table, lacks_fields=not self.has_columns)
+        return prepare_input(self.spec, self.name, table, lacks_fields=not self.schema.has_columns)
 
     def _json(self, ranges: Ranges, max_bytes: int | None) -> pa.Table:
         """Read JSON values using the known schema, and widen the schema first if the records require it."""
-        scan = self._scan(ranges, schema=self.fields or pa.schema([]))
-        if not self._infers:
+        scan = self._scan(ranges, schema=self.schema.fields or pa.schema([]))
+        if not self.schema.is_inferred:
             if max_bytes is None:
                 return scan.to_pyarrow()
             return pa.Table.from_batches(_batches_within(scan._native, max_bytes), reading.schema(scan._native))
 
         native = scan._native.continued()
-        if self._wanted is not None and self.fields is not None:
+        if self.schema.wanted_columns is not None and self.schema.fields is not None:
             # Selecting the known columns makes the scan ignore all other fields.
             native = native.select(scan.columns)
 
@@ -508,19 +204,19 @@ class Reader:
         if batches is not None:
             return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
 
-        self._widen(native, ranges)
-        self._init_fields()
-        return self._scan(ranges, schema=self.fields or pa.schema([])).to_pyarrow()
+        self.schema.widen(native, partial(self._scan, ranges))
+        self.schema.init_fields()
+        return self._scan(ranges, schema=self.schema.fields or pa.schema([])).to_pyarrow()
 
     def _records(self, ranges: Ranges, max_bytes: int | None = None) -> pa.Table:
         """Read records whose values are in a format other than JSON."""
         try:
             scan = self._scan(ranges)._native
             if max_bytes is None:
-                return _table(*reading.whole(scan, views=False, progress=False))
-            return _table(scan, _batches_within(scan, max_bytes))
+                return table_of(*reading.whole(scan, views=False, progress=False))
+            return table_of(scan, _batches_within(scan, max_bytes))
         except ValueError as error:
-            if not self._has_fields or isinstance(error, errors.KafkaError):
+            if not self.schema.has_fields or isinstance(error, errors.KafkaError):
                 raise
             if max_bytes is not None:
                 raise _MayNotFit from error
@@ -535,9 +231,9 @@ class Reader:
 
         is_undecodable = table["value"].is_valid()
         table = table.drop_columns("value")
-        if self.options["errors"] == "raise" and pc.any(is_undecodable).as_py():
+        if self.schema.options["errors"] == "raise" and pc.any(is_undecodable).as_py():
             raise self._unreadable(error) from error
-        if self.options["errors"] != "column":
+        if self.schema.options["errors"] != "column":
             return table
 
         failure = pa.scalar({"column": "value", "bytes": b"", "reason": str(error)}).cast(table["error"].type)
@@ -548,53 +244,11 @@ class Reader:
         advice = f'give input {self.name!r} a matching schema, or pass errors="{policy}"'
         return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")
 
-    def _without_errors(self, table: pa.Table) -> pa.Table:
-        """Drop the `error` column, and restore the field names that a scan without that column would use."""
-        if self.options["errors"] != "column":
-            return table
-
-        table = table.drop_columns("error")
-        if self.options["value_format"] != "json":
-            return table.rename_columns(
-                ["error" if column == "value.error" else column for column in table.column_names]
-            )
-        names = iter(self.field_columns().names)
-        return table.rename_columns(
-            [column if column in RECORD_COLUMNS else next(names) for column in table.column_names]
-        )
-
-    def _with_known_fields(self, table: pa.Table) -> pa.Table:
-        """Add the columns from other versions of the registered schema, and remember any new columns."""
-        metadata_columns = [name for name in table.column_names if name in (*RECORD_COLUMNS, TOMBSTONE)]
-        known = self.field_columns()
-        scanned = table.schema
-        table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
-        self._warn_of_mixed_types(mixed_type_fields(known, scanned, table.schema))
-
-        unprefixed = {f"value.{name}": name for name in RECORD_COLUMNS}
-        fields = [
-            field.with_name(unprefixed.get(field.name, field.name))
-            for field in table.schema
-            if field.name not in metadata_columns
-        ]
-        if fields and pa.schema(fields) != self.fields:
-            self.fields = pa.schema(fields)
-            self._empty = None
-            if moved := ", ".join(moved_branches(pa.struct(fields))):
-                problem = f"a record of {self.input.topic} has become a union, so its fields are null in new rows"
-                LOG.warning("pipeline %r: %s: read its values from %s", self.spec.name, problem, moved)
-        return table
-
-    def field_columns(self) -> pa.Schema:
-        """Return the known value fields, renamed to their column names."""
-        fields = list(self.fields or ())
-        return pa.schema(map(pa.Field.with_name, fields, column_names([field.name for field in fields])))
-
 
 def search_all(readers: Iterable[Reader]) -> bool:
     """Search every `rows` input for new fields, and return whether any schema changed.
 
     `table` inputs are skipped, because they are always read in full.
     """
-    changes = [reader.search() for reader in readers if isinstance(reader.input, Rows)]
+    changes = [reader.schema.search() for reader in readers if isinstance(reader.input, Rows)]
     return any(changes)

@@ -507,7 +507,7 @@ class MicroBatchLoop:
         query = self.runner.query
         if self.has_tried_query or self.spec.sql is None or query.has_side_effects:
             return
-        if not all(self.readers[name].has_columns for name in self.spec.rows):
+        if not all(self.readers[name].schema.has_columns for name in self.spec.rows):
             return
 
         self.has_tried_query = True

@@ -89,16 +89,17 @@ def _table(reader: Reader) -> pa.Table:
     try:
         return KeptTable(reader).update(reader.bounds())
     except UnknownTopicOrPartitionError:
-        if reader.fields is None or reader.spec.output not in (None, reader.input.topic):
+        if reader.schema.fields is None or reader.spec.output not in (None, reader.input.topic):
             raise
 
     # All topics have the same record metadata columns, so take them from another input.
     other_topic = reader.client.topic(next(iter(reader.spec.rows.values())).topic)
-    key_format: KeyReading = reader.options["key_format"] if reader.options["key_format"] != "schema" else "binary"
+    input_key_format = reader.schema.options["key_format"]
+    key_format: KeyReading = input_key_format if input_key_format != "schema" else "binary"
     no_records = other_topic.scan("latest", key_format=key_format, headers=reader.wants_headers, limit=0)
     metadata = no_records.drop("value").to_pyarrow().schema
     internal = {KEY: metadata.field("key").type, TOMBSTONE: pa.bool_()}
-    schema = pa.schema([*metadata, *reader.field_columns(), *internal.items()])
+    schema = pa.schema([*metadata, *reader.schema.field_columns(), *internal.items()])
     return prepare_input(reader.spec, reader.name, schema.empty_table())
 
 

@@ -1,0 +1,398 @@
+"""Detects the formats of a pipeline's inputs, and keeps their inferred types consistent across micro-batches."""
+
+from __future__ import annotations
+
+import base64
+import logging
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline._base.arrow import empty_table
+from strandline.pipeline._fields import (
+    as_inferred,
+    column_names,
+    concat,
+    conformed,
+    grown,
+    leaf_types,
+    leaves,
+    mixed_type_fields,
+    moved_branches,
+    paths,
+    retyped,
+)
+from strandline.pipeline._partition_buffer import TOMBSTONE
+from strandline.pipeline._specs import RECORD_COLUMNS, Rows, Table, source_of
+from strandline.scan import _formats as formats, _reading as reading
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from strandline._jobs.topics import Ranges
+    from strandline._strandline import NativeScan, Topic
+    from strandline.pipeline._fields import Path
+    from strandline.pipeline._specs import Spec
+    from strandline.scan import Scan
+
+LOG = logging.getLogger("strandline")
+# A float64 represents every integer up to this value exactly.
+_MAX_EXACT_INTEGER = 2**53
+
+
+def _starts_and_ends(ranges: Ranges) -> list[dict[int, int]]:
+    """Split offset ranges into the `start` and `end` arguments of a scan."""
+    return [{partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1)]
+
+
+def _inferred(scan: NativeScan) -> pa.Schema:
+    """Return the value fields that a scan inferred. Fields that had no value have the null type."""
+    return pa.ipc.read_schema(pa.py_buffer(scan.state()["json"]))
+
+
+def table_of(scan: NativeScan, batches: Iterable[object] = ()) -> pa.Table:
+    """Build a table from the batches of a scan that selects all fields. Fields without values get the null type."""
+    table = pa.Table.from_batches(map(pa.record_batch, batches), reading.schema(scan))
+    names = [name for name, content in scan.columns if content == "field"]
+    inferred = dict(zip(names, _inferred(scan), strict=True)) if names else {}
+    schema = pa.schema(
+        [as_inferred(field, inferred[field.name]) if field.name in inferred else field for field in table.schema]
+    )
+    return pa.Table.from_arrays(conformed(table, schema).columns, schema=schema)
+
+
+def _has_inexact_integer(integers: Any) -> bool:
+    """Return whether an array has a value that float64 may round."""
+    bounds = pc.min_max(integers).as_py().values()
+    return any(abs(bound or 0) > _MAX_EXACT_INTEGER for bound in bounds)
+
+
+def _saved_format(saved: dict[str, Any], part: str) -> str | None:
+    return formats.canonical(saved[part]) if part in saved else None
+
+
+def _decode_schema(text: str | None) -> pa.Schema | None:
+    return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else None
+
+
+def _encode_schema(fields: pa.Schema | None) -> str | None:
+    return base64.b64encode(fields.serialize()).decode() if fields else None
+
+
+class InputSchema:
+    """The formats and value fields of one pipeline input.
+
+    The inferred JSON schema carries over between micro-batches. Fields that have a value in the first sample keep their
+    types, except that a fractional value widens an integer field to float64. Any other field gets the type of its first
+    value, and is widened by the same rules as in a scan.
+    """
+
+    def __init__(self, spec: Spec, name: str, topic: Topic, saved: dict[str, Any]) -> None:
+        """Restore the formats and fields from `saved`, which is empty or includes an earlier result of `state()`."""
+        self.spec = spec
+        self.name = name
+        self.topic = topic
+        self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
+
+        # The input's scan options, in which each detected format replaces "auto".
+        self.options = dict(self.input.options)
+        self.partitions = self.options.pop("partitions", None)
+        selection = self.options.pop("columns", None)
+
+        declared_schema = self.options.pop("schema", None)
+        self._is_declared = declared_schema is not None
+        # The record parts ("key", "value") whose format is auto-detected, and those not yet detected.
+        self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
+        self._open: set[str] = set()
+        self._restore_formats(saved)
+
+        has_same_format = "value" not in self._open and _saved_format(saved, "value") == self.options["value_format"]
+        if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
+            saved = {}
+        self.fields = _decode_schema(saved.get("fields")) if declared_schema is None else pa.schema(declared_schema)
+        # The schema of the first sample. Its non-null types are fixed.
+        self._fixed = (_decode_schema(saved.get("fixed")) if declared_schema is None else None) or self.fields
+        # Incremented whenever the columns may have changed.
+        self.revision = 0
+
+        # `wanted_columns` limits the columns to read; `None` means all.
+        self._named, self.wanted_columns = self._referenced_columns(selection)
+        self._has_searched = False
+        self._left_out: set[str] = set()
+        self._rounded: set[Path] = set()
+        self._mixed: set[str] = set()
+
+        # A checkpoint without "fractions" may have rejected a fractional value in an open window. Recovery must reject
+        # that value again.
+        is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
+        self._takes_fractions = not is_strict
+
+    def _referenced_columns(self, selection: dict[str, str] | None) -> tuple[set[str], set[str] | None]:
+        """Return the columns that the input names, and those that it must read given its `columns=` selection."""
+        named = {*(selection or {}).values(), *self.spec.session_sources(self.name)}
+        if isinstance(self.input, Rows):
+            main_column = self.input.time_source
+            named.add(main_column)
+        else:
+            main_column = source_of(self.input.options, self.input.key)
+        if selection is None:
+            return named, None
+
+        parents = {path[:index] for path in named for index, char in enumerate(path) if char == "."}
+        return named, {main_column, *named, *parents}
+
+    def _restore_formats(self, saved: dict[str, Any]) -> None:
+        """Restore the formats detected in an earlier run. Undetected parts use a placeholder format for now."""
+        for part in self._chosen:
+            saved_format = _saved_format(saved, part)
+            is_decided = part in saved.get("decided", ())
+            if self.options[f"{part}_format"] is None:
+                has_inferred = bool(saved.get("fields")) and not self._is_declared
+                is_decided = saved_format in ("json", "schema") and (is_decided or has_inferred)
+            if not is_decided:
+                self._open.add(part)
+                saved_format = "json" if part == "value" else "binary"
+            self.options[f"{part}_format"] = saved_format
+
+    def detect_formats(self, ranges: Ranges | None = None) -> None:
+        """Detect any undetected formats from the records in `ranges`, or from a sample of the whole topic."""
+        scan = partial(self.topic.scan, partitions=self.partitions)
+        if ranges is not None:
+            scan = partial(self.topic.scan, *_starts_and_ends(ranges), partitions=sorted(ranges))
+
+        for part in sorted(self._open):
+            if self.input.options[f"{part}_format"] is None:
+                detected = formats.of_fields(scan, reads_all=ranges is not None)
+            else:
+                detected = formats.of_auto(scan, part, self.options["errors"])
+            if detected is None:
+                continue
+
+            if part == "value" and detected in ("text", "binary"):
+                if self._is_declared:
+                    detected = "json"
+                else:
+                    message = "pipeline %r reads %s as %s, because not all values are JSON objects or have a schema"
+                    LOG.warning(message, self.spec.name, self.input.topic, detected)
+
+            self.options[f"{part}_format"] = detected
+            self._open.remove(part)
+            self.revision += 1
+
+    @property
+    def has_fields(self) -> bool:
+        """Whether the value format has named fields."""
+        return self.options["value_format"] in formats.STRUCTURED
+
+    @property
+    def is_inferred(self) -> bool:
+        """Whether the fields are inferred from JSON values."""
+        return self.options["value_format"] == "json" and not self._is_declared
+
+    @property
+    def has_columns(self) -> bool:
+        """Whether the columns of the input are known."""
+        return self.fields is not None or not self.has_fields
+
+    def state(self) -> dict[str, Any]:
+        """Return the data to save in the checkpoint."""
+        return {
+            "key": self.options["key_format"],
+            "value": self.options["value_format"],
+            "decided": sorted(self._chosen - self._open),
+            "dates": self.options["parse_dates"],
+            "fields": _encode_schema(self.fields),
+            "fixed": _encode_schema(self._fixed) if self.is_inferred and self._fixed != self.fields else None,
+            "fractions": self._takes_fractions,
+        }
+
+    def init_fields(self) -> None:
+        """Infer the initial schema from a sample. If a referenced column is missing from it, search the whole topic."""
+        if not self.has_columns and "value" not in self._open:
+            # If the sample yields no columns, `errors=` is applied to the records when they are read.
+            with suppress(ValueError):
+                scan = self.topic.scan(partitions=self.partitions, **self.options)
+                if self.is_inferred:
+                    self._merge_fields(_inferred(scan._native))
+                else:
+                    self.with_known_fields(self.without_errors(table_of(scan._native)))
+
+        if self.is_inferred and self.fields is not None and not self._has_searched:
+            self._has_searched = True
+            if self._named - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
+                self.search()
+
+    def search(self) -> bool:
+        """Scan the whole topic for new fields, and add them to the schema. Return whether the schema changed."""
+        known = self.fields
+        if "value" in self._open:
+            return False
+        if self.is_inferred and known is not None:
+            scan = self.topic.scan(partitions=self.partitions, **self.options, schema=known)._native
+            self.widen(scan, self._scan_topic)
+        elif self.has_fields and self.options["value_format"] != "json":
+            with suppress(ValueError):
+                scan = self.topic.scan(partitions=self.partitions, **self.options)._native.widened()
+                self.with_known_fields(self.without_errors(table_of(scan)))
+        return self.fields != known
+
+    def widen(self, scan: NativeScan, rescan: Callable[..., Scan]) -> None:
+        """Widen the schema to cover every record of `scan`. `rescan` scans the same records with other options."""
+        try:
+            found = pa.ipc.read_schema(pa.py_buffer(scan.infer_keeping(self._fixed or pa.schema([]))))
+            self._widen_to_floats(found, rescan)
+            self._merge_fields(found)
+            self._warn_of_rounding(found)
+        except ValueError as error:
+            if self.fields is None:
+                raise
+            self._warn_of_ignored_fields(str(error))
+
+    def _warn_of_rounding(self, found: pa.Schema) -> None:
+        """Warn once per field that remains float64 even though float64 cannot represent all its values."""
+        floats = {path for path, kind in leaf_types(self.fields or found).items() if kind == pa.float64()}
+        for path, kind in leaf_types(found).items():
+            if kind == pa.string() and path in floats and path not in self._rounded:
+                self._rounded.add(path)
+                problem = f"{'.'.join(path)} of {self.input.topic} has values that float64 cannot represent"
+                advice = "Numeric values are rounded: give the input a schema with a decimal type"
+                LOG.warning("pipeline %r: %s. %s", self.spec.name, problem, advice)
+
+    def _widen_to_floats(self, found: pa.Schema, rescan: Callable[..., Scan]) -> None:
+        """Widen integer fields that have a fractional value to float64, unless that would round an integer.
+
+        The values must be read, because `found` reports a string type for a field that has both a fractional and an
+        undecodable value.
+        """
+        if self.fields is None or self._fixed is None or not self._takes_fractions:
+            return
+        candidates = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
+        candidates &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
+        # Never widen output keys, because floats are serialized and partitioned differently from integers.
+        candidates -= {(source_of(self.input.options, key).removeprefix("value."),) for key in self.spec.key_names()}
+        if not candidates:
+            return
+
+        fractional = set()
+        for path, cells in self._values(retyped(self.fields, candidates, pa.float64()), rescan):
+            if path in candidates and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
+                fractional.add(path)
+        if not fractional:
+            return
+
+        for path, cells in self._values(self.fields, self._scan_topic):
+            if path in fractional and _has_inexact_integer(cells):
+                fractional.remove(path)
+            if not fractional:
+                return
+
+        self.fields = retyped(self.fields, fractional, pa.float64())
+        self._fixed = retyped(self._fixed, fractional, pa.float64())
+        names = sorted(map(".".join, fractional))
+        LOG.info("pipeline %r found fractional values in %s: %s", self.spec.name, self.name, names)
+
+    def _scan_topic(self, **options: Any) -> Scan:
+        return self.topic._job_scan(partitions=self.partitions, **options)
+
+    def _values(self, fields: pa.Schema, create_scan: Callable[..., Scan]) -> Iterator[tuple[Path, Any]]:
+        """Yield the leaf values of a scan. Values that do not match `fields` are null."""
+        scan = create_scan(**self.options | {"schema": fields, "errors": "null"})
+        for batch in map(pa.record_batch, scan._native.batches(views=False, whole=True)):
+            for name, column in zip(fields.names, column_names(fields.names), strict=True):
+                yield from leaves(batch[column], (name,))
+
+    def _merge_fields(self, found: pa.Schema) -> None:
+        if not found.names:
+            return
+        if self.wanted_columns is not None:
+            found = self._only_wanted(found, self.wanted_columns)
+
+        known = self.fields
+        if known is None or self._fixed is None:
+            self.fields = self._fixed = found
+        else:
+            self.fields = self._grown(known, found, self._fixed)
+        self._warn_of_mixed_types(mixed_type_fields(known, found, self.fields))
+        self.revision += 1
+
+    def _only_wanted(self, found: pa.Schema, wanted: set[str]) -> pa.Schema:
+        kept = [field for field in found if field.name in wanted or f"value.{field.name}" in wanted]
+        if isinstance(self.input, Table):
+            # Reserve a table's key field. It is filled from the record key until a value contains it.
+            key = source_of(self.input.options, self.input.key)
+            if key not in (*RECORD_COLUMNS, *found.names) and "." not in key:
+                kept.append(pa.field(key, pa.null()))
+
+        # If no field is wanted, keep one so that the schema is not empty. A string field accepts any value.
+        return pa.schema(kept or [found.field(0).with_type(pa.string())])
+
+    def _grown(self, known: pa.Schema, found: pa.Schema, fixed: pa.Schema) -> pa.Schema:
+        """Return the `known` fields, extended and widened by the `found` ones, and log the changes."""
+        both, reasons = grown(pa.struct(known), pa.struct(found), pa.struct(fixed))
+        for reason in reasons:
+            self._warn_of_ignored_fields(f"{reason}: give the input a schema")
+
+        # Joining int64 and uint64 yields a decimal, which JSON scans do not support, so use a string.
+        decimals = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
+        fields = retyped(pa.schema(both), decimals, pa.string())
+        if changed := [field.name for field in fields if field not in list(known)]:
+            LOG.info("pipeline %r found new or wider columns in %s: %s", self.spec.name, self.name, changed[:10])
+        return fields
+
+    def _warn_of_mixed_types(self, names: set[str]) -> None:
+        for name in sorted(names - self._mixed):
+            problem = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
+            is_json = self.options["value_format"] == "json"
+            quotes = "" if is_json else ', in which a string such as "5" may keep its quotes'
+            LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, problem, quotes)
+        self._mixed |= names
+
+    def _warn_of_ignored_fields(self, reason: str) -> None:
+        if reason not in self._left_out:
+            LOG.warning("pipeline %r ignores new fields in %s because %s", self.spec.name, self.input.topic, reason)
+        self._left_out.add(reason)
+
+    def without_errors(self, table: pa.Table) -> pa.Table:
+        """Drop the `error` column, and restore the field names that a scan without that column would use."""
+        if self.options["errors"] != "column":
+            return table
+
+        table = table.drop_columns("error")
+        if self.options["value_format"] != "json":
+            return table.rename_columns(
+                ["error" if column == "value.error" else column for column in table.column_names]
+            )
+        names = iter(self.field_columns().names)
+        return table.rename_columns(
+            [column if column in RECORD_COLUMNS else next(names) for column in table.column_names]
+        )
+
+    def with_known_fields(self, table: pa.Table) -> pa.Table:
+        """Add the columns from other versions of the registered schema, and remember any new columns."""
+        metadata_columns = [name for name in table.column_names if name in (*RECORD_COLUMNS, TOMBSTONE)]
+        known = self.field_columns()
+        scanned = table.schema
+        table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
+        self._warn_of_mixed_types(mixed_type_fields(known, scanned, table.schema))
+
+        unprefixed = {f"value.{name}": name for name in RECORD_COLUMNS}
+        fields = [
+            field.with_name(unprefixed.get(field.name, field.name))
+            for field in table.schema
+            if field.name not in metadata_columns
+        ]
+        if fields and pa.schema(fields) != self.fields:
+            self.fields = pa.schema(fields)
+            self.revision += 1
+            if moved := ", ".join(moved_branches(pa.struct(fields))):
+                problem = f"a record of {self.input.topic} has become a union, so its fields are null in new rows"
+                LOG.warning("pipeline %r: %s: read its values from %s", self.spec.name, problem, moved)
+        return table
+
+    def field_columns(self) -> pa.Schema:
+        """Return the known value fields, renamed to their column names."""
+        fields = list(self.fields or ())
+        return pa.schema(map(pa.Field.with_name, fields, column_names([field.name for field in fields])))
