@@ -476,6 +476,11 @@ class Ownership(Generic[StateT]):
             runner.check_owner(_owner_of(self._format.last(runner.job, runner.client)))
             self._checked_offsets = offsets
 
+    def check_if_superseded(self) -> None:
+        """Like `check`, but without a request unless the last status update found that another run owns the job."""
+        if self._runner.publisher.is_superseded:
+            self.check()
+
     def load(self, log: StateLog[StateT]) -> StateT | None:
         """Load the checkpoint to resume from. The attempt must save the run's ID in its first commit."""
         self._topic_id = log.state_topic_id

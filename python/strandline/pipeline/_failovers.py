@@ -11,7 +11,8 @@ from strandline._jobs.topics import exists
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline._jobs.runner import BaseRunner
+    from strandline._base.clients import Connected
+    from strandline._jobs.reporter import Reporter
     from strandline.pipeline._writer import PipelineState
 
 # The input, checkpoint and `sl.state` topics may each have been replicated up to a different micro-batch.
@@ -20,21 +21,21 @@ _WRONG_STATE = (
 )
 
 
-def rewind(runner: BaseRunner[Any], state: PipelineState, *, has_state_rows: bool) -> None:
+def rewind(client: Connected, reporter: Reporter[Any], state: PipelineState, *, has_state_rows: bool) -> None:
     """Rewind the saved partitions of each input that has failed over since the checkpoint, and log a warning."""
     if "windows" not in state:
         return
 
     for name, saved_partitions in state["windows"]["lanes"].items():
         saved = state["inputs"][name]
-        if not exists(runner.client, saved["topic"]):
+        if not exists(client, saved["topic"]):
             continue
 
-        lineage = lineage_of_topic(runner.client, saved["topic"])
+        lineage = lineage_of_topic(client, saved["topic"])
         if not lineage.continues(saved["id"]) or not lineage.has_failed_over(saved["id"]):
             continue
 
-        runner.warn_of_failover(saved["topic"], _WRONG_STATE if has_state_rows else "")
+        reporter.warn_of_failover(saved["topic"], _WRONG_STATE if has_state_rows else "")
         for partition, saved_partition in saved_partitions.items():
             _rewind_partition(saved_partition, partial(lineage.rewound, saved["id"], int(partition)))
 

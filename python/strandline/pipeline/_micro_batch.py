@@ -41,10 +41,10 @@ if TYPE_CHECKING:
 
     from strandline._jobs.arrivals import Arrivals
     from strandline._jobs.topics import Ranges
+    from strandline.pipeline._context import PipelineContext
     from strandline.pipeline._idle import UpstreamStatus
     from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._read_ahead import Parts
-    from strandline.pipeline._runner import Runner
     from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
 LOG = logging.getLogger("strandline")
@@ -63,32 +63,32 @@ class QueryFailed(Exception):
 class MicroBatchLoop:
     """Runs one producer's micro-batches. Discarded after a failure, because it may be ahead of the checkpoint."""
 
-    def __init__(self, runner: Runner, writer: MicroBatchWriter, saved: PipelineState | None) -> None:
+    def __init__(self, context: PipelineContext, writer: MicroBatchWriter, saved: PipelineState | None) -> None:
         """Validate the checkpoint and the topics, and commit an initial checkpoint."""
-        self.runner = runner
+        self.context = context
         self.writer = writer
-        self.until = runner.until
-        spec = self.spec = runner.spec
+        self.until = context.until
+        spec = self.spec = context.spec
         may_have_lost_state = saved is None and not isinstance(spec.start, Committed)
-        self.outputs = OutputTopics(runner, writer, saved, recheck_interval=CHORES)
+        self.outputs = OutputTopics(context, writer, saved, recheck_interval=CHORES)
         saved = saved or {}
-        failovers.rewind(runner, saved, has_state_rows=bool(spec.states))
-        state = resumable_state(spec, runner.client, {**saved})
+        failovers.rewind(context.client, context.reporter, saved, has_state_rows=bool(spec.states))
+        state = resumable_state(spec, context.client, {**saved})
 
         inputs = state.get("inputs", {})
         self.readers = {
-            name: Reader(spec, name, runner.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
+            name: Reader(spec, name, context.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
         }
         self.tables = {name: KeptTable(self.readers[name]) for name in spec.tables}
         self.watermarks = watermark_readers(spec, self.readers)
 
-        self.windows = create_windows(spec, runner.query.wants_windows, state.get("windows"))
+        self.windows = create_windows(spec, context.query.wants_windows, state.get("windows"))
         self.state_store = StateStore(spec)
         self.merge = Merge(state.get("ranks", {}))
-        self.read_ahead = ReadAhead(spec, self.readers, self.merge, runner.pause)
+        self.read_ahead = ReadAhead(spec, self.readers, self.merge, context.pause)
         follows = self.until is None
         self.idle_tracker = None if spec.idle is None else IdleTracker(self.windows, spec.idle, follows=follows)
-        self.batching_check = BatchingCheck(runner.query, state.get("checked"), is_enabled=runner.checks_batching)
+        self.batching_check = BatchingCheck(context.query, state.get("checked"), is_enabled=context.checks_batching)
         self.key_forms: dict[str, str] = state.get("keys", {})
         # The start position, kept until the first query call. Until then, a restart may change the settings.
         self.origin: dict[str, Any] | None = state.get("origin")
@@ -104,7 +104,7 @@ class MicroBatchLoop:
         # The current wait reason, the last closed window, and the time at which either last changed.
         self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
         self.has_tried_query = False
-        self.committed_at = self.chores_at = self.topic_checked_at = runner.now()
+        self.committed_at = self.chores_at = self.topic_checked_at = context.now()
         self.published_wall: int | None = None
         self.pace = MicroBatchPace()
         # Whether the last micro-batch read all available records. Set only in a run without `until`.
@@ -121,25 +121,25 @@ class MicroBatchLoop:
         self._commit([], [])
 
     def _open_topics(self, saved: PipelineState) -> None:
-        topics.check_inputs(self.spec, self.runner.client, self.until)
+        topics.check_inputs(self.spec, self.context.client, self.until)
         self.outputs.open_all(saved)
 
         # Fail at startup if a table's topic is missing. Later, the error would be retried as transient.
         for name in self.spec.tables:
             self._table_ends(name)
-        topics.check_tables(self.spec, self.runner.client)
+        topics.check_tables(self.spec, self.context.client)
 
     def _open_partitions(self) -> None:
         """Position the partitions of a pipeline that has no checkpoint to resume from."""
-        client = self.runner.client
-        self.origin = self.origin or self.runner.origin or resolve_start(self.spec, client, self.spec.start)
+        client = self.context.client
+        self.origin = self.origin or self.context.run_state.origin or resolve_start(self.spec, client, self.spec.start)
         self.windows.start, ranges_by_input = first_ranges(self.spec, client, self.readers, self.origin)
         for name, ranges in ranges_by_input.items():
             for partition, (offset, _) in ranges.items():
                 self.windows.open(name, partition, offset)
 
     def _warn_of_lost_state(self) -> None:
-        if self.writer.has_offsets() and self.runner.group.is_own():
+        if self.writer.has_offsets() and self.context.group.is_own():
             message = f"pipeline {self.spec.name!r} has no state in {self.spec.state_topic}, but its group has offsets"
             effect = "it restarts from the configured start position and may write duplicate results"
             warnings.warn(f"{message}: {effect}", stacklevel=1)
@@ -151,7 +151,7 @@ class MicroBatchLoop:
         is_dormant = False
         while (seconds := self.take(is_dormant=is_dormant)) is not None:
             is_dormant = False
-            self.runner.pause(seconds)
+            self.context.pause(seconds)
             if self.has_caught_up and not seconds:
                 # Wake up on a timer if wall-clock time can close open windows, since no record signals that.
                 is_timed = self.idle_tracker is not None and self.idle_tracker.idle and self.windows.waiting
@@ -160,8 +160,7 @@ class MicroBatchLoop:
                 is_dormant = arrivals.poll_interval == MAX_POLL_INTERVAL
 
             self.writer.heartbeat()
-            if self.runner.publisher.is_superseded:
-                self.runner.ownership.check()
+            self.context.ownership.check_if_superseded()
 
     def _seen_ends(self) -> dict[tuple[str, int], int]:
         """Return the end offsets that the last micro-batch saw in the `rows` inputs and their watermark topics."""
@@ -173,17 +172,15 @@ class MicroBatchLoop:
 
         `is_dormant` means that many consecutive micro-batches were empty, so this one probably only tracks idle time.
         """
-        runner = self.runner
+        context = self.context
         buffers = self.windows.buffers
-        started_at = runner.now()
+        started_at = context.now()
         self.has_caught_up = False
 
         self.unchanged = self._unchanged_inputs() if is_dormant else {}
         ends = self._ends()
-        if self.until is not None and runner.targets is None:
-            runner.targets = dict(ends)
-        targets = ends if runner.targets is None else {key: runner.targets.get(key, 0) for key in ends}
-        are_chores_due = runner.now() > self.chores_at + CHORES
+        targets = self._target_offsets(ends)
+        are_chores_due = context.now() > self.chores_at + CHORES
         readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, are_chores_due)
 
         was_recovering = self.windows.is_recovering
@@ -199,11 +196,11 @@ class MicroBatchLoop:
             self._do_chores(started_at, is_dormant=is_dormant)
 
         lag = sum(max(0, end - max(buffers[key].next, buffers[key].checked)) for key, end in ends.items())
-        runner.report(lag=lag, waits_for=self._wait_reason(ends))
+        context.reporter.report(lag=lag, waits_for=self._wait_reason(ends))
         if not was_recovering:
-            runner.note_success()
+            context.reporter.note_success()
         if ranges or has_moved:
-            self.pace.note_micro_batch(started_at, runner.now())
+            self.pace.note_micro_batch(started_at, context.now())
 
         if any(buffers[key].next < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
@@ -212,11 +209,21 @@ class MicroBatchLoop:
         if self.until is None:
             self._keep_publishing()
             self.has_caught_up = True
-            return self.pace.rest(runner.now())
+            return self.pace.rest(context.now())
         if self.until == "end" or not self._awaits_idle_timeout(has_moved):
             self._finish()
             return None
         return POLL
+
+    def _target_offsets(self, ends: dict[PartitionId, int]) -> dict[PartitionId, int]:
+        """Return the offsets to read up to. A run with `until` stops at the first `ends` that it saw."""
+        if self.until is None:
+            return ends
+
+        run_state = self.context.run_state
+        if run_state.stop_offsets is None:
+            run_state.stop_offsets = dict(ends)
+        return {key: run_state.stop_offsets.get(key, 0) for key in ends}
 
     def _do_chores(self, started_at: float, *, is_dormant: bool) -> None:
         """Do the periodic work of the micro-batch that started at the time `started_at`."""
@@ -228,7 +235,7 @@ class MicroBatchLoop:
         is_check_due = not is_dormant or next_chores_at >= self.topic_checked_at + MAX_POLL_INTERVAL
         if is_check_due and self.topic_checked_at <= started_at:
             self._check_state_topic()
-        self.chores_at = self.runner.now()
+        self.chores_at = self.context.now()
 
     def _wait_reason(self, ends: dict[PartitionId, int]) -> str | None:
         """Return the reason why windows remain open, and log it once the pipeline has stalled for a while."""
@@ -241,14 +248,14 @@ class MicroBatchLoop:
 
         situation = (wait.reason if wait else None, windows.closed or NEVER)
         if self.stall[:2] != situation:
-            self.stall = (*situation, self.runner.now())
-        elif wait and wait.is_obstacle and self.until is None and self.runner.now() >= self.stall[2] + STALL_SECONDS:
-            self.runner.log_once(wait.reason, f"waits for {wait.reason}")
+            self.stall = (*situation, self.context.now())
+        elif wait and wait.is_obstacle and self.until is None and self.context.now() >= self.stall[2] + STALL_SECONDS:
+            self.context.reporter.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
 
     def _check_state_topic(self) -> None:
-        self.runner.ownership.check_topic()
-        self.topic_checked_at = self.runner.now()
+        self.context.ownership.check_topic()
+        self.topic_checked_at = self.context.now()
 
     def _unchanged_inputs(self) -> dict[str, Ranges]:
         """Return the offsets of the inputs whose high watermarks equal their last known committed ends.
@@ -352,10 +359,10 @@ class MicroBatchLoop:
         has_advanced = self._progress() != earlier_progress
 
         # Wall-clock time advances session frontiers continuously, so throttle the commits when there are no new rows.
-        if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
+        if ranges or spec.sessions is None or self.until or self.context.now() >= self.committed_at + CHORES:
             self._close(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
         if was_recovering:
-            self.runner.report(waiting=windows.waiting)
+            self.context.reporter.report(waiting=windows.waiting)
         if ranges:
             self._check_memory()
         return has_advanced
@@ -448,7 +455,7 @@ class MicroBatchLoop:
 
         if self.idle_tracker is not None:
             immediately_idle = self._immediately_idle(drained, has_backlog)
-            self.idle_tracker.observe(self.runner.now(), drained, self.upstream_status, immediately_idle)
+            self.idle_tracker.observe(self.context.now(), drained, self.upstream_status, immediately_idle)
         for upstream in upstreams.values():
             upstream.is_fresh &= has_backlog or self.until is not None
 
@@ -480,7 +487,7 @@ class MicroBatchLoop:
         tables = {name: table.update(self._table_ends(name)) for name, table in self.tables.items()}
 
         def run(piece: Call, state: dict[str, pa.Table]) -> dict[str, pa.Table]:
-            return self.runner.query(piece, empty, tables | state)
+            return self.context.query(piece, empty, tables | state)
 
         def run_checked(state: dict[str, pa.Table]) -> dict[str, pa.Table]:
             piece_results = run(call, state)
@@ -504,7 +511,7 @@ class MicroBatchLoop:
 
     def _try_query(self) -> None:
         """Run the SQL on empty inputs to report errors early, because the first window may not close for a day."""
-        query = self.runner.query
+        query = self.context.query
         if self.has_tried_query or self.spec.sql is None or query.has_side_effects:
             return
         if not all(self.readers[name].schema.has_columns for name in self.spec.rows):
@@ -563,7 +570,7 @@ class MicroBatchLoop:
             name, partition = awaited[0]
             source = f"{self.spec.rows[name].topic}-{partition}"
             message = f"is waiting {tracker.timeout:g} s (idle=) for rows from {source}, which keeps windows open"
-            self.runner.log_once("silent", message)
+            self.context.reporter.log_once("silent", message)
         return bool(awaited) or has_moved
 
     def _quiet_time(self) -> int | None:
@@ -576,7 +583,7 @@ class MicroBatchLoop:
         """Publish a watermark once per `idle` interval while idle, so downstream pipelines can close their windows."""
         if self.idle_tracker is None or not self.outputs.marks:
             return
-        is_due = self.runner.now() >= self.committed_at + max(CHORES, self.idle_tracker.timeout)
+        is_due = self.context.now() >= self.committed_at + max(CHORES, self.idle_tracker.timeout)
         is_new = self.idle_tracker.wall != self.published_wall or self.idle_tracker.wall == NEVER
         if is_due and is_new and self._quiet_time() is not None:
             self._commit([], [])
@@ -589,7 +596,7 @@ class MicroBatchLoop:
             for key in windows.buffers:
                 windows.move([key], closing_clocks[key[0]])
             self._close([], self._progress() != earlier_progress, self._failure_note({}))
-            self.runner.report(waits_for=None)
+            self.context.reporter.report(waits_for=None)
         elif any(mark.quiet != self._quiet_time() for mark in self.outputs.marks.values()):
             self._commit([], [])
 
@@ -609,7 +616,7 @@ class MicroBatchLoop:
         for mark in marks.values():
             mark.time = self.windows.watermark
             mark.quiet = quiet
-        self.committed_at = self.runner.now()
+        self.committed_at = self.context.now()
         self.published_wall = self.idle_tracker.wall if self.idle_tracker else None
 
         self._check_state_topic()
@@ -619,7 +626,7 @@ class MicroBatchLoop:
 
     def _checkpoint(self) -> PipelineState:
         return {
-            "run": self.runner.id,
+            "run": self.context.run_id,
             "settings": self.spec.settings(),
             "times": self.spec.times(),
             "inputs": {name: reader.state() for name, reader in self.readers.items()},
@@ -641,13 +648,13 @@ class MicroBatchLoop:
         return offsets
 
     def _report_commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
-        runner = self.runner
+        reporter = self.context.reporter
         windows = self.windows
         if results:
-            runner.newest = newest_rows(results[-1][1])
+            reporter.newest = newest_rows(results[-1][1])
 
-        status = runner.status
-        runner.report(
+        status = reporter.status
+        reporter.report(
             read=status.read + windows.read,
             used=status.used + windows.used,
             written=status.written + sum(table.num_rows for _, table in results),
@@ -670,4 +677,4 @@ class MicroBatchLoop:
             message += f": rejected records are written to {self.spec.rejected_topic}"
             if kind.startswith(LATE) and name in self.watermarks:
                 message += self.watermarks[name].upstream.cause_of_late_rows()
-            self.runner.log_once(f"{name} {kind}", message)
+            self.context.reporter.log_once(f"{name} {kind}", message)

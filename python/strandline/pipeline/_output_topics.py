@@ -12,7 +12,7 @@ from strandline.pipeline._watermarks import WatermarkRecord
 from strandline.scan import Committed
 
 if TYPE_CHECKING:
-    from strandline.pipeline._runner import Runner
+    from strandline.pipeline._context import PipelineContext
     from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
 LOG = logging.getLogger("strandline")
@@ -22,10 +22,15 @@ class OutputTopics:
     """The output topics of one producer, and their watermarks."""
 
     def __init__(
-        self, runner: Runner, writer: MicroBatchWriter, saved: PipelineState | None, *, recheck_interval: float
+        self,
+        context: PipelineContext,
+        writer: MicroBatchWriter,
+        saved: PipelineState | None,
+        *,
+        recheck_interval: float,
     ) -> None:
         """Start without topics. An open topic is checked at most once per `recheck_interval` seconds."""
-        self._runner = runner
+        self._context = context
         self._writer = writer
         self._recheck_interval = recheck_interval
         # The watermark record of each open topic, or `None` if its watermark topic is unusable.
@@ -33,7 +38,7 @@ class OutputTopics:
         self._checked_at: dict[str, float] = {}
 
         # A first run that reads existing records may duplicate output that is already in the output topics.
-        start = runner.spec.start
+        start = context.spec.start
         is_from_latest = isinstance(start, str) and start == "latest"
         self._may_duplicate = saved is None and not is_from_latest and not isinstance(start, Committed)
         self._is_resumed = saved is not None and "windows" in saved and saved.get("origin") is None
@@ -45,7 +50,7 @@ class OutputTopics:
 
     def open_all(self, saved: PipelineState) -> None:
         """Open the declared outputs, and those in the checkpoint that the query may still write."""
-        spec = self._runner.spec
+        spec = self._context.spec
         saved_marks = {topic: WatermarkRecord(**fields) for topic, fields in saved.get("outputs", {}).items()}
         named = spec.named_outputs()
         for topic in named:
@@ -55,7 +60,7 @@ class OutputTopics:
             if topic in named:
                 continue
             # A query function can write to topics that are not declared, so reopen those. Retire any others.
-            if spec.sql is None and exists(self._runner.client, topic):
+            if spec.sql is None and exists(self._context.client, topic):
                 self.open(topic, mark)
             else:
                 self._writer.retire(topic)
@@ -65,29 +70,29 @@ class OutputTopics:
 
     def open(self, topic: str, saved: WatermarkRecord | None = None) -> WatermarkRecord | None:
         """Prepare to write to a topic, and return its watermark record, if it has one."""
-        runner = self._runner
+        context = self._context
         if topic not in self._opened:
             self._open_new(topic, saved)
-            self._checked_at[topic] = runner.now()
-        elif runner.now() >= self._checked_at[topic] + self._recheck_interval:
+            self._checked_at[topic] = context.now()
+        elif context.now() >= self._checked_at[topic] + self._recheck_interval:
             self._writer.recheck(topic)
-            self._checked_at[topic] = runner.now()
+            self._checked_at[topic] = context.now()
 
         if topic in self._writer.recreated:
             self._writer.recreated.remove(topic)
             advice = "if no other producer writes to the outputs, call reset(clear=True) to rebuild them"
             effect = f"The recreated topic receives only new results: {advice}"
-            LOG.warning("%s found that its output topic %s was deleted. %s", runner.title, topic, effect)
+            LOG.warning("%s found that its output topic %s was deleted. %s", context.reporter.title, topic, effect)
         return self._opened[topic]
 
     def _open_new(self, topic: str, saved: WatermarkRecord | None) -> None:
-        runner = self._runner
+        context = self._context
         mark = self._opened[topic] = topics.open_output(self._writer, topic, saved)
-        runner.outputs = list(self._opened)
+        context.run_state.output_topics = list(self._opened)
 
         is_unused = mark is not None and not any(mark.ends)
-        if self._may_duplicate and not is_unused and topics.has_records(runner.client, topic):
+        if self._may_duplicate and not is_unused and topics.has_records(context.client, topic):
             problem = f"has no checkpoint, and appends to topic {topic}, which already contains records"
-            runner.log_once(f"existing {topic}", f"{problem}. {AFTER_RENAME}")
+            context.reporter.log_once(f"existing {topic}", f"{problem}. {AFTER_RENAME}")
         if not self._is_resumed:
             self._writer.recreated.discard(topic)

@@ -15,6 +15,7 @@ from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
 from strandline._jobs.topics import exists, unread_records
 from strandline._sql.missing_inputs import first_missing
+from strandline.pipeline._context import PipelineContext, RunState
 from strandline.pipeline._micro_batch import MicroBatchLoop, QueryFailed
 from strandline.pipeline._starts import latest
 from strandline.pipeline._writer import FORMAT, MicroBatchWriter
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
 
     from strandline._base.clients import Connected
     from strandline._jobs.watchdog import Obstacle
-    from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._query import Query
     from strandline.pipeline._specs import Spec
 
@@ -61,21 +61,26 @@ class Runner(BaseRunner[PipelineStatus]):
         if callable(spec.query):
             self.watchdog.descriptions["its query"] = "its Python function"
         self.spec = spec
-        self.query = query
-        self.now = now
-        self.checks_batching = checks_batching
-
-        # The start position, if it was resolved before all input topics existed.
-        self.origin: dict[str, Any] | None = None
-        # The offsets at which a run with `until` ends.
-        self.targets: dict[PartitionId, int] | None = None
-        # The output topics, including those discovered from a query function's results.
-        self.outputs = spec.named_outputs()
+        self._run_state = RunState(output_topics=spec.named_outputs())
         self._awaits_inputs = until is None
 
         advice = f"call reset(start=strandline.committed({spec.name!r})) to resume after the rows already read"
         self.ownership = Ownership(
             self, FORMAT, f", so the next run would start over: {advice} (open windows are lost)"
+        )
+        self._context = PipelineContext(
+            spec=spec,
+            query=query,
+            until=until,
+            checks_batching=checks_batching,
+            run_id=self.id,
+            run_state=self._run_state,
+            client=client,
+            group=self.group,
+            ownership=self.ownership,
+            reporter=self,
+            now=now,
+            pause=self.pause,
         )
 
     def describe(self) -> Description:
@@ -92,7 +97,7 @@ class Runner(BaseRunner[PipelineStatus]):
 
         return Description(
             inputs=sorted({*whole_topics, *partitions}),
-            outputs=self.outputs,
+            outputs=self._run_state.output_topics,
             query=_text_of(spec.query),
             partitions={topic: numbers for topic, numbers in partitions.items() if topic not in whole_topics},
             rejected=spec.rejected_topic if spec.may_reject or self.status.rejected else None,
@@ -106,7 +111,7 @@ class Runner(BaseRunner[PipelineStatus]):
 
     def begin(self, writer: MicroBatchWriter) -> MicroBatchLoop:
         """Load the checkpoint using a new writer, and create the micro-batch loop, which commits immediately."""
-        loop = MicroBatchLoop(self, writer, self.ownership.load(writer))
+        loop = MicroBatchLoop(self._context, writer, self.ownership.load(writer))
         self.note_id_saved()
         return loop
 
@@ -121,7 +126,7 @@ class Runner(BaseRunner[PipelineStatus]):
         missing = [topic for topic in needed if not exists(self.client, topic)]
 
         if missing and isinstance(spec.start, str) and spec.start == "latest":
-            self.origin = latest(spec, self.client, missing)
+            self._run_state.origin = latest(spec, self.client, missing)
         self.await_topics(missing)
 
     def saved_status(self) -> PipelineStatus:
