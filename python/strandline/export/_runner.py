@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -12,9 +11,8 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.arrivals import Arrivals
-from strandline._jobs.cursor import InputCursor, from_saved, to_saved
+from strandline._jobs.cursor import from_saved
 from strandline._jobs.description import Description
-from strandline._jobs.log import Ownership
 from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import LOG, BaseRunner
 from strandline._jobs.status import JobStatus
@@ -23,6 +21,7 @@ from strandline._sql.missing_inputs import first_missing
 from strandline._sql.table_source import TableSource
 from strandline._sql.table_version import SourceChanged
 from strandline._sql.tables import NotReady
+from strandline.export._context import ExportContext
 from strandline.export._files import files_of
 from strandline.export._specs import FORMAT, layout_of
 from strandline.export._target import Overtaken, UnclassifiedFailure
@@ -32,15 +31,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from strandline._base.clients import Connected
-    from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.log import StateLog
     from strandline._jobs.watchdog import Obstacle
     from strandline.export._specs import ExportSpec, ExportState
-    from strandline.export._target import Startup, Target
 
-# Polling intervals in seconds while waiting for `every`: first for `catch_up`, then for backlog size and takeovers.
-_TICK = 0.1
-_HOUSEKEEPING_INTERVAL = 1.0
+# How long startup pauses before it retries an unresponsive store, in seconds.
+_STARTUP_RETRY_DELAY = 0.1
 # How many times in a row an `UnclassifiedFailure` is retried.
 _RETRIES = 2
 # How long the object store client retries a request, and how long startup waits for an unresponsive store.
@@ -57,14 +53,9 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Create the runner without sending a request."""
         super().__init__(spec.name, client, until, JobStatus(), start=spec.start)
         self.spec = spec
-        self.ownership = Ownership(self, FORMAT, ", which records what it has written")
-        # The offsets at which a run with `until` ends.
-        self.goal: dict[int, int] | None = None
-        self._start = spec.start
+        self._context = ExportContext(spec, self)
         self._input_topic = spec.topic
         self._table: TableSource | None = None
-        self._unclassified_failures = 0
-        self._housekeeping_at = 0.0
 
     def describe(self) -> Description:
         """Return the description shown in the job's status."""
@@ -78,17 +69,6 @@ class ExportRunner(BaseRunner[JobStatus]):
             secrets=list(spec.storage_options.values()),
         )
 
-    def new_target(self, target_format: str | None = None) -> Target:
-        """Open the target of a topic export, importing only the library that its format needs."""
-        if (target_format or self.spec.format) == "delta":
-            from strandline.export._delta import DeltaTarget
-
-            return DeltaTarget(self.spec, self)
-
-        from strandline.export._parquet import ParquetTarget
-
-        return ParquetTarget(self.spec, self)
-
     def missing_input(self) -> Obstacle | None:
         """Return an input that its upstream job does not provide, if there is one."""
         return first_missing(self.client, [table_source.parse(self.spec.topic)], are_tables=self._table is not None)
@@ -98,16 +78,6 @@ class ExportRunner(BaseRunner[JobStatus]):
         super().await_inputs(pause)
         if self._table is not None:
             self._table.await_written(pause)
-
-    def new_cursor(self, saved_id: str | None = None) -> InputCursor:
-        """Return a cursor on the source topic."""
-
-        def error_for(discontinuity: Discontinuity) -> Exception:
-            advice = discontinuity.advice(self.new_target().rebuild_advice())
-            return self.job.error(f"{self.title} cannot continue, because {discontinuity.problem}: {advice}")
-
-        spec = self.spec
-        return InputCursor(self.job, self.client, spec.topic, error_for, partitions=spec.partitions, saved_id=saved_id)
 
     def _table_source(self) -> TableSource:
         spec = self.spec
@@ -135,8 +105,8 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Return whether the error may be transient. Each attempt reopens the target."""
         cause = error.__cause__
         if isinstance(cause, UnclassifiedFailure):
-            self._unclassified_failures += 1
-            return self._unclassified_failures <= _RETRIES
+            self._context.unclassified_failures += 1
+            return self._context.unclassified_failures <= _RETRIES
         if isinstance(error, errors.JobError) and self.spec.is_in_cloud and isinstance(cause, OSError):
             return not isinstance(cause, PermissionError | FileNotFoundError)
         # The next attempt reports any records that retention has deleted in the meantime.
@@ -144,38 +114,10 @@ class ExportRunner(BaseRunner[JobStatus]):
             return True
         return super().is_retriable(error)
 
-    def note_written(self) -> None:
-        """Record that a micro-batch was written to the target."""
-        self._unclassified_failures = 0
-        self.note_success()
-
-    def idle(self, log: StateLog[ExportState]) -> None:
-        """Report that there is nothing to write, and stop if another run has taken over."""
-        self.note_success()
-        self._do_housekeeping(log)
-
-    def _do_housekeeping(self, log: StateLog[ExportState]) -> bool:
-        """Check for a takeover and send a heartbeat if they are due, and return whether they were."""
-        if monotonic() < self._housekeeping_at:
-            return False
-
-        self.ownership.check()
-        log.heartbeat()
-        self._housekeeping_at = monotonic() + _HOUSEKEEPING_INTERVAL
-        return True
-
-    def await_interval(self, log: StateLog[ExportState], is_full: Callable[[], bool] = bool) -> None:
-        """Wait for `every`, unless the micro-batch is full or `catch_up` is waiting."""
-        due = monotonic() + self.spec.every
-        while (remaining := due - monotonic()) > 0 and not self.is_catching_up:
-            if self._do_housekeeping(log) and is_full():
-                return
-            self.pause_while_idle(min(_TICK, remaining))
-
     def _check_target(self) -> None:
         with self._explained():
             if self.spec.format == "delta":
-                self.new_target()
+                self._context.new_target()
             else:
                 files_of(self.spec).names()
 
@@ -191,7 +133,7 @@ class ExportRunner(BaseRunner[JobStatus]):
                 if not is_unreachable or not request_deadline <= monotonic() < deadline:
                     raise
                 LOG.warning("%s is waiting for its target's storage: %s", self.title, error)
-                self.pause(_TICK)
+                self.pause(_STARTUP_RETRY_DELAY)
             else:
                 return
 
@@ -204,9 +146,9 @@ class ExportRunner(BaseRunner[JobStatus]):
         except errors.UnknownTopicOrPartitionError:
             if self.until is not None:
                 raise
-            if isinstance(self._start, str) and self._start == "latest":
+            if isinstance(self._context.start_position, str) and self._context.start_position == "latest":
                 # If the topic is created later, all of its records are new.
-                self._start = "earliest"
+                self._context.start_position = "earliest"
             is_table = table_source.await_source(self, self.spec.topic)
 
         if is_table:
@@ -219,39 +161,15 @@ class ExportRunner(BaseRunner[JobStatus]):
 
         with (
             self._explained(),
-            self.ownership.new_log([self._input_topic]) as log,
+            self._context.ownership.new_log([self._input_topic]) as log,
             closing(Arrivals(self.client, self.pause, on_idle=self.note_progress)) as arrivals,
         ):
             if self._table is None:
-                TopicMicroBatchLoop(self, log).run(arrivals)
+                TopicMicroBatchLoop(self._context, log).run(arrivals)
             else:
                 from strandline.export._table_micro_batch import TableMicroBatchLoop
 
-                TableMicroBatchLoop(self, log, self._table).run(arrivals)
-
-    def state_to_resume(self, saved: ExportState | None) -> tuple[ExportState, Startup]:
-        """Return the checkpoint that a topic export starts from, and the kind of startup."""
-        if saved is not None and "offsets" in saved and saved["settings"]["topic"] == self.spec.topic:
-            return saved, "position" if saved.get("is_reset") else "checkpoint"
-
-        was_reset = saved is not None and "run" not in saved
-        return self._first_state(self._start), "reset" if was_reset else "new"
-
-    def _first_state(self, start: Any) -> ExportState:
-        cursor = self.new_cursor()
-        first = to_saved(cursor.offsets_at(start))
-        return {
-            "settings": self.spec.settings(),
-            "target": self.spec.target,
-            "id": cursor.lineage.saved_id,
-            "first": first,
-            "offsets": dict(first),
-            "step": 0,
-            "unfinished": None,
-            "fields": None,
-            "value_format": None,
-            "unread_since": time.time(),
-        }
+                TableMicroBatchLoop(self._context, log, self._table).run(arrivals)
 
     def saved_status(self) -> JobStatus:
         """Return a status with the number of records that have not been exported yet."""
@@ -273,19 +191,19 @@ class ExportRunner(BaseRunner[JobStatus]):
         return JobStatus(lag=version.lag(bookmark_of(DeltaStore(self.spec), version)))
 
     def _topic_status(self) -> JobStatus:
-        state, startup = self.state_to_resume(FORMAT.last(self.job, self.client))
+        state, startup = self._context.state_to_resume(FORMAT.last(self.job, self.client))
         lineage = lineage_of_topic(self.client, self.spec.topic)
         waits_for = None
         if not lineage.continues(state["id"]):
             waits_for = lineage.remedy(self.spec.topic)
-            state = self._first_state(self._start)
+            state = self._context.first_state(self._context.start_position)
 
-        cursor = self.new_cursor(state["id"])
+        cursor = self._context.new_cursor(state["id"])
         log = cursor.log()
         if startup == "position":
             positions = from_saved(state["first"])
         else:
-            positions = self.new_target().positions(state, lineage, list(log.ranges))
+            positions = self._context.new_target().positions(state, lineage, list(log.ranges))
 
         lag = topics.unread_records(log, cursor.rewound(positions))
         return JobStatus(lag=lag)._with(waits_for=waits_for)
@@ -297,7 +215,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             is_table = table_source.is_table(self.client, self.spec.topic)
         if is_table and start is not None:
             table_source.reject_options(self, self.spec.topic, ["start"])
-        restart = None if start is None else self._first_state(start)
+        restart = None if start is None else self._context.first_state(start)
 
         with self._explained():
             # This rejects the state of another kind of job.
@@ -306,7 +224,7 @@ class ExportRunner(BaseRunner[JobStatus]):
                 self._check_clearable(saved)
 
             input_topics = [self.spec.topic] if is_table is False else []
-            with self.ownership.new_log(input_topics) as log:
+            with self._context.ownership.new_log(input_topics) as log:
                 self._replace_checkpoint(log, restart, clear=clear, has_topic=is_table is False)
 
     def _replace_checkpoint(
@@ -342,6 +260,6 @@ class ExportRunner(BaseRunner[JobStatus]):
     def _clear(self, *, has_topic: bool) -> None:
         if has_topic:
             partitions = list(topics.ends(self.client.topic(self.spec.topic)))
-            self.new_target().clear(lineage_of_topic(self.client, self.spec.topic), partitions)
+            self._context.new_target().clear(lineage_of_topic(self.client, self.spec.topic), partitions)
         else:
-            self.new_target().clear(None, [])
+            self._context.new_target().clear(None, [])

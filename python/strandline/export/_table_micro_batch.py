@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from strandline._jobs.log import StateLog
     from strandline._sql.table_source import TableSource
     from strandline._sql.table_version import TableVersion
+    from strandline.export._context import ExportContext
     from strandline.export._delta_store import Marks
-    from strandline.export._runner import ExportRunner
     from strandline.export._specs import ExportSpec, ExportState
 
 
@@ -50,18 +50,18 @@ def check_written(spec: ExportSpec, store: DeltaStore, version: TableVersion | N
 class TableMicroBatchLoop:
     """The micro-batch loop for one attempt."""
 
-    def __init__(self, runner: ExportRunner, log: StateLog[ExportState], source: TableSource) -> None:
+    def __init__(self, context: ExportContext, log: StateLog[ExportState], source: TableSource) -> None:
         """Load the checkpoint, and open the Delta table."""
-        self._runner = runner
-        self._spec = runner.spec
+        self._context = context
+        self._spec = context.spec
         self._log = log
         self._source = source
-        self._state = runner.ownership.load(log) or {}
+        self._state = context.ownership.load(log) or {}
         self._store = DeltaStore(self._spec)
 
     def run(self, arrivals: Arrivals) -> None:
         """Replicate the table immediately, and then after each change, until the run stops."""
-        runner = self._runner
+        context = self._context
         version = self._source.await_current()
         self._verify(version)
         self._warn_of_new_source()
@@ -69,17 +69,17 @@ class TableMicroBatchLoop:
         bookmark = bookmark_of(self._store, version)
         self._commit(version, dict.fromkeys(version.ends, 0) if bookmark is None else bookmark.offsets)
         self._log.settle_all()
-        runner.note_id_saved()
-        runner.note_begun()
+        context.reporter.note_id_saved()
+        context.reporter.note_begun()
 
         with closing(Converter()) as converter:
             while True:
                 self._replicate(version, TableRows(self._spec, version, converter))
                 self._state = {"settings": self._spec.settings(), "target": self._spec.target, "is_table": True}
                 self._commit(version, version.ends)
-                runner.note_written()
+                context.note_written()
                 self._source.note_written(version)
-                if runner.until is not None:
+                if context.until is not None:
                     self._log.settle_all()
                     return
                 version = self._await_change(version, arrivals)
@@ -92,21 +92,21 @@ class TableMicroBatchLoop:
         previous = self._state["settings"]["topic"]
         if previous != spec.topic and self._store.has_rows:
             change = f"previously replicated {previous}, and is replacing those rows with {spec.topic}"
-            self._runner.log_once("new source", change)
+            self._context.reporter.log_once("new source", change)
 
     def _commit(self, version: TableVersion, offsets: dict[int, int]) -> None:
-        self._state["run"] = self._runner.id
-        self._runner.ownership.check_topic()
+        self._state["run"] = self._context.run_id
+        self._context.ownership.check_topic()
         positions = {(version.table.topic, partition): offset for partition, offset in offsets.items()}
         self._log.commit(self._state, positions)
 
     def _await_change(self, written: TableVersion, arrivals: Arrivals) -> TableVersion:
         """Return the current version once a change has waited for `every`."""
-        runner = self._runner
+        context = self._context
         while self._source.await_current().is_same(written):
-            runner.idle(self._log)
+            context.idle(self._log)
             arrivals.wait(self._source.seen_ends)
-        runner.await_interval(self._log)
+        context.await_interval(self._log)
         return self._source.await_current()
 
     def _verify(self, version: TableVersion) -> None:
@@ -116,7 +116,7 @@ class TableMicroBatchLoop:
         lineage = version.cursor.lineage
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
         if store.failovers(lineage) < len(lineage.failovers):
-            self._runner.warn_of_failover(version.table.topic)
+            self._context.reporter.warn_of_failover(version.table.topic)
 
         check_written(spec, store, version)
         if store.mark("contents") == Contents.TABLE or not store.has_rows:
@@ -145,31 +145,33 @@ class TableMicroBatchLoop:
             return
 
         store.merge(changed_rows, version.key, marks)
-        self._runner.newest = newest_rows(visible(changed_rows))
-        self._runner.count(read=changes.record_count, written=changed_rows.num_rows)
+        self._context.reporter.newest = newest_rows(visible(changed_rows))
+        self._context.reporter.count(read=changes.record_count, written=changed_rows.num_rows)
 
     def _trusted_bookmark(self, version: TableVersion, rows: TableRows) -> Bookmark | None:
         """Return the table's bookmark, unless its rows, columns or partitioning differ from what the export writes."""
         store = self._store
         bookmark = bookmark_of(store, version)
         if (change := store.foreign_change(ignore_exports=False)) is not None:
-            LOG.warning("%s is taking a new snapshot of %s, because %s", self._runner.title, version.name, change)
+            LOG.warning(
+                "%s is taking a new snapshot of %s, because %s", self._context.reporter.title, version.name, change
+            )
             return None
         if set(store.schema) != set(rows.schema) or store.partition_columns != self._spec.partition_columns:
             return None
         return bookmark
 
     def _write_snapshot(self, version: TableVersion, rows: TableRows, marks: Marks) -> None:
-        runner = self._runner
+        context = self._context
         records = version.snapshot()
         count = records.count()
-        LOG.info("%s writes a snapshot of %s (%d rows)", runner.title, version.name, count)
+        LOG.info("%s writes a snapshot of %s (%d rows)", context.reporter.title, version.name, count)
 
         def batches() -> Iterator[pa.RecordBatch]:
             for batch in rows.batches(records):
-                runner.pause(0)
-                runner.newest = newest_rows(pa.Table.from_batches([batch]))
+                context.pause(0)
+                context.reporter.newest = newest_rows(pa.Table.from_batches([batch]))
                 yield batch
 
         self._store.replace(rows.schema, batches(), marks, is_keyed=True)
-        runner.count(read=count, written=count)
+        context.reporter.count(read=count, written=count)

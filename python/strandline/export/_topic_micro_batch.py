@@ -13,7 +13,7 @@ from strandline._jobs import topics
 from strandline._jobs.cursor import from_saved, to_saved
 from strandline._jobs.display import newest_rows
 from strandline.export import _columns as columns, _deletions as deletions, _partitioning as partitioning
-from strandline.export._reader import MICRO_BATCH_BYTES, NULL_KEY, Reader
+from strandline.export._reader import MICRO_BATCH_BYTES, NULL_KEY
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER, OFFSET, PARTITION, layout_of
 from strandline.export._superseded import Superseded
 from strandline.export._target import RELOCATE, visible
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from strandline._jobs.log import StateLog
     from strandline._jobs.topics import Ranges
     from strandline._strandline import NativeScan
+    from strandline.export._context import ExportContext
     from strandline.export._reader import MicroBatch
-    from strandline.export._runner import ExportRunner
     from strandline.export._specs import ExportState
 
 # How often to check whether a restarted broker has made all committed records visible, in seconds.
@@ -34,31 +34,31 @@ _POLL = 0.1
 class TopicMicroBatchLoop:
     """The micro-batch loop for one attempt."""
 
-    def __init__(self, runner: ExportRunner, log: StateLog[ExportState]) -> None:
+    def __init__(self, context: ExportContext, log: StateLog[ExportState]) -> None:
         """Verify the checkpoint and the target, and save the run ID."""
-        self._runner = runner
-        self._spec = runner.spec
+        self._context = context
+        self._spec = context.spec
         self._log = log
         self._superseded: Superseded | None = None
 
-        saved = runner.ownership.load(log)
+        saved = context.ownership.load(log)
         self._check_settings(saved or {})
-        self._state, startup = runner.state_to_resume(saved)
-        self._cursor = runner.new_cursor(self._state["id"])
+        self._state, startup = context.state_to_resume(saved)
+        self._cursor = context.new_cursor(self._state["id"])
         if self._cursor.has_failed_over:
-            runner.warn_of_failover(self._spec.topic)
+            context.reporter.warn_of_failover(self._spec.topic)
 
-        self._target = runner.new_target()
+        self._target = context.new_target()
         self._target.resume(self._state, self._cursor, startup)
         self._adopt_state()
 
-        self._reader = Reader(self._spec, runner, self._state["value_format"])
+        self._reader = context.new_reader(self._state["value_format"])
         if self._spec.key:
             self._plan_backfill()
 
         self._commit()
         log.settle_all()
-        runner.note_id_saved()
+        context.reporter.note_id_saved()
 
     def _check_settings(self, saved: ExportState) -> None:
         """Reject changed settings while the target contains the export's rows."""
@@ -79,13 +79,13 @@ class TopicMicroBatchLoop:
         if previous.get("format") != self._spec.format:
             # Clearing the target in one format would leave the files of the other.
             return RELOCATE
-        return self._runner.new_target().relocation_advice()
+        return self._context.new_target().relocation_advice()
 
     def _target_has_rows(self, layout: dict[str, Any]) -> bool:
         """Return whether the target contains rows that were exported with this layout, possibly before a reset."""
         if layout["target"] != self._spec.target:
             return False
-        return self._runner.new_target(layout["format"]).has_exported_rows(self._runner.new_cursor())
+        return self._context.new_target(layout["format"]).has_exported_rows(self._context.new_cursor())
 
     def _adopt_state(self) -> None:
         """Update the checkpoint for this run, this topic and this target."""
@@ -94,7 +94,7 @@ class TopicMicroBatchLoop:
             return to_saved(self._cursor.rewound(from_saved(offsets)))
 
         state = self._state
-        state["run"] = self._runner.id
+        state["run"] = self._context.run_id
         state["settings"] = self._spec.settings()
         state["target"] = self._spec.target
         state["id"] = self._cursor.lineage.saved_id
@@ -126,7 +126,7 @@ class TopicMicroBatchLoop:
         if known and added and cursor.positions != first:
             restart = self._backfill_start(log._ranges, first)
             action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added)}"
-            self._runner.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
+            self._context.reporter.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
             state["backfill"] = dict(state["offsets"])
             cursor.positions = restart
             # Crash: `declared` is saved only after the table's offsets have moved, so a restart plans this again.
@@ -147,25 +147,25 @@ class TopicMicroBatchLoop:
         """Commit the checkpoint, including the offsets up to which the target is complete."""
         positions = self._cursor.positions
         self._state["finished"] = to_saved(positions)
-        self._runner.ownership.check_topic()
+        self._context.ownership.check_topic()
         self._log.commit(self._state, {(self._spec.topic, index): offset for index, offset in positions.items()})
 
     def run(self, arrivals: Arrivals) -> None:
         """Write micro-batches until the run is stopped, or has reached `until`."""
-        runner = self._runner
+        context = self._context
         self._unread()
-        runner.note_begun()
+        context.reporter.note_begun()
 
         if self._state["unfinished"] is not None:
             self._repeat()
 
-        if runner.until is not None:
-            records = self._unread(runner.goal or None)
-            runner.goal = runner.goal or _ends(records)
-            self._export_until(runner.goal, time.time(), records)
+        if context.until is not None:
+            records = self._unread(context.stop_offsets or None)
+            context.stop_offsets = context.stop_offsets or _ends(records)
+            self._export_until(context.stop_offsets, time.time(), records)
             self._log.settle_all()
-            runner.note_success()
-            runner.report(lag=self._unread().count())
+            context.reporter.note_success()
+            context.reporter.report(lag=self._unread().count())
             return
 
         while True:
@@ -192,10 +192,10 @@ class TopicMicroBatchLoop:
             if self._cursor.unread(ends):
                 break
             self._state["unread_since"] = now
-            self._runner.idle(self._log)
+            self._context.idle(self._log)
             arrivals.wait({(self._spec.topic, partition): end for partition, end in ends.items()})
 
-        self._runner.await_interval(self._log, lambda: self._unread().estimated_size() >= MICRO_BATCH_BYTES)
+        self._context.await_interval(self._log, lambda: self._unread().estimated_size() >= MICRO_BATCH_BYTES)
 
     def _export_until(self, ends: dict[int, int], ends_at: float, records: NativeScan) -> None:
         """Write micro-batches up to `ends`, which were the topic's end offsets at time `ends_at`.
@@ -218,7 +218,7 @@ class TopicMicroBatchLoop:
             earlier_micro_batches = len(self._cursor.lineage.failovers) * MICRO_BATCHES_PER_FAILOVER
             state["step"] = max(state["step"], earlier_micro_batches) + 1
             self._commit()
-            self._runner.count(rejected=rejected)
+            self._context.reporter.count(rejected=rejected)
 
             positions = self._cursor.positions | batch.ends
             if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
@@ -239,7 +239,7 @@ class TopicMicroBatchLoop:
             while _ends(self._unread(ends)).get(partition, 0) < end:
                 if (log_end := topics.ends(self._cursor.topic).get(partition, 0)) < end:
                     raise self._cursor.truncated(partition, end, log_end)
-                self._runner.pause(_POLL)
+                self._context.pause(_POLL)
 
         hive_paths = self._state.get("hive_paths", False)
         batch = self._reader.read(self._unread(ends), is_whole=True, hive_paths=hive_paths)
@@ -286,7 +286,9 @@ class TopicMicroBatchLoop:
         if batch.misfits.num_rows and self._spec.errors == "raise":
             partition, offset, reason = (column[0].as_py() for column in batch.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
-            raise errors.JobError(f"{self._runner.title} cannot write {record}, because {self._with_advice(reason)}")
+            raise errors.JobError(
+                f"{self._context.reporter.title} cannot write {record}, because {self._with_advice(reason)}"
+            )
 
         if batch.rows is None:
             return None
@@ -321,14 +323,16 @@ class TopicMicroBatchLoop:
         positions = zip(batch.misfits["partition"].to_pylist(), batch.misfits["offset"].to_pylist(), strict=True)
         misfits = batch.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
         if misfits.num_rows < batch.misfits.num_rows:
-            self._runner.log_once("skipped", f"skipped a record on rereading it, because {batch.misfits['reason'][0]}")
+            self._context.reporter.log_once(
+                "skipped", f"skipped a record on rereading it, because {batch.misfits['reason'][0]}"
+            )
 
         if misfits.num_rows:
             topic = self._spec.rejected_topic
             self._log.create(topic)
             for rejected in self._reader.rejections(records, misfits):
                 self._log.send(topic, rejected)
-            self._runner.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
+            self._context.reporter.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
 
         count: int = misfits.num_rows
         return count
@@ -344,12 +348,12 @@ class TopicMicroBatchLoop:
             self._state["first"] = to_saved(positions)
 
         if rows is not None:
-            self._runner.newest = newest_rows(visible(rows))
-        self._runner.count(read=batch.record_count, written=0 if rows is None else rows.num_rows)
+            self._context.reporter.newest = newest_rows(visible(rows))
+        self._context.reporter.count(read=batch.record_count, written=0 if rows is None else rows.num_rows)
 
         self._state["unfinished"] = None
         self._commit()
-        self._runner.note_written()
+        self._context.note_written()
 
 
 def _ends(records: NativeScan) -> dict[int, int]:
