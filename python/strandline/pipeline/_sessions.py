@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -23,11 +23,21 @@ from strandline.scan._arrays import row_numbers
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._specs import Sessions, Spec
 
 
-def _bounds(rule: Sessions, keys: Any, times: Any) -> tuple[Any, Any, Any]:
-    """Return the start and end of each row's session, and whether `longest` cut that session short."""
+class _RowSessions(NamedTuple):
+    """The session of each row, as parallel arrays."""
+
+    starts: pa.Array
+    ends: pa.Array
+    # Whether `longest` cut the session short.
+    is_cut: pa.Array
+
+
+def _assign_sessions(rule: Sessions, keys: Any, times: Any) -> _RowSessions:
+    """Return the session of each row, given the rows' keys and event times."""
     rows = pa.table({"key": keys.dictionary_encode().indices, "time": times})
     order = pc.sort_indices(rows, [("key", "ascending"), ("time", "ascending")])
     keys = rows["key"].chunk(0).take(order)
@@ -44,7 +54,7 @@ def _bounds(rule: Sessions, keys: Any, times: Any) -> tuple[Any, Any, Any]:
         ends = pc.min_element_wise(uncut, pc.add(starts, rule.longest))
 
     session = pc.subtract(pc.cumulative_sum(is_first.cast(pa.int64())), 1).take(pc.sort_indices(order))
-    return starts.take(session), ends.take(session), pc.less(ends, uncut).take(session)
+    return _RowSessions(starts.take(session), ends.take(session), pc.less(ends, uncut).take(session))
 
 
 def _firsts_and_lasts(is_first: Any, times: Any) -> tuple[Any, Any]:
@@ -104,7 +114,7 @@ class SessionWindows(Windows):
         if end <= (NEVER if self.closed is None else self.closed):
             return
 
-        call = self._take(end, saves_cuts=True)
+        call = self._take_closed_sessions(end, saves_cuts=True)
         self.cuts.advance(end)
         self.closed = end
         self._watermark = min(end, self._times()[0])
@@ -115,7 +125,7 @@ class SessionWindows(Windows):
 
     def whole(self) -> Call:
         """Return one call with all sessions, including open ones."""
-        return self._take(self._times()[1] + self.rule.gap)
+        return self._take_closed_sessions(self._times()[1] + self.rule.gap)
 
     def recover(self) -> None:
         """Drop closed sessions during recovery, because one long open session may span many closed ones."""
@@ -131,40 +141,65 @@ class SessionWindows(Windows):
             for buffer in self.buffers.values():
                 kept = [table.filter(pc.greater_equal(table[TIME], self._cuts_of(table[KEY]))) for table in buffer.held]
                 buffer.held = [table for table in kept if table.num_rows]
-        self._take(closed)
+        self._take_closed_sessions(closed)
 
     def _cuts_of(self, keys: Any) -> Any:
         cuts = self.cuts.get(pc.unique(keys))
         return cuts["end"].take(pc.index_in(keys, cuts[KEY].combine_chunks())).fill_null(NEVER)
 
-    def _take(self, end: int, saves_cuts: bool = False) -> Call:
+    def _take_closed_sessions(self, end: int, *, saves_cuts: bool = False) -> Call:
         """Remove and return the rows of the sessions that end at or before `end`."""
-        call = Call({name: [] for name in self.spec.rows}, self._times()[0], end)
-        held = [(key, table) for key, buffer in sorted(self.buffers.items()) for table in buffer.held]
-        if call.start + min(self.rule.gap, self.rule.longest or self.rule.gap) > end:
-            return call
+        oldest_time = self._times()[0]
+        shortest_session = min(self.rule.gap, self.rule.longest or self.rule.gap)
+        if oldest_time + shortest_session > end:
+            return Call({name: [] for name in self.spec.rows}, oldest_time, end)
 
+        # A session can span partitions and inputs, so assign sessions to all buffered rows together.
+        held = [(partition, table) for partition, buffer in sorted(self.buffers.items()) for table in buffer.held]
         keys = pa.concat_arrays([chunk for _, table in held for chunk in table[KEY].chunks])
         times = pa.concat_arrays([chunk for _, table in held for chunk in table[TIME].chunks])
-        starts, ends, is_cut = _bounds(self.rule, keys, times)
-        is_closed = pc.less_equal(ends, end)
+        sessions = _assign_sessions(self.rule, keys, times)
+        is_closed = pc.less_equal(sessions.ends, end)
 
+        closed_rows = self._remove_closed_rows(held, sessions, is_closed)
+        if saves_cuts:
+            self._save_cuts(keys, sessions.ends, pc.and_(sessions.is_cut, is_closed))
+        return Call(closed_rows, oldest_time, end)
+
+    def _remove_closed_rows(
+        self, held: list[tuple[PartitionId, pa.Table]], sessions: _RowSessions, is_closed: pa.Array
+    ) -> dict[str, list[pa.Table]]:
+        """Keep only the open sessions in the buffers. Return the other rows by input, with their session bounds.
+
+        `held` lists all buffered tables. `sessions` and `is_closed` have one element per row, in the same order.
+        """
         for buffer in self.buffers.values():
             buffer.held = []
-        position = 0
-        for key, table in held:
-            span = slice(position, position + table.num_rows)
-            position = span.stop
-            if count := is_closed[span].true_count:
-                rows = table.append_column(START, starts[span]).append_column(END, ends[span])
-                call.rows[key[0]].append(rows.filter(is_closed[span]))
-            if count < table.num_rows:
-                self._hold(key, table.filter(pc.invert(is_closed[span])) if count else table)
 
-        if saves_cuts and (is_cut := pc.and_(is_cut, is_closed)).true_count:
-            cuts = pa.table({KEY: keys, "end": ends}).filter(is_cut).group_by(KEY).aggregate([("end", "max")])
-            self.cuts.put(pa.table({"end": cuts["end_max"], KEY: cuts[KEY], TIME: cuts["end_max"]}))
-        return call
+        closed_rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}
+        first_row = 0
+        for partition, table in held:
+            input_name, _ = partition
+            span = slice(first_row, first_row + table.num_rows)
+            first_row = span.stop
+
+            closed_count = is_closed[span].true_count
+            if closed_count:
+                with_bounds = table.append_column(START, sessions.starts[span]).append_column(END, sessions.ends[span])
+                closed_rows[input_name].append(with_bounds.filter(is_closed[span]))
+            if closed_count < table.num_rows:
+                open_rows = table.filter(pc.invert(is_closed[span])) if closed_count else table
+                self._hold(partition, open_rows)
+        return closed_rows
+
+    def _save_cuts(self, keys: pa.Array, ends: pa.Array, is_cut: pa.Array) -> None:
+        """Store each key's last split point, so that a restart can drop the rows before it."""
+        if not is_cut.true_count:
+            return
+
+        cut_rows = pa.table({KEY: keys, "end": ends}).filter(is_cut)
+        last_cuts = cut_rows.group_by(KEY).aggregate([("end", "max")])
+        self.cuts.put(pa.table({"end": last_cuts["end_max"], KEY: last_cuts[KEY], TIME: last_cuts["end_max"]}))
 
 
 def create_windows(spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> Windows:

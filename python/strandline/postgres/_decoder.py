@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._sql.capture_state import columns_of, spelling_of
 from strandline.postgres import _catalog as catalog, _events as events, _replication as replication
@@ -28,8 +28,38 @@ class NeedsReread(Exception):
         self.tables = tables
 
 
-def _is_described_by(relation: Relation, table: Table) -> bool:
-    """Return whether a Relation message matches the names and types of a table's leading columns."""
+class _Definition(NamedTuple):
+    """A table's current definition, according to the catalog."""
+
+    table: Table
+    # Without a lock, the WAL may contain a migration that is not yet visible in the catalog.
+    was_locked: bool
+
+
+class _RowFormat(NamedTuple):
+    """How the stream encodes the changes that follow a Relation message."""
+
+    # Whether the table and its partition both have `REPLICA IDENTITY FULL`.
+    has_whole_rows: bool
+    # The encoding of the primary key, or `None` if the changes lack a key column.
+    key_spelling: list[list[int]] | None
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the changes can be converted to events."""
+        return self.has_whole_rows and self.key_spelling is not None
+
+
+def _row_format(table: Table, relation: Relation, partition: Relation | None) -> _RowFormat:
+    has_whole_rows = relation.has_whole_rows and (partition is None or partition.has_whole_rows)
+    return _RowFormat(has_whole_rows, spelling_of(table.key, relation.columns))
+
+
+def _is_described_by(table: Table, relation: Relation, partition: Relation | None) -> bool:
+    """Return whether Relation messages match a table's partitions, and the names and types of its leading columns."""
+    if partition is not None and partition.oid not in table.oids:
+        return False
+
     sent = [(name, type_oid) for name, (type_oid, _) in relation.columns.items()]
     expected = [(column.name, column.type) for column in columns_of(table.shape, "kept", "omitted")]
     return sent == expected[: len(sent)]
@@ -114,7 +144,7 @@ class Decoder:
     def _buffer_change(self, kind: int, message: bytes, origin: events.Origin) -> None:
         """Buffer an Insert, Update or Delete message, unless its table skips the transaction."""
         oid = replication.table_of(message)
-        changes = self._changes.get(oid) or self._admit(oid, origin.lsn)
+        changes = self._changes.get(oid) or self._open_change_buffer(oid, origin.lsn)
         if changes is None:
             return
 
@@ -182,10 +212,10 @@ class Decoder:
             return True
         return lsn < self._writer.tables[table.title]["lsn"]
 
-    def _admit(self, oid: int, lsn: int) -> events.Changes | None:
-        """Validate a table at its first change after a Relation message.
+    def _open_change_buffer(self, oid: int, lsn: int) -> events.Changes | None:
+        """Validate a table at its first change after a Relation message, and create its change buffer.
 
-        Returns the table's change buffer, or `None` if the change is skipped.
+        Returns `None` if the change is skipped. Raises `NeedsReread` if the stream alone cannot keep the topic in sync.
         """
         partition = self._partitions.pop(oid, None)
         table = self.tables.get(oid)
@@ -193,33 +223,40 @@ class Decoder:
             return None
 
         relation = self._relations[oid]
-        table, is_doubtful = self._refresh_table(table)
-        is_doubtful |= not _is_described_by(relation, table)
-        is_doubtful |= partition is not None and partition.oid not in table.oids
-
-        has_whole_rows = relation.has_whole_rows and (partition is None or partition.has_whole_rows)
-        spelling = spelling_of(table.key, relation.columns)
-        is_usable = has_whole_rows and spelling is not None
+        table, was_locked = self._current_definition(table)
+        may_have_migrated = not was_locked or not _is_described_by(table, relation, partition)
+        row_format = _row_format(table, relation, partition)
 
         read = self._reads.get(table.title)
         if read is None:
-            if not self._writer.follow_shape(table) or is_doubtful or not is_usable:
+            has_same_rows = self._writer.follow_shape(table)
+            if may_have_migrated or not has_same_rows or not row_format.is_usable:
                 raise NeedsReread([table])
         else:
-            read.review(table, is_doubtful=is_doubtful)
-            if not has_whole_rows:
-                problem = f"found changes to table {table.title} without REPLICA IDENTITY FULL"
-                self._writer.runner.log_once(problem, f"{problem}, so it writes only the resulting rows")
-            if not is_usable or self._writer.tables[table.title]["spelling"] not in (None, spelling):
-                read.hold()
+            # The table is already being read, so restart that read instead of requesting another.
+            read.review(table, is_doubtful=may_have_migrated)
+            self._hold_incompatible_changes(read, row_format)
+            # A restart resets the read's marker, so a read that holds back changes now supplies this row itself.
             if self._skips(table, lsn):
                 return None
 
         self._changes[oid] = events.Changes(table, relation.columns)
         return self._changes[oid]
 
-    def _refresh_table(self, table: Table) -> tuple[Table, bool]:
-        """Return a table's current definition, and whether the WAL may contain a migration not yet in the catalog.
+    def _hold_incompatible_changes(self, read: Read, row_format: _RowFormat) -> None:
+        """Make a read hold back its table's changes if they are incomplete, or encode keys unlike the topic."""
+        title = read.table.title
+        if not row_format.has_whole_rows:
+            problem = f"found changes to table {title} without REPLICA IDENTITY FULL"
+            self._writer.runner.log_once(problem, f"{problem}, so it writes only the resulting rows")
+
+        topic_spelling = self._writer.tables[title]["spelling"]
+        has_new_spelling = topic_spelling is not None and topic_spelling != row_format.key_spelling
+        if has_new_spelling or not row_format.is_usable:
+            read.hold()
+
+    def _current_definition(self, table: Table) -> _Definition:
+        """Describe a table from the catalog, under a lock if one is granted in time.
 
         The Relation message alone is not enough, because `ALTER ... USING` to the same type leaves it unchanged.
         """
@@ -232,7 +269,7 @@ class Decoder:
         described = locked or catalog.describe(self._db, spec, table.given)
         if described.title != table.title:
             raise self._writer.runner.lost(f"table {table.title} was replaced by a different table")
-        return described, locked is None
+        return _Definition(described, was_locked=locked is not None)
 
     def _truncate(self, oids: Iterable[int], origin: events.Origin) -> None:
         self._root = None
