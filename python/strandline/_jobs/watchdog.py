@@ -53,6 +53,11 @@ class Blockage(NamedTuple):
         return f"waiting for {self.reason} (blocked for {self.seconds:.0f} s)"
 
 
+class _TimedObstacle(NamedTuple):
+    obstacle: Obstacle
+    since: float
+
+
 class Watchdog:
     """Tracks the progress of one run. The job's thread updates the watchdog, and any thread may call `blockage`."""
 
@@ -66,8 +71,8 @@ class Watchdog:
         self._outage_seconds = 0.0
         # More specific descriptions for keys of `_DEPENDENCIES`. Any thread may change them.
         self.descriptions: dict[str, str] = {}
-        # Each obstacle and the time it appeared, keyed by the reporting component.
-        self._obstacles: dict[str, tuple[Obstacle, float]] = {}
+        # The current obstacles, keyed by the reporting component.
+        self._obstacles: dict[str, _TimedObstacle] = {}
 
     @property
     def blocked_after(self) -> float:
@@ -107,7 +112,7 @@ class Watchdog:
             self._obstacles.pop(component, None)
         else:
             _, since = self._obstacles.get(component, (None, now))
-            self._obstacles[component] = obstacle, since
+            self._obstacles[component] = _TimedObstacle(obstacle, since)
 
     def blockage(self, now: float) -> Blockage | None:
         """Return the longest-lasting reason why the job is blocked, if there is one."""

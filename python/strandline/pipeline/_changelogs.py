@@ -19,6 +19,7 @@ from strandline._schemas import to_arrow
 from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
 from strandline.pipeline._sessions import SessionWindows
 from strandline.pipeline._topics import retention_of
+from strandline.pipeline._writer import StateChanges
 from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
@@ -107,8 +108,8 @@ class Changelog:
         """Return the data to save in the checkpoint."""
         return {"id": self.lineage.saved_id, "first": self.first, "key": self.key, "clock": self.rows.clock}
 
-    def changes(self) -> list[tuple[str, pa.Table, dict[str, Any]]]:
-        """Drain the changes since the last commit, as `(topic, rows, send_table options)` tuples."""
+    def changes(self) -> list[StateChanges]:
+        """Drain the changes since the last commit."""
         tables = self.rows.changes
         self.rows.changes = []
         if not tables:
@@ -117,7 +118,7 @@ class Changelog:
             raise self.writer.spec.needs_reset(f"topic {self.topic.name} was deleted")
         value = self.rows.fields.names + [_SINCE] * (self.rows.ttl is not None)
         options = {"key": KEY, "value": value, "tombstones": TOMBSTONE, "partition": 0, "allow_nan": True}
-        return [(self.topic.name, pa.concat_tables(tables).rename_columns({TIME: _SINCE}), options)]
+        return [StateChanges(self.topic.name, pa.concat_tables(tables).rename_columns({TIME: _SINCE}), options)]
 
 
 def _key_description(state: State) -> list[str]:

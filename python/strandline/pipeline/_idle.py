@@ -53,12 +53,28 @@ def upstream_statuses(windows: Windows, upstreams: Mapping[str, Upstream]) -> di
 
         max_clock = max(buffer.clock for buffer in buffers.values())
         if quiet is not None and (has_time or max_clock > NEVER):
-            max_clock = quiet[1] if has_time else max_clock + quiet[1] - quiet[0]
+            max_clock = quiet.wall_time if has_time else max_clock + quiet.wall_time - quiet.watermark
 
         is_quiet = quiet is not None
         status = UpstreamStatus(has_time, is_quiet, max_clock, may_follow=is_quiet and upstream.is_fresh)
         statuses |= dict.fromkeys(buffers, status)
     return statuses
+
+
+class _QuietPartition(NamedTuple):
+    """A partition without unread records."""
+
+    next_offset: int
+    # The tracker's polling time when the partition reached `next_offset`.
+    since: float
+
+
+class _Silence(NamedTuple):
+    """The point at which the last partition went quiet."""
+
+    highest_clock: int
+    # The tracker's polling time at that point.
+    since: float
 
 
 class IdleTracker:
@@ -82,10 +98,8 @@ class IdleTracker:
         # The total seconds spent polling, and the time of the last observation.
         self._watched = 0.0
         self._observed: float | None = None
-        # For each partition without unread records: its next offset, and the value of `_watched` when it got there.
-        self._quiet: dict[PartitionId, tuple[int, float]] = {}
-        # The highest clock when the last partition went quiet, and the value of `_watched` at that point.
-        self._silence: tuple[int, float] | None = None
+        self._quiet: dict[PartitionId, _QuietPartition] = {}
+        self._silence: _Silence | None = None
 
     def may_become_idle(self, drained: Collection[PartitionId]) -> bool:
         """Return whether one of these partitions could reach the idle timeout by the next `observe`."""
@@ -132,8 +146,8 @@ class IdleTracker:
         self._quiet = {}
         for key in keys:
             offset = self.windows.buffers[key].next
-            is_unchanged = key in earlier and earlier[key][0] == offset
-            self._quiet[key] = earlier[key] if is_unchanged else (offset, self._watched)
+            is_unchanged = key in earlier and earlier[key].next_offset == offset
+            self._quiet[key] = earlier[key] if is_unchanged else _QuietPartition(offset, self._watched)
 
     def _follow_slowest(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> None:
         """Advance the idle partitions to the clock of the slowest active partition."""
@@ -149,8 +163,8 @@ class IdleTracker:
         windows = self.windows
         clocks = sorted({buffer.latest for buffer in self.windows.buffers.values()})
         quiet_since = max(since for _, since in self._quiet.values())
-        if self._silence is None or self._silence[1] != quiet_since:
-            self._silence = (clocks[-1], quiet_since)
+        if self._silence is None or self._silence.since != quiet_since:
+            self._silence = _Silence(clocks[-1], quiet_since)
 
         if not self.follows:
             # A run with `until` ignores the wall clock, so only the slowest partitions advance, to the next clock.
@@ -158,7 +172,7 @@ class IdleTracker:
         elif clocks[-1] == NEVER:
             local_target = NEVER
         else:
-            local_target = self._silence[0] + round((self._watched - quiet_since) * 1000)
+            local_target = self._silence.highest_clock + round((self._watched - quiet_since) * 1000)
 
         targets = dict.fromkeys(windows.buffers, local_target)
         targets |= {

@@ -10,7 +10,7 @@ from __future__ import annotations
 import warnings
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -32,6 +32,22 @@ if TYPE_CHECKING:
 Tables = dict[str, pa.Table]
 
 
+class _ExpiryGap(NamedTuple):
+    """The times of two consecutive rows between which their key expires. Gaps sort by their end."""
+
+    end: int
+    start: int
+
+
+class _CallState(NamedTuple):
+    """What one call uses of a `state` input."""
+
+    rows: pa.Table
+    # The call's keys, which are null if the inputs lack the key columns. With a `ttl`, the table also has each key's
+    # `first` and `last` ordering time.
+    key_spans: pa.Table
+
+
 class StateStore:
     """The current rows of a pipeline's `state` inputs."""
 
@@ -42,7 +58,7 @@ class StateStore:
 
     def pieces(self, call: Call, empty: Tables) -> list[Call]:
         """Split a call so that no key expires within a piece."""
-        gaps: list[tuple[int, int]] = []
+        gaps: list[_ExpiryGap] = []
         for name, rows in self.rows.items():
             if rows.ttl is not None and self._is_keyed(name, empty) and call.count:
                 gaps += self._expiry_gaps(name, call)
@@ -56,8 +72,8 @@ class StateStore:
         cuts.append(-NEVER if self.spec.grid is None else call.end)
         return [call.part(self.spec, start, end) for start, end in pairwise(cuts)]
 
-    def _expiry_gaps(self, name: str, call: Call) -> list[tuple[int, int]]:
-        """Return the later and the earlier time of each two consecutive rows between which their key expires."""
+    def _expiry_gaps(self, name: str, call: Call) -> list[_ExpiryGap]:
+        """Return the gaps between a call's rows in which a key of the state `name` expires."""
         seen = self._keys_and_times(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
         earlier = seen[:-1]
         later = seen[1:]
@@ -65,7 +81,7 @@ class StateStore:
 
         ends = later[TIME].filter(is_gap).to_pylist()
         starts = earlier[TIME].filter(is_gap).to_pylist()
-        return list(zip(ends, starts, strict=True))
+        return [_ExpiryGap(end, start) for end, start in zip(ends, starts, strict=True)]
 
     def call(self, call: Call, empty: Tables, run: Callable[[Tables], Tables]) -> Tables:
         """Call `run` with the state rows for one piece, apply its state updates, and return its topic outputs."""
@@ -81,7 +97,7 @@ class StateStore:
         given = {}
         with_hidden = {}
         for name, state in self.rows.items():
-            given[name] = self._rows_for_call(name, call, empty)[0]
+            given[name] = self._rows_for_call(name, call, empty).rows
             with_hidden[name] = given[name]
             if self._is_keyed(name, empty):
                 seen = self._keys_and_times(name, call)
@@ -139,12 +155,8 @@ class StateStore:
                 parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(state.clock))}))
         return pa.concat_tables(parts)
 
-    def _rows_for_call(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
-        """Return the state rows that a call receives, and a table of the call's keys.
-
-        The keys are null if the inputs lack the key columns. With a `ttl`, the table also has each key's `first` and
-        `last` ordering time.
-        """
+    def _rows_for_call(self, name: str, call: Call, empty: Tables) -> _CallState:
+        """Return the state rows that a call receives, and the call's keys."""
         state = self.rows[name]
         is_keyed = self._is_keyed(name, empty)
         seen = self._keys_and_times(name, call, is_keyed)
@@ -159,7 +171,7 @@ class StateStore:
                 spans = spans.append_column(side, ordered[TIME].take(indices))
             first_times = _key_times(spans, "first", rows[KEY], state.clock)
             rows = rows.filter(pc.invert(state.is_expired(rows, first_times)))
-        return rows, spans
+        return _CallState(rows, spans)
 
     def _apply(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
         state = self.rows[name]

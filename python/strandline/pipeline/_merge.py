@@ -8,7 +8,7 @@ independent of the micro-batch size. A buffered row is *ready* once it precedes 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -26,7 +26,7 @@ from strandline.pipeline._partition_buffer import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Collection
 
     from strandline.pipeline._partition_buffer import PartitionId
 
@@ -50,6 +50,13 @@ def merged(tables: list[pa.Table], names: Collection[str] | None) -> pa.Table:
     if names is None:
         wanted = wanted.append_column(RANK, rows[RANK])
     return wanted if len(tables) == 1 else wanted.take(pc.array_sort_indices(rows[RANK].combine_chunks()))
+
+
+class PartitionRows(NamedTuple):
+    """The new rows of one partition, and the offset that follows them."""
+
+    rows: pa.Table | None
+    next_offset: int
 
 
 @dataclass
@@ -172,16 +179,16 @@ class Merge:
                 tables[key] = rows[:count]
         return ReadyRows(tables, horizon)
 
-    def release(self, ready: ReadyRows) -> Iterator[tuple[PartitionId, pa.Table | None, int]]:
-        """Remove ready rows from the buffers.
-
-        Yield each partition, its released rows, and the offset that follows those rows.
-        """
+    def release(self, ready: ReadyRows) -> dict[PartitionId, PartitionRows]:
+        """Remove the ready rows from the buffers, and return them."""
         self.horizon = ready.horizon
+        released = {}
         for key, buffer in self._buffers.items():
             if (rows := buffer.rows) is None:
-                yield key, None, buffer.end
+                released[key] = PartitionRows(None, buffer.end)
             elif count := ready.count_of(key):
                 buffer.rows = rows[count:] if count < rows.num_rows else None
                 self._ranks[key] = rows[RANK][count - 1].as_py()
-                yield key, rows[:count], buffer.end if buffer.rows is None else rows[OFFSET][count].as_py()
+                next_offset = buffer.end if buffer.rows is None else rows[OFFSET][count].as_py()
+                released[key] = PartitionRows(rows[:count], next_offset)
+        return released

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import warnings
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow.compute as pc
 
@@ -20,7 +20,7 @@ from strandline.pipeline._checks import BatchingCheck
 from strandline.pipeline._idle import IdleTracker, upstream_statuses
 from strandline.pipeline._inputs import Reader, search_all
 from strandline.pipeline._memory import StateStore
-from strandline.pipeline._merge import Merge
+from strandline.pipeline._merge import Merge, PartitionRows
 from strandline.pipeline._output_topics import OutputTopics
 from strandline.pipeline._outputs import note_key
 from strandline.pipeline._partition_buffer import LATE, NEVER
@@ -58,6 +58,20 @@ STALL_SECONDS = 5.0
 
 class QueryFailed(Exception):
     """Wraps an error from the user's query so that it is not retried."""
+
+
+class _Stall(NamedTuple):
+    """What the windows are waiting for, and the time at which `reason` or `closed` last changed."""
+
+    reason: str | None
+    # The start of the first open window.
+    closed: int
+    since: float
+
+
+class _PartitionProgress(NamedTuple):
+    next_offset: int
+    frontier: int
 
 
 class MicroBatchLoop:
@@ -101,8 +115,7 @@ class MicroBatchLoop:
         # The offset ranges of the inputs that have no new records in this micro-batch, committed or not.
         self.unchanged: dict[str, Ranges] = {}
 
-        # The current wait reason, the last closed window, and the time at which either last changed.
-        self.stall: tuple[str | None, int, float] = (None, NEVER, 0.0)
+        self.stall = _Stall(reason=None, closed=NEVER, since=0.0)
         self.has_tried_query = False
         self.committed_at = self.chores_at = self.topic_checked_at = context.now()
         self.published_wall: int | None = None
@@ -246,10 +259,12 @@ class MicroBatchLoop:
             fully_read = [key for key, end in ends.items() if windows.buffers[key].next >= end]
             wait = describe_wait(windows, self.upstream_status, upstreams, fully_read, self.drained)
 
-        situation = (wait.reason if wait else None, windows.closed or NEVER)
-        if self.stall[:2] != situation:
-            self.stall = (*situation, self.context.now())
-        elif wait and wait.is_obstacle and self.until is None and self.context.now() >= self.stall[2] + STALL_SECONDS:
+        reason = wait.reason if wait else None
+        closed = windows.closed or NEVER
+        now = self.context.now()
+        if reason != self.stall.reason or closed != self.stall.closed:
+            self.stall = _Stall(reason, closed, since=now)
+        elif wait and wait.is_obstacle and self.until is None and now >= self.stall.since + STALL_SECONDS:
             self.context.reporter.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
 
@@ -332,8 +347,9 @@ class MicroBatchLoop:
     def _has_upstream_time(self, key: PartitionId) -> bool:
         return key in self.upstream_status and self.upstream_status[key].has_time
 
-    def _progress(self) -> list[tuple[int, int]]:
-        return [(buffer.next, self.windows.frontier(buffer.latest)) for buffer in self.windows.buffers.values()]
+    def _progress(self) -> list[_PartitionProgress]:
+        buffers = self.windows.buffers.values()
+        return [_PartitionProgress(buffer.next, self.windows.frontier(buffer.latest)) for buffer in buffers]
 
     def _run_micro_batch(
         self,
@@ -381,7 +397,7 @@ class MicroBatchLoop:
         """Add the rows and their watermarks to the partition buffers. Return the rejected rows."""
         buffers = self.windows.buffers
         if not self.windows.is_recovering:
-            parts = {key: (None, buffer.next) for key, buffer in buffers.items()} | parts
+            parts = {key: PartitionRows(None, buffer.next) for key, buffer in buffers.items()} | parts
 
         rejected = []
         for (name, partition), (rows, end) in parts.items():

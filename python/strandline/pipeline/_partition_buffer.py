@@ -60,14 +60,30 @@ TOO_EARLY = "more than 5 minutes ahead of the record's timestamp"
 _NULL = null(pa.int64())
 
 
+class ClockMove(NamedTuple):
+    """A partition's clock advance, which applies to all rows starting at `offset`. Checkpointed as a JSON array."""
+
+    offset: int
+    clock: int
+
+
+class OffsetSpan(NamedTuple):
+    """A half-open range of offsets. Checkpointed as a JSON array."""
+
+    start: int
+    end: int
+
+
+_NO_OFFSETS = OffsetSpan(0, 0)
+
+
 class PublishedWatermarks(NamedTuple):
     """The watermarks that upstream pipelines have published for one partition."""
 
     # The offset range of the records that the upstream pipelines wrote.
     first: int
     end: int
-    # `(offset, watermark)` pairs. Each watermark applies starting at its offset.
-    moves: list[tuple[int, int]]
+    moves: list[ClockMove]
 
 
 def visible(table: pa.Table) -> pa.Table:
@@ -140,10 +156,10 @@ class PartitionBuffer:
     next: int
     # The highest event time seen, excluding the rows in `span`.
     clock: int = NEVER
-    # Clock advances from idle detection and upstream watermarks, as `(first offset affected, clock)` pairs.
-    moves: list[tuple[int, int]] = field(default_factory=list)
+    # Clock advances from idle detection and upstream watermarks.
+    moves: list[ClockMove] = field(default_factory=list)
     # The offset range of the rows that use upstream watermarks as their clock.
-    span: tuple[int, int] = (0, 0)
+    span: OffsetSpan = _NO_OFFSETS
     # The offset of the last row read.
     last: int = -1
     # The accepted rows that a future call needs, in offset order.
@@ -176,8 +192,8 @@ class PartitionBuffer:
             return self.saved
 
         oldest = self.oldest
-        earlier_moves = [move for move in self.moves if move[0] <= oldest]
-        later_moves = [move for move in self.moves if move[0] > oldest]
+        earlier_moves = [move for move in self.moves if move.offset <= oldest]
+        later_moves = [move for move in self.moves if move.offset > oldest]
         self.moves = earlier_moves[-1:] + later_moves
 
         waiting = (between(table.select([TIME, OFFSET]), closed)[OFFSET] for table in self.held)
@@ -196,8 +212,8 @@ class PartitionBuffer:
     @classmethod
     def restored(cls, state: dict[str, Any]) -> PartitionBuffer:
         """Restore a buffer from a checkpoint, positioned at the oldest row that must be reread."""
-        moves = [(offset, clock) for offset, clock in state["moves"]]
-        span = tuple(state.get("span", (0, 0)))
+        moves = [ClockMove(offset, clock) for offset, clock in state["moves"]]
+        span = OffsetSpan(*state.get("span", _NO_OFFSETS))
         last = state.get("last", -1)
         return cls(state["oldest"], state["clock"], moves, span, last, checked=state["next"], saved=state)
 
@@ -218,7 +234,7 @@ class PartitionBuffer:
 
     def move(self, clock: int) -> None:
         """Set the clock for all rows starting at the next offset."""
-        self.moves = [*(move for move in self.moves if move[0] < self.next), (self.next, clock)]
+        self.moves = [*(move for move in self.moves if move.offset < self.next), ClockMove(self.next, clock)]
 
     def follow(self, published: PublishedWatermarks | None, last: int) -> None:
         """Extend `span` over the new rows, up to the offset `last`, that an upstream pipeline wrote."""
@@ -229,18 +245,18 @@ class PartitionBuffer:
             end = ENDLESS
         if end == ENDLESS and (published is None or last >= published.end):
             end = max(self.next, 0 if published is None else published.end)
-        self.span = (start, end)
+        self.span = OffsetSpan(start, end)
 
     def times_outside_span(self, rows: pa.Table, times: Any) -> Any:
         """Return `times` with null for the rows in `span`, which must not advance the partition's own clock."""
-        if self.span[1] <= rows[OFFSET][0].as_py():
+        if self.span.end <= rows[OFFSET][0].as_py():
             return times
         return pc.if_else(self._is_in_span(rows), _NULL, times)
 
     def _is_in_span(self, rows: pa.Table) -> Any:
         return is_within(rows[OFFSET].combine_chunks(), *self.span)
 
-    def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[tuple[int, int]]) -> tuple[Any, Any]:
+    def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[ClockMove]) -> tuple[Any, Any]:
         """Advance the clock. Return each row's rejection reason (null if accepted), and the clock before each row.
 
         `rows` must be a single chunk. `marks` are the new upstream watermarks, in ascending order.
@@ -267,7 +283,7 @@ class PartitionBuffer:
             reasons = _rejected(reasons, is_late, reason)
         return reasons, clocks_before
 
-    def _check_moves(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[tuple[int, int]]) -> Any:
+    def _check_moves(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[ClockMove]) -> Any:
         """Return a mask of the rows that are late after a clock move or a watermark, and add the `marks` to `moves`."""
         moves = self.moves + marks
         cuts = [0, *(count_before(rows[OFFSET].chunk(0), offset) for offset, _ in moves), rows.num_rows]
@@ -279,5 +295,5 @@ class PartitionBuffer:
 
         # A backfill has thousands of watermarks, so keep only the last one and those that made a row late.
         needed = {*pc.unique(row_frontiers.filter(is_late)).to_pylist(), frontiers[-1]}
-        self.moves = self.moves + [move for move in marks if grid.floor(move[1] - lateness) in needed]
+        self.moves = self.moves + [move for move in marks if grid.floor(move.clock - lateness) in needed]
         return is_late

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from decimal import Decimal
 from itertools import product
-from typing import TYPE_CHECKING, Any, get_type_hints
+from typing import TYPE_CHECKING, Any, NamedTuple, get_type_hints
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -77,7 +77,7 @@ def _with_one_type(cells: list[Any]) -> pa.Array:
     with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
         if groups_of(cells) == {Decimal, int}:
             cells = [cell if cell is None else Decimal(cell) for cell in cells]
-        if has_one_type(cells, True) and not any(map(has_inner_nanos, cells)):
+        if has_one_type(cells, merges_numbers=True) and not any(map(has_inner_nanos, cells)):
             return pa.array(cells)
 
     texts = [cell if cell is None or isinstance(cell, str) else written(cell) for cell in cells]
@@ -156,6 +156,13 @@ def _kinds(function: Callable[..., Any]) -> dict[str, str]:
     return kinds
 
 
+class _LaterDoubles(NamedTuple):
+    """A cached result of `Query._later_doubles`."""
+
+    input_schemas: list[pa.Schema]
+    columns: set[str]
+
+
 class Query:
     """Runs a pipeline's SQL or function, and converts its inputs and results."""
 
@@ -166,8 +173,7 @@ class Query:
         self._has_ends = False
         # The null-typed fields that had to be cast to strings for the query to succeed.
         self._texts: list[Path] = []
-        # The cached result of `_later_doubles`, with the input schemas that it was computed for.
-        self._doubles: tuple[list[pa.Schema], set[str]] = [], set()
+        self._doubles = _LaterDoubles([], set())
         self._logged: set[Path] = set()
         # For each statement, the columns that it compares with a string and that are yet to be checked for dates.
         self._compared: dict[str, set[Path]] = {}
@@ -355,7 +361,7 @@ class Query:
         cannot promote to doubles. Each field is tested both as a double and as a list of doubles.
         """
         schemas = [table.schema for table in inputs.values()]
-        if schemas != self._doubles[0]:
+        if schemas != self._doubles.input_schemas:
             names = set()
             empty = {name: table[:0] for name, table in inputs.items()}
             empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
@@ -367,8 +373,8 @@ class Query:
                     result = self._run(untyped.with_type(empty, [part], kind))
                     for table in result.values() if isinstance(result, dict) else [result]:
                         names |= {field.name for field in table.schema if field.type == pa.float64()}
-            self._doubles = schemas, names
-        return self._doubles[1]
+            self._doubles = _LaterDoubles(schemas, names)
+        return self._doubles.columns
 
     def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
         """Warn once per null-typed column passed to pandas, where it behaves differently from its eventual type."""

@@ -5,9 +5,8 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-import pyarrow as pa
-
 from strandline.pipeline._inputs import by_partition
+from strandline.pipeline._merge import PartitionRows
 from strandline.pipeline._partition_buffer import PartitionId
 from strandline.pipeline._read_sizes import ReadSizes, batch_bytes
 
@@ -19,8 +18,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._merge import Merge, ReadyRows
     from strandline.pipeline._specs import Spec
 
-# The new rows of each partition, and the offset that follows them.
-Parts = dict[PartitionId, tuple[pa.Table | None, int]]
+Parts = dict[PartitionId, PartitionRows]
 InputRanges = dict[PartitionId, tuple[int, int]]
 
 # Without windows, each partition is read at least this far ahead, or `batch_rows` if that is less.
@@ -68,8 +66,7 @@ class ReadAhead:
                 break
             has_read_rows = self._fill_merge(unread, ready)
 
-        released = merge.release(ready.within(batch_rows, self._budget))
-        return {key: (rows, end) for key, rows, end in released}
+        return merge.release(ready.within(batch_rows, self._budget))
 
     def _fill_merge(self, unread: InputRanges, ready: ReadyRows) -> bool:
         """Add the next rows to the merge, and return whether there were any."""
@@ -111,5 +108,6 @@ class ReadAhead:
 
             tables = dict(by_partition(table))
             self._sizes.observe(name, tables)
-            parts |= {(name, partition): (tables.get(partition), end) for partition, (_, end) in covered.items()}
+            for partition, (_, end) in covered.items():
+                parts[name, partition] = PartitionRows(tables.get(partition), end)
         return parts

@@ -83,7 +83,7 @@ class SessionWindows(Windows):
 
     def __init__(self, spec: Spec, rule: Sessions, state: dict[str, Any] | None = None) -> None:
         """Start empty, or restore an earlier result of `state()`. The caller loads and saves `cuts`."""
-        super().__init__(spec, False, state)
+        super().__init__(spec, state, wants_empty=False)
         self.rule = rule
         self._watermark: int = state["watermark"] if state else NEVER
         # A split point is needed until the session that follows it has closed.
@@ -104,7 +104,7 @@ class SessionWindows(Windows):
 
     def closing_clock(self, name: str) -> int:
         """Return a clock at which all open sessions close."""
-        return self._times()[1] + self.rule.gap + self.spec.lateness if self.waiting else NEVER
+        return self._times().highest + self.rule.gap + self.spec.lateness if self.waiting else NEVER
 
     def calls(self) -> Iterator[Call]:
         """Close the sessions that every frontier has passed, and yield one call with their rows."""
@@ -117,7 +117,7 @@ class SessionWindows(Windows):
         call = self._take_closed_sessions(end, saves_cuts=True)
         self.cuts.advance(end)
         self.closed = end
-        self._watermark = min(end, self._times()[0])
+        self._watermark = min(end, self._times().lowest)
 
         self.used += call.count
         if call.count:
@@ -125,7 +125,7 @@ class SessionWindows(Windows):
 
     def whole(self) -> Call:
         """Return one call with all sessions, including open ones."""
-        return self._take_closed_sessions(self._times()[1] + self.rule.gap)
+        return self._take_closed_sessions(self._times().highest + self.rule.gap)
 
     def recover(self) -> None:
         """Drop closed sessions during recovery, because one long open session may span many closed ones."""
@@ -149,7 +149,7 @@ class SessionWindows(Windows):
 
     def _take_closed_sessions(self, end: int, *, saves_cuts: bool = False) -> Call:
         """Remove and return the rows of the sessions that end at or before `end`."""
-        oldest_time = self._times()[0]
+        oldest_time = self._times().lowest
         shortest_session = min(self.rule.gap, self.rule.longest or self.rule.gap)
         if oldest_time + shortest_session > end:
             return Call({name: [] for name in self.spec.rows}, oldest_time, end)
@@ -204,4 +204,6 @@ class SessionWindows(Windows):
 
 def create_windows(spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> Windows:
     """Create the `Windows` implementation that a pipeline needs."""
-    return Windows(spec, wants_empty, state) if spec.sessions is None else SessionWindows(spec, spec.sessions, state)
+    if spec.sessions is not None:
+        return SessionWindows(spec, spec.sessions, state)
+    return Windows(spec, state, wants_empty=wants_empty)

@@ -24,13 +24,13 @@ import json
 from bisect import bisect_right
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline.pipeline._fields import at_path
-from strandline.pipeline._partition_buffer import NEVER, PublishedWatermarks
+from strandline.pipeline._partition_buffer import NEVER, ClockMove, PublishedWatermarks
 from strandline.pipeline._times import is_text, is_time, millis_of
 
 if TYPE_CHECKING:
@@ -121,6 +121,13 @@ def _matches_output(record: dict[str, Any], output: Lineage | None) -> bool:
     return all(output.rewound(record["id"], partition, end) == end for partition, end in enumerate(record["ends"]))
 
 
+class QuietTimes(NamedTuple):
+    """The lowest watermark and the lowest `quiet` time across idle writers."""
+
+    watermark: int
+    wall_time: int
+
+
 class Upstream:
     """The watermarks of the pipelines that write the topic of one input."""
 
@@ -196,11 +203,13 @@ class Upstream:
         return f"; {cause} (by default it is the record's timestamp): {remedy}"
 
     @property
-    def quiet(self) -> tuple[int, int] | None:
-        """The lowest watermark and the lowest `quiet` time across writers, or `None` unless all writers are idle."""
+    def quiet(self) -> QuietTimes | None:
+        """The event times of the writers, or `None` unless all writers are idle."""
         marks = self.writers.values()
         times = [mark.quiet for mark in marks if mark.quiet is not None]
-        return (min(mark.time for mark in marks), min(times)) if times and len(times) == len(marks) else None
+        if not times or len(times) < len(marks):
+            return None
+        return QuietTimes(min(mark.time for mark in marks), min(times))
 
     def end(self, partition: int) -> int:
         """Return the offset after the last record of any writer in a partition."""
@@ -216,7 +225,7 @@ class Upstream:
             new_marks = history[_count_passed(history, partition, start) : _count_passed(history, partition, end)]
             offsets.update(mark.end(partition) for mark in new_marks)
         writers = self.writers
-        moves = [(offset, self._watermark_at(partition, offset, writers)) for offset in sorted(offsets)]
+        moves = [ClockMove(offset, self._watermark_at(partition, offset, writers)) for offset in sorted(offsets)]
 
         firsts = [history[-1].first for history in self._marks.values()]
         first = min(starts[partition] if partition < len(starts) else 0 for starts in firsts)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field
 from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -31,6 +31,7 @@ from strandline.pipeline._partition_buffer import (
     TEXT,
     TIME,
     TOO_EARLY,
+    ClockMove,
     PartitionBuffer,
     between,
     floor,
@@ -51,6 +52,13 @@ if TYPE_CHECKING:
 MAX_WINDOWS = 100_000
 # The approximate maximum number of rows per call with hopping windows, which copy each row once per window.
 MAX_COPIES = 1_000_000
+
+
+class TimeBounds(NamedTuple):
+    """Two event times, in milliseconds."""
+
+    lowest: int
+    highest: int
 
 
 @dataclass(frozen=True)
@@ -144,7 +152,7 @@ def ordering_times(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, An
 class Windows:
     """Buffers a pipeline's input partitions and closes its windows. `closed` is the start of the first open window."""
 
-    def __init__(self, spec: Spec, wants_empty: bool, state: dict[str, Any] | None = None) -> None:
+    def __init__(self, spec: Spec, state: dict[str, Any] | None = None, *, wants_empty: bool) -> None:
         """Start empty, or restore an earlier result of `state()`. With `wants_empty`, empty windows get calls too."""
         self.spec = spec
         self.wants_empty = wants_empty
@@ -168,7 +176,7 @@ class Windows:
 
     def open(self, name: str, partition: int, offset: int) -> None:
         """Add a partition. Any of its rows that belong to closed windows are late."""
-        moves = [] if self.closed is None else [(offset, self.closed + self.spec.overlap + self.spec.lateness)]
+        moves = [] if self.closed is None else [ClockMove(offset, self.closed + self.spec.overlap + self.spec.lateness)]
         self.buffers[name, partition] = PartitionBuffer(next=offset, moves=moves)
 
     @property
@@ -223,7 +231,9 @@ class Windows:
         """Return the lowest clock at which a partition of the input `name` allows all non-empty windows to close."""
         if (grid := self.spec.grid) is None:
             return max(buffer.latest for buffer in self.buffers.values())
-        return grid.ceil(self.span(grid)[1] + self.spec.after(name)) + self.spec.lateness if self.waiting else NEVER
+        return (
+            grid.ceil(self.span(grid).highest + self.spec.after(name)) + self.spec.lateness if self.waiting else NEVER
+        )
 
     def slowest(self, without: Collection[PartitionId] = ()) -> list[PartitionId]:
         """Return the partitions that keep the next window open, and reset their `lead`.
@@ -251,7 +261,7 @@ class Windows:
             rows = self.start.without_earlier(self.spec.rows[name].topic, partition, rows)
 
         # During recovery, the span and the watermarks come from the checkpoint.
-        marks: list[tuple[int, int]] = []
+        marks: list[ClockMove] = []
         if not self.is_recovering:
             buffer.follow(published, last)
             if published is not None:
@@ -261,22 +271,22 @@ class Windows:
         buffer.last = max(buffer.last, last)
 
         if marks and (rows is None or not rows.num_rows or self.spec.grid is None):
-            offset, clock = marks[-1]
-            buffer.moves = [*(move for move in buffer.moves if move[0] < offset), (offset, clock)]
+            last_mark = marks[-1]
+            buffer.moves = [*(move for move in buffer.moves if move.offset < last_mark.offset), last_mark]
         if rows is None or not rows.num_rows:
             return None
         return self._add_rows(key, rows, marks)
 
-    def _advancing_marks(self, published: PublishedWatermarks, clock: int) -> list[tuple[int, int]]:
+    def _advancing_marks(self, published: PublishedWatermarks, clock: int) -> list[ClockMove]:
         """Return the watermarks that move the frontier of a partition that is at `clock`."""
         marks = []
         for offset, watermark in published.moves:
             if self.frontier(watermark) > self.frontier(clock):
-                marks.append((offset, watermark))
+                marks.append(ClockMove(offset, watermark))
                 clock = watermark
         return marks
 
-    def _add_rows(self, key: PartitionId, rows: pa.Table, marks: list[tuple[int, int]]) -> pa.Table | None:
+    def _add_rows(self, key: PartitionId, rows: pa.Table, marks: list[ClockMove]) -> pa.Table | None:
         """Advance a partition's clock, and buffer the accepted rows. Return the newly rejected rows."""
         buffer = self.buffers[key]
         buffer.lead += rows.num_rows
@@ -336,7 +346,7 @@ class Windows:
             return
 
         end = min((self.limit(name, buffer.latest) for (name, _), buffer in self.buffers.items()), default=NEVER)
-        start = self.closed if self.closed is not None else self.span(grid)[0]
+        start = self.closed if self.closed is not None else self.span(grid).lowest
         while start < end:
             stop = min(end, grid.floor(start + MAX_WINDOWS * grid.size)) if self.wants_empty else end
             stop = min(stop, self._max_call_end(grid, start))
@@ -393,7 +403,7 @@ class Windows:
                 )
             buffer.recovered()
 
-    def span(self, grid: Grid) -> tuple[int, int]:
+    def span(self, grid: Grid) -> TimeBounds:
         """Return the start of the first window that contains a buffered row, and the end of the last such window."""
         first, last = self._times()
         first = max(grid.floor(first - self.spec.overlap), self.start.begin)
@@ -403,15 +413,15 @@ class Windows:
             raise PipelineError(
                 f"{message}, too many for a query that includes empty windows: start after the oldest rows"
             )
-        return first, last
+        return TimeBounds(first, last)
 
-    def _times(self) -> tuple[int, int]:
+    def _times(self) -> TimeBounds:
         """Return the lowest and highest event times of the buffered rows."""
         spans = [pc.min_max(table[TIME]).as_py() for buffer in self.buffers.values() for table in buffer.held]
         spans = [span for span in spans if span["min"] is not None]
         lowest = min((span["min"] for span in spans), default=ENDLESS)
         highest = max((span["max"] for span in spans), default=NEVER)
-        return lowest, highest
+        return TimeBounds(lowest, highest)
 
     def _held(self) -> Call:
         rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -81,6 +81,14 @@ def _oversized_mask(rows: pa.Table) -> list[bool]:
     return _oversized_mask(rows[: rows.num_rows // 2]) + _oversized_mask(rows[rows.num_rows // 2 :])
 
 
+class StateChanges(NamedTuple):
+    """The upserts and deletes to write to a changelog topic."""
+
+    topic: str
+    rows: pa.Table
+    send_options: Mapping[str, Any]
+
+
 class MicroBatchWriter(StateLog[PipelineState]):
     """The transactional writer for a pipeline's outputs and checkpoints."""
 
@@ -134,7 +142,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
         state: PipelineState,
         offsets: Mapping[tuple[str, int], int],
         marks: Mapping[str, WatermarkRecord],
-        changes: Sequence[tuple[str, pa.Table, Mapping[str, Any]]] = (),
+        changes: Sequence[StateChanges] = (),
     ) -> None:
         """Commit one micro-batch. Each entry of `marks` is updated with the offsets written, and is checkpointed."""
         for topic, _ in results:

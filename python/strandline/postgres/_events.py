@@ -133,13 +133,21 @@ class Change(NamedTuple):
     origin: Origin
 
 
+class _Event(NamedTuple):
+    key: bytes
+    before: bytes
+    after: bytes
+    operation: str
+    origin_text: str
+
+
 class Events:
     """Builds change events relative to the rows that are already in the topic."""
 
     def __init__(self, table: Table) -> None:
         """Start with no events."""
         self._table = table
-        self._events: list[tuple[bytes, bytes, bytes, str, str]] = []
+        self._events: list[_Event] = []
 
     def add(self, before: bytes | None, change: Change) -> None:
         """Add the events for a change.
@@ -149,13 +157,13 @@ class Events:
         cause, key, after, (_, origin_text) = change
         if after is None:
             if before is not None and before != NO_ROW:
-                self._events.append((key, before, NO_ROW, "d", origin_text))
+                self._events.append(_Event(key, before, NO_ROW, "d", origin_text))
             if before is not None:
-                self._events.append((key, NO_ROW, NO_ROW, _TOMBSTONE, origin_text))
+                self._events.append(_Event(key, NO_ROW, NO_ROW, _TOMBSTONE, origin_text))
         elif before is None or before == NO_ROW:
-            self._events.append((key, NO_ROW, after, "c" if cause == "c" else "r", origin_text))
+            self._events.append(_Event(key, NO_ROW, after, "c" if cause == "c" else "r", origin_text))
         elif cause == "u" or not is_same_row(before, after):
-            self._events.append((key, before, after, "u", origin_text))
+            self._events.append(_Event(key, before, after, "u", origin_text))
 
     def take(self) -> pa.Table | None:
         """Return the events as a table of keys and values, or `None` if there are none."""
@@ -202,6 +210,22 @@ def snapshot_events(table: Table, rows: pa.Table, event_origin: Origin) -> pa.Ta
     return pa.table({"key": rows["key"], "value": values})
 
 
+class _CapturedColumn(NamedTuple):
+    # The column's position in the Relation message.
+    position: int
+    type_oid: int
+
+
+class _EncodedChanges(NamedTuple):
+    """Parallel arrays with one element per event. The keys and rows are JSON."""
+
+    operations: pa.Array
+    keys: pa.Array
+    before: pa.Array
+    after: pa.Array
+    origins: list[Origin]
+
+
 class Changes:
     """Buffers the changes to a table that share the column layout of one Relation message."""
 
@@ -209,13 +233,12 @@ class Changes:
         """Create an empty buffer. `columns` holds the type OID and modifier of each column in the Relation."""
         self.table = table
         self._width = len(columns)
-        # The position and type OID of each captured column.
-        self._captured: dict[str, tuple[int, int]] = {}
+        self._captured: dict[str, _CapturedColumn] = {}
         for index, (name, (type_oid, _)) in enumerate(columns.items()):
             if not table.chosen or name in table.chosen:
-                self._captured[name] = (index, type_oid)
+                self._captured[name] = _CapturedColumn(index, type_oid)
 
-        self._key = [self._captured[name][0] for name in table.key]
+        self._key = [self._captured[name].position for name in table.key]
         self._nothing: Row = [None] * self._width
         self._operations: list[str] = []
         self._origins: list[Origin] = []
@@ -249,8 +272,8 @@ class Changes:
             columns[name] = _json(texts, type_oid)
         return columns
 
-    def _take(self) -> tuple[pa.Array, pa.Array, pa.Array, pa.Array, list[Origin]]:
-        """Drain the buffer, and return its operations, keys, old rows, new rows and origins."""
+    def _take(self) -> _EncodedChanges:
+        """Drain the buffer, and encode its keys and rows as JSON."""
         operations = pa.array(self._operations, pa.string())
         origins = self._origins
         old = self._json_columns(0)
@@ -264,7 +287,7 @@ class Changes:
         keys = _object({name: pc.if_else(is_insert, new[name], old[name]) for name in self.table.key})
         before = pc.if_else(is_insert, "null", _object(old))
         after = pc.if_else(pc.equal(operations, "d"), "null", _object(new))
-        return operations, keys, before, after, origins
+        return _EncodedChanges(operations, keys, before, after, origins)
 
     def take_events(self) -> pa.Table | None:
         """Drain the buffer into event keys and values, assuming that the topic contains the old rows."""

@@ -73,12 +73,12 @@ def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_table
         statements.append(f"GRANT TEMPORARY ON DATABASE {quoted(db.info.dbname)} TO {role}")
 
     if any(statements):
-        statements += _record_dependent_grants(db, spec, target, has_rejected)
+        statements += _record_dependent_grants(db, spec, target, has_rejected=has_rejected)
         advice = "; ".join(filter(None, statements))
         raise PipelineError(f"sink {spec.name!r} cannot run, because its role lacks a permission: run {advice}")
 
 
-def _record_dependent_grants(db: Connection, spec: SinkSpec, target: Target, has_rejected: bool) -> list[str]:
+def _record_dependent_grants(db: Connection, spec: SinkSpec, target: Target, *, has_rejected: bool) -> list[str]:
     """Return GRANT statements for the missing permissions that only some records need."""
     statements = []
     if target.key:
@@ -91,7 +91,7 @@ def _record_dependent_grants(db: Connection, spec: SinkSpec, target: Target, has
 def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
     """Yield a warning for each reason that the sink may fail later. Its checkpoint must already be saved."""
     table = quoted(target.schema, target.name)
-    if statements := _record_dependent_grants(db, spec, target, True):
+    if statements := _record_dependent_grants(db, spec, target, has_rejected=True):
         yield f"will stop at a record for which its role lacks a permission: run {'; '.join(statements)}"
 
     foreign_keys = db.execute(_FOREIGN_KEYS, [target.oid]).fetchall()

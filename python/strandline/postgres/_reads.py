@@ -262,7 +262,7 @@ class Read:
             yield True
 
     def _write_rows(self) -> Iterator[bool]:
-        while rows := self.file.held(only_deleted=False)[0]:
+        while rows := self.file.held(only_deleted=False).rows:
             self._write_micro_batch(rows)
             yield True
 

@@ -89,21 +89,38 @@ class Stream:
     def reply(self) -> None:
         """Confirm the LSN and request a keepalive, which reports how far the server has decoded."""
         now = int(time.time() * 1000 - _EPOCH) * 1000
-        self._connection.put_copy_data(struct.pack(">cQQQq?", b"r", *[self.confirmed] * 3, now, True))
+        requests_reply = True
+        self._connection.put_copy_data(struct.pack(">cQQQq?", b"r", *[self.confirmed] * 3, now, requests_reply))
         self._connection.flush()
         self._replied_at = monotonic()
 
 
-def keepalive(message: bytes) -> tuple[int, bool]:
-    """Parse a keepalive into its LSN and whether the server requests an immediate reply."""
+class Keepalive(NamedTuple):
+    """A keepalive message."""
+
+    lsn: int
+    # Whether the server requests an immediate reply.
+    is_urgent: bool
+
+
+def keepalive(message: bytes) -> Keepalive:
+    """Parse a keepalive message."""
     lsn, _, is_urgent = struct.unpack_from(">Qq?", message, 1)
-    return lsn, is_urgent
+    return Keepalive(lsn, is_urgent)
 
 
-def begin(message: bytes) -> tuple[int, int]:
-    """Parse a Begin message into the transaction's commit LSN and its commit time in Unix milliseconds."""
+class Begin(NamedTuple):
+    """A Begin message."""
+
+    commit_lsn: int
+    # In Unix milliseconds.
+    commit_time: int
+
+
+def begin(message: bytes) -> Begin:
+    """Parse a Begin message."""
     lsn, micros = struct.unpack_from(">Qq", message, START + 1)
-    return lsn, micros // 1000 + _EPOCH
+    return Begin(lsn, micros // 1000 + _EPOCH)
 
 
 def commit(message: bytes) -> int:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import itertools
 import sqlite3
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 
@@ -56,6 +56,14 @@ def _parameters(values: Iterable[Any]) -> Iterator[list[bytearray]]:
     remaining = map(bytearray, values)
     while chunk := list(itertools.islice(remaining, _PARAMETERS)):
         yield chunk
+
+
+class HeldBatch(NamedTuple):
+    """A batch of held-back changes."""
+
+    # Each key with its row, or with `None` if it was deleted.
+    rows: list[tuple[bytes, bytes | None]]
+    is_last: bool
 
 
 class RowFile:
@@ -163,15 +171,15 @@ class RowFile:
             last_id = rows[-1][2] if rows else first_id + MICRO_BATCH_ROWS
             yield [key for key, _, _ in rows]
 
-    def held(self, *, only_deleted: bool) -> tuple[list[tuple[bytes, bytes | None]], bool]:
-        """Return a batch of held-back keys with their rows, and whether it is the last batch."""
+    def held(self, *, only_deleted: bool) -> HeldBatch:
+        """Return the next batch of held-back changes."""
         # The topic's row is selected only so that it counts toward the micro-batch size.
         query = "SELECT key, held.row, topic.row FROM held LEFT JOIN topic USING (key)"
         cursor = self._db.execute(f"{query} WHERE held.row IS NULL" if only_deleted else query)
         rows = _take_micro_batch(cursor)
-        are_last = cursor.fetchone() is None
+        is_last = cursor.fetchone() is None
         cursor.close()
-        return [(key, row) for key, row, _ in rows], are_last
+        return HeldBatch([(key, row) for key, row, _ in rows], is_last)
 
     def take_part(self) -> pa.Table | None:
         """Return the next batch of differing rows, excluding fresh keys, and record them as written to the topic."""

@@ -114,6 +114,13 @@ def delete(db: Connection, schema: str, name: str) -> None:
     db.execute(f"DELETE FROM {_state_table(schema)} WHERE name = $1", [name])
 
 
+class _PendingCommit(NamedTuple):
+    """A micro-batch whose commit has not been acknowledged yet."""
+
+    offsets: dict[int, int]
+    counts: dict[str, int]
+
+
 class Claim:
     """A run's ownership of the checkpoint, across all of its attempts."""
 
@@ -123,8 +130,7 @@ class Claim:
         self._run = runner.id
         # The previous attempt's backend, which keeps its locks if only the client saw the connection drop.
         self._backend: int | None = None
-        # The offsets and counts of a micro-batch whose commit has not been acknowledged yet.
-        self._pending: tuple[dict[int, int], dict[str, int]] | None = None
+        self._pending: _PendingCommit | None = None
 
     def acquire(self, db: Connection, target: Target, resume: Callable[[Saved | None], Checkpoint]) -> Checkpoint:
         """Take ownership. `resume` verifies the locked row, and returns the checkpoint to continue from."""
@@ -186,12 +192,12 @@ class Claim:
 
     def count_on_commit(self, checkpoint: Checkpoint, **counts: int) -> None:
         """Add these counts to the status once the checkpoint is known to be committed."""
-        self._pending = checkpoint.offsets, counts
+        self._pending = _PendingCommit(checkpoint.offsets, counts)
 
     def note_committed(self, checkpoint: Checkpoint) -> None:
         """Publish the checkpoint that is committed in the database."""
-        if self._pending is not None and self._pending[0] == checkpoint.offsets:
-            self._runner.count(**self._pending[1])
+        if self._pending is not None and self._pending.offsets == checkpoint.offsets:
+            self._runner.count(**self._pending.counts)
         self._pending = None
         positions = {(checkpoint.topic, partition): offset for partition, offset in checkpoint.offsets.items()}
         self._runner.note_external_commit(positions)

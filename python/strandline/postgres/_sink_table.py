@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import psycopg
 
@@ -37,6 +37,11 @@ def bookmark_of(checkpoint: Checkpoint | None, layout: Layout | None) -> Bookmar
     if checkpoint is None or layout is None or layout["digest"] is None:
         return None
     return Bookmark(checkpoint.offsets, layout["digest"])
+
+
+class _Counts(NamedTuple):
+    records_read: int
+    rows_written: int
 
 
 class TableMicroBatchLoop:
@@ -234,10 +239,8 @@ class TableMicroBatchLoop:
         self._layout = layout
         runner.claim.note_committed(checkpoint)
 
-    def _write(
-        self, version: TableVersion, target: Target, changes: Changes | None, retired: list[str]
-    ) -> tuple[int, int]:
-        """Apply the changes, or a snapshot if they are `None`. Return the numbers of records read and rows written."""
+    def _write(self, version: TableVersion, target: Target, changes: Changes | None, retired: list[str]) -> _Counts:
+        """Apply the changes, or a snapshot if they are `None`."""
         runner = self._runner
         replica = Replica(self._db, runner.name, target)
         written = 0
@@ -258,7 +261,7 @@ class TableMicroBatchLoop:
 
         if changes is not None:
             replica.upsert_staged(retired)
-            return changes.record_count, written
+            return _Counts(changes.record_count, written)
 
         replica.delete_unstaged(self._layout)
         replica.upsert_staged(retired)
@@ -266,4 +269,4 @@ class TableMicroBatchLoop:
             kept = f"keeps the rows of table {self._spec.table} that {version.name} lacks ({count:,} found)"
             advice = f"If they are stale, stop the sink and run TRUNCATE {quoted(target.schema, target.name)}"
             runner.log_once("other rows", f"{kept}, because it has not written them. {advice}")
-        return written, written
+        return _Counts(records_read=written, rows_written=written)
