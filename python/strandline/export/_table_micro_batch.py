@@ -53,6 +53,7 @@ class TableMicroBatchLoop:
     def __init__(self, context: ExportContext, log: StateLog[ExportState], source: TableSource) -> None:
         """Load the checkpoint, and open the Delta table."""
         self._context = context
+        self._reporter = context.reporter
         self._spec = context.spec
         self._log = log
         self._source = source
@@ -92,7 +93,7 @@ class TableMicroBatchLoop:
         previous = self._state["settings"]["topic"]
         if previous != spec.topic and self._store.has_rows:
             change = f"previously replicated {previous}, and is replacing those rows with {spec.topic}"
-            self._context.reporter.log_once("new source", change)
+            self._reporter.log_once("new source", change)
 
     def _commit(self, version: TableVersion, offsets: dict[int, int]) -> None:
         self._state["run"] = self._context.run_id
@@ -116,7 +117,7 @@ class TableMicroBatchLoop:
         lineage = version.cursor.lineage
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
         if store.failovers(lineage) < len(lineage.failovers):
-            self._context.reporter.warn_of_failover(version.table.topic)
+            self._reporter.warn_of_failover(version.table.topic)
 
         check_written(spec, store, version)
         if store.mark("contents") == Contents.TABLE or not store.has_rows:
@@ -145,17 +146,15 @@ class TableMicroBatchLoop:
             return
 
         store.merge(changed_rows, version.key, marks)
-        self._context.reporter.newest = newest_rows(visible(changed_rows))
-        self._context.reporter.count(read=changes.record_count, written=changed_rows.num_rows)
+        self._reporter.newest = newest_rows(visible(changed_rows))
+        self._reporter.count(read=changes.record_count, written=changed_rows.num_rows)
 
     def _trusted_bookmark(self, version: TableVersion, rows: TableRows) -> Bookmark | None:
         """Return the table's bookmark, unless its rows, columns or partitioning differ from what the export writes."""
         store = self._store
         bookmark = bookmark_of(store, version)
         if (change := store.foreign_change(ignore_exports=False)) is not None:
-            LOG.warning(
-                "%s is taking a new snapshot of %s, because %s", self._context.reporter.title, version.name, change
-            )
+            LOG.warning("%s is taking a new snapshot of %s, because %s", self._reporter.title, version.name, change)
             return None
         if set(store.schema) != set(rows.schema) or store.partition_columns != self._spec.partition_columns:
             return None

@@ -37,6 +37,7 @@ class TopicMicroBatchLoop:
     def __init__(self, context: ExportContext, log: StateLog[ExportState]) -> None:
         """Verify the checkpoint and the target, and save the run ID."""
         self._context = context
+        self._reporter = context.reporter
         self._spec = context.spec
         self._log = log
         self._superseded: Superseded | None = None
@@ -126,7 +127,7 @@ class TopicMicroBatchLoop:
         if known and added and cursor.positions != first:
             restart = self._backfill_start(log._ranges, first)
             action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added)}"
-            self._context.reporter.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
+            self._reporter.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
             state["backfill"] = dict(state["offsets"])
             cursor.positions = restart
             # Crash: `declared` is saved only after the table's offsets have moved, so a restart plans this again.
@@ -218,7 +219,7 @@ class TopicMicroBatchLoop:
             earlier_micro_batches = len(self._cursor.lineage.failovers) * MICRO_BATCHES_PER_FAILOVER
             state["step"] = max(state["step"], earlier_micro_batches) + 1
             self._commit()
-            self._context.reporter.count(rejected=rejected)
+            self._reporter.count(rejected=rejected)
 
             positions = self._cursor.positions | batch.ends
             if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
@@ -286,9 +287,7 @@ class TopicMicroBatchLoop:
         if batch.misfits.num_rows and self._spec.errors == "raise":
             partition, offset, reason = (column[0].as_py() for column in batch.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
-            raise errors.JobError(
-                f"{self._context.reporter.title} cannot write {record}, because {self._with_advice(reason)}"
-            )
+            raise errors.JobError(f"{self._reporter.title} cannot write {record}, because {self._with_advice(reason)}")
 
         if batch.rows is None:
             return None
@@ -323,7 +322,7 @@ class TopicMicroBatchLoop:
         positions = zip(batch.misfits["partition"].to_pylist(), batch.misfits["offset"].to_pylist(), strict=True)
         misfits = batch.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
         if misfits.num_rows < batch.misfits.num_rows:
-            self._context.reporter.log_once(
+            self._reporter.log_once(
                 "skipped", f"skipped a record on rereading it, because {batch.misfits['reason'][0]}"
             )
 
@@ -332,7 +331,7 @@ class TopicMicroBatchLoop:
             self._log.create(topic)
             for rejected in self._reader.rejections(records, misfits):
                 self._log.send(topic, rejected)
-            self._context.reporter.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
+            self._reporter.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
 
         count: int = misfits.num_rows
         return count
@@ -348,8 +347,8 @@ class TopicMicroBatchLoop:
             self._state["first"] = to_saved(positions)
 
         if rows is not None:
-            self._context.reporter.newest = newest_rows(visible(rows))
-        self._context.reporter.count(read=batch.record_count, written=0 if rows is None else rows.num_rows)
+            self._reporter.newest = newest_rows(visible(rows))
+        self._reporter.count(read=batch.record_count, written=0 if rows is None else rows.num_rows)
 
         self._state["unfinished"] = None
         self._commit()

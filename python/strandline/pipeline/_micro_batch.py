@@ -80,6 +80,7 @@ class MicroBatchLoop:
     def __init__(self, context: PipelineContext, writer: MicroBatchWriter, saved: PipelineState | None) -> None:
         """Validate the checkpoint and the topics, and commit an initial checkpoint."""
         self.context = context
+        self.reporter = context.reporter
         self.writer = writer
         self.until = context.until
         spec = self.spec = context.spec
@@ -265,7 +266,7 @@ class MicroBatchLoop:
         if reason != self.stall.reason or closed != self.stall.closed:
             self.stall = _Stall(reason, closed, since=now)
         elif wait and wait.is_obstacle and self.until is None and now >= self.stall.since + STALL_SECONDS:
-            self.context.reporter.log_once(wait.reason, f"waits for {wait.reason}")
+            self.reporter.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self.until is None) else None
 
     def _check_state_topic(self) -> None:
@@ -378,7 +379,7 @@ class MicroBatchLoop:
         if ranges or spec.sessions is None or self.until or self.context.now() >= self.committed_at + CHORES:
             self._close(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
         if was_recovering:
-            self.context.reporter.report(waiting=windows.waiting)
+            self.reporter.report(waiting=windows.waiting)
         if ranges:
             self._check_memory()
         return has_advanced
@@ -586,7 +587,7 @@ class MicroBatchLoop:
             name, partition = awaited[0]
             source = f"{self.spec.rows[name].topic}-{partition}"
             message = f"is waiting {tracker.timeout:g} s (idle=) for rows from {source}, which keeps windows open"
-            self.context.reporter.log_once("silent", message)
+            self.reporter.log_once("silent", message)
         return bool(awaited) or has_moved
 
     def _quiet_time(self) -> int | None:
@@ -612,7 +613,7 @@ class MicroBatchLoop:
             for key in windows.buffers:
                 windows.move([key], closing_clocks[key[0]])
             self._close([], self._progress() != earlier_progress, self._failure_note({}))
-            self.context.reporter.report(waits_for=None)
+            self.reporter.report(waits_for=None)
         elif any(mark.quiet != self._quiet_time() for mark in self.outputs.marks.values()):
             self._commit([], [])
 
@@ -664,7 +665,7 @@ class MicroBatchLoop:
         return offsets
 
     def _report_commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
-        reporter = self.context.reporter
+        reporter = self.reporter
         windows = self.windows
         if results:
             reporter.newest = newest_rows(results[-1][1])
@@ -693,4 +694,4 @@ class MicroBatchLoop:
             message += f": rejected records are written to {self.spec.rejected_topic}"
             if kind.startswith(LATE) and name in self.watermarks:
                 message += self.watermarks[name].upstream.cause_of_late_rows()
-            self.context.reporter.log_once(f"{name} {kind}", message)
+            self.reporter.log_once(f"{name} {kind}", message)
