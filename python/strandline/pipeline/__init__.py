@@ -435,7 +435,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         self._given_client = client
         # Each run creates its own `Query`, because a DuckDB connection is not thread-safe.
         self._query: Callable[[], Query] = lambda: Query(self._spec)
-        self._kinds = self._query().kinds
+        self._kinds = self._query().frame_kinds
 
     @property
     def name(self) -> str:

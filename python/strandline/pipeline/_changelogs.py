@@ -62,7 +62,7 @@ class Changelog:
         """Load the committed rows. `key` describes the key columns, and `saved` is an earlier result of `state()`."""
         self.topic = writer.client.topic(topic)
         self.rows = rows
-        self.key = key
+        self.key_description = key
         self.writer = writer
 
         writer.create(topic, partitions=1, configs=_CONFIGS)
@@ -73,32 +73,32 @@ class Changelog:
         offsets = self.topic.scan(columns=["offset"])
         self.lineage = lineage_of(writer.client, offsets)
         first, end = offsets._ranges[0]
-        self.first: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
+        self.first_offset: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
         if saved is None:
             return
 
-        self._verify(saved, first)
+        self._check_retained_rows(saved, first)
         rows.clock = saved["clock"]
         self._restore_rows(end)
 
-    def _verify(self, saved: dict[str, Any], log_start: int) -> None:
+    def _check_retained_rows(self, saved: dict[str, Any], log_start: int) -> None:
         """Raise unless the topic still contains the rows that the checkpoint describes."""
         spec = self.writer.spec
         topic = self.topic.name
         is_same_topic = self.lineage.continues(saved["id"])
         if not is_same_topic:
             self.lineage.check_visible(spec.job, topic)
-        if not is_same_topic or log_start > self.first:
+        if not is_same_topic or log_start > self.first_offset:
             raise spec.needs_reset(f"topic {topic} or its earliest records were deleted")
-        if saved["key"] != self.key:
-            raise spec.needs_reset(f"the key in topic {topic} changed from {saved['key']} to {self.key}")
+        if saved["key"] != self.key_description:
+            raise spec.needs_reset(f"the key in topic {topic} changed from {saved['key']} to {self.key_description}")
 
     def _restore_rows(self, end: int) -> None:
         rows = self.rows
         columns = {name: f"value.{name}" for name in rows.fields.names} | {KEY: "key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic._job_scan(
-            self.first, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
+            self.first_offset, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
         )
         for batch in scan.to_batches():
             self.writer.pause(0)
@@ -106,7 +106,12 @@ class Changelog:
 
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
-        return {"id": self.lineage.saved_id, "first": self.first, "key": self.key, "clock": self.rows.clock}
+        return {
+            "id": self.lineage.saved_id,
+            "first": self.first_offset,
+            "key": self.key_description,
+            "clock": self.rows.clock,
+        }
 
     def changes(self) -> list[StateChanges]:
         """Drain the changes since the last commit."""

@@ -30,13 +30,13 @@ class Grid:
         """Return the start of the window that contains `time`."""
         if self.is_fixed or time not in _DATED:
             return time // self.size * self.size
-        return self._start(self._index(time))
+        return self._window_start(self._window_index(time))
 
     def end(self, time: int) -> int:
         """Return the end of the window that contains `time`."""
         if self.is_fixed or time not in _DATED:
             return self.floor(time) + self.size
-        return self._start(self._index(time) + 1)
+        return self._window_start(self._window_index(time) + 1)
 
     def ceil(self, time: int) -> int:
         """Return the first boundary at or after `time`."""
@@ -60,7 +60,7 @@ class Grid:
         """The ordinal of the first day of window 0. Weeks start on Monday, and 1970-01-01 was a Thursday."""
         return _EPOCH - 3 if self.size % (7 * DAY) == 0 else _EPOCH
 
-    def _index(self, time: int) -> int:
+    def _window_index(self, time: int) -> int:
         instant = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc) + dt.timedelta(milliseconds=time)
         day = instant.astimezone(self._zone)
         if self.months:
@@ -68,9 +68,9 @@ class Grid:
         else:
             index = (day.toordinal() - self._first_day) // (self.size // DAY)
         # If daylight saving time ends across midnight, the local date goes back after the next window has started.
-        return index + 1 if self._start(index + 1) <= time else index
+        return index + 1 if self._window_start(index + 1) <= time else index
 
-    def _start(self, index: int) -> int:
+    def _window_start(self, index: int) -> int:
         if self.months:
             years, month = divmod(index * self.months, 12)
             day = dt.date(min(max(1970 + years, dt.MINYEAR), dt.MAXYEAR), month + 1, 1)

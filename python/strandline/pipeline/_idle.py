@@ -43,12 +43,14 @@ def upstream_statuses(windows: Windows, upstreams: Mapping[str, Upstream]) -> di
     statuses: dict[PartitionId, UpstreamStatus] = {}
     for name, upstream in upstreams.items():
         buffers = {key: buffer for key, buffer in windows.buffers.items() if key[0] == name}
-        if not upstream.writers or any(buffer.last >= upstream.end(key[1]) for key, buffer in buffers.items()):
+        if not upstream.writers or any(
+            buffer.last_row_offset >= upstream.end(key[1]) for key, buffer in buffers.items()
+        ):
             continue
 
         has_time = upstream.has_time
         quiet = upstream.quiet
-        if any(buffer.next < upstream.end(key[1]) for key, buffer in buffers.items()):
+        if any(buffer.next_offset < upstream.end(key[1]) for key, buffer in buffers.items()):
             quiet = None
 
         max_clock = max(buffer.clock for buffer in buffers.values())
@@ -80,32 +82,32 @@ class _Silence(NamedTuple):
 class IdleTracker:
     """Tracks which input partitions are idle, and advances their clocks."""
 
-    def __init__(self, windows: Windows, idle: int, follows: bool) -> None:
+    def __init__(self, windows: Windows, idle: int, follows_wall_clock: bool) -> None:
         """Create a tracker with a timeout of `idle` milliseconds.
 
-        Clocks advance with wall-clock time only if `follows` is true, that is, in a run without `until`.
+        Clocks advance with wall-clock time only if `follows_wall_clock` is true, that is, in a run without `until`.
         """
         self.windows = windows
         self.timeout = idle / 1000
-        self.follows = follows
+        self.follows_wall_clock = follows_wall_clock
         self._max_gap = max(MAX_GAP, self.timeout / 10)
 
-        self.idle: list[PartitionId] = []
+        self.idle_partitions: list[PartitionId] = []
         # The event time reached by wall-clock advancement. Set only if all partitions are idle and all upstream
         # pipelines are quiet.
-        self.wall: int | None = None
+        self.wall_time: int | None = None
 
         # The total seconds spent polling, and the time of the last observation.
-        self._watched = 0.0
-        self._observed: float | None = None
-        self._quiet: dict[PartitionId, _QuietPartition] = {}
+        self._polled_seconds = 0.0
+        self._observed_at: float | None = None
+        self._quiet_partitions: dict[PartitionId, _QuietPartition] = {}
         self._silence: _Silence | None = None
 
     def may_become_idle(self, drained: Collection[PartitionId]) -> bool:
         """Return whether one of these partitions could reach the idle timeout by the next `observe`."""
         for key in drained:
-            offset, since = self._quiet.get(key, (None, 0.0))
-            silence = self._watched - since if offset == self.windows.buffers[key].next else 0.0
+            offset, since = self._quiet_partitions.get(key, (None, 0.0))
+            silence = self._polled_seconds - since if offset == self.windows.buffers[key].next_offset else 0.0
             if silence + 2 * self._max_gap >= self.timeout:
                 return True
         return False
@@ -121,58 +123,62 @@ class IdleTracker:
 
         `drained` partitions have been read to their high watermarks. `immediately_idle` partitions skip the timeout.
         """
-        gap = 0.0 if self._observed is None else now - self._observed
-        self._watched += min(gap, self._max_gap)
-        self._observed = now
+        gap = 0.0 if self._observed_at is None else now - self._observed_at
+        self._polled_seconds += min(gap, self._max_gap)
+        self._observed_at = now
 
         upstream_quiet = {key: status.is_quiet for key, status in upstream_status.items() if status.has_time}
         self._update_quiet([key for key in self.windows.buffers if upstream_quiet.get(key, key in drained)])
-        self.idle = [
+        self.idle_partitions = [
             key
-            for key, (_, since) in self._quiet.items()
-            if key in upstream_quiet or key in immediately_idle or self._watched - since >= self.timeout
+            for key, (_, since) in self._quiet_partitions.items()
+            if key in upstream_quiet or key in immediately_idle or self._polled_seconds - since >= self.timeout
         ]
 
-        self.wall = None
-        if len(self.idle) < len(self.windows.buffers):
+        self.wall_time = None
+        if len(self.idle_partitions) < len(self.windows.buffers):
             self._silence = None
             self._follow_slowest(upstream_status)
         else:
-            self._move_all(upstream_status)
+            self._advance_all_clocks(upstream_status)
 
     def _update_quiet(self, keys: list[PartitionId]) -> None:
         """Set the quiet partitions. The timer of a partition restarts if it has advanced."""
-        earlier = self._quiet
-        self._quiet = {}
+        earlier = self._quiet_partitions
+        self._quiet_partitions = {}
         for key in keys:
-            offset = self.windows.buffers[key].next
+            offset = self.windows.buffers[key].next_offset
             is_unchanged = key in earlier and earlier[key].next_offset == offset
-            self._quiet[key] = earlier[key] if is_unchanged else _QuietPartition(offset, self._watched)
+            self._quiet_partitions[key] = (
+                earlier[key] if is_unchanged else _QuietPartition(offset, self._polled_seconds)
+            )
 
     def _follow_slowest(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> None:
         """Advance the idle partitions to the clock of the slowest active partition."""
-        slowest_clock = min(buffer.latest for key, buffer in self.windows.buffers.items() if key not in self.idle)
-        for key in self.idle:
+        slowest_clock = min(
+            buffer.effective_clock for key, buffer in self.windows.buffers.items() if key not in self.idle_partitions
+        )
+        for key in self.idle_partitions:
             status = upstream_status.get(key)
             may_follow = status is None or status.may_follow
             self.windows.move(
                 [key], slowest_clock if may_follow else min(slowest_clock, upstream_status[key].max_clock)
             )
 
-    def _move_all(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> None:
+    def _advance_all_clocks(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> None:
         windows = self.windows
-        clocks = sorted({buffer.latest for buffer in self.windows.buffers.values()})
-        quiet_since = max(since for _, since in self._quiet.values())
+        clocks = sorted({buffer.effective_clock for buffer in self.windows.buffers.values()})
+        quiet_since = max(since for _, since in self._quiet_partitions.values())
         if self._silence is None or self._silence.since != quiet_since:
             self._silence = _Silence(clocks[-1], quiet_since)
 
-        if not self.follows:
+        if not self.follows_wall_clock:
             # A run with `until` ignores the wall clock, so only the slowest partitions advance, to the next clock.
             local_target = clocks[:2][-1]
         elif clocks[-1] == NEVER:
             local_target = NEVER
         else:
-            local_target = self._silence.highest_clock + round((self._watched - quiet_since) * 1000)
+            local_target = self._silence.highest_clock + round((self._polled_seconds - quiet_since) * 1000)
 
         targets = dict.fromkeys(windows.buffers, local_target)
         targets |= {
@@ -180,7 +186,7 @@ class IdleTracker:
             for key, status in upstream_status.items()
         }
         if all(status.is_quiet for status in upstream_status.values()):
-            self.wall = min(targets.values())
+            self.wall_time = min(targets.values())
 
         # Unless the query wants empty windows, advance only far enough to close the open windows, because older rows
         # may still arrive.
@@ -188,11 +194,11 @@ class IdleTracker:
         for key, target in targets.items():
             windows.move([key], target if windows.wants_empty else min(target, closing_clocks[key[0]]))
 
-    def behind(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> list[PartitionId]:
+    def silent_partitions(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> list[PartitionId]:
         """Return the lagging partitions that had no rows in this run. They catch up with the others once idle."""
         buffers = self.windows.buffers
         self_timed = [key for key in buffers if key not in upstream_status or not upstream_status[key].has_time]
-        silent = [key for key in self_timed if buffers[key].latest == NEVER or not buffers[key].has_new_rows]
-        frontiers = {key: self.windows.frontier(buffer.latest) for key, buffer in buffers.items()}
+        silent = [key for key in self_timed if buffers[key].effective_clock == NEVER or not buffers[key].has_new_rows]
+        frontiers = {key: self.windows.frontier(buffer.effective_clock) for key, buffer in buffers.items()}
         slowest_frontier = min((frontier for key, frontier in frontiers.items() if key not in silent), default=NEVER)
         return [key for key in silent if frontiers[key] == NEVER or frontiers[key] < slowest_frontier]

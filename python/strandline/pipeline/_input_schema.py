@@ -105,30 +105,34 @@ class InputSchema:
         declared_schema = self.options.pop("schema", None)
         self._is_declared = declared_schema is not None
         # The record parts ("key", "value") whose format is auto-detected, and those not yet detected.
-        self._chosen = {part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")}
-        self._open: set[str] = set()
+        self._auto_detected_parts = {
+            part for part in ("key", "value") if self.options[f"{part}_format"] in (None, "auto")
+        }
+        self._undetected_parts: set[str] = set()
         self._restore_formats(saved)
 
-        has_same_format = "value" not in self._open and _saved_format(saved, "value") == self.options["value_format"]
+        has_same_format = (
+            "value" not in self._undetected_parts and _saved_format(saved, "value") == self.options["value_format"]
+        )
         if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
             saved = {}
         self.fields = _decode_schema(saved.get("fields")) if declared_schema is None else pa.schema(declared_schema)
         # The schema of the first sample. Its non-null types are fixed.
-        self._fixed = (_decode_schema(saved.get("fixed")) if declared_schema is None else None) or self.fields
+        self._fixed_fields = (_decode_schema(saved.get("fixed")) if declared_schema is None else None) or self.fields
         # Incremented whenever the columns may have changed.
         self.revision = 0
 
         # `wanted_columns` limits the columns to read; `None` means all.
-        self._named, self.wanted_columns = self._referenced_columns(selection)
+        self._named_columns, self.wanted_columns = self._referenced_columns(selection)
         self._has_searched = False
-        self._left_out: set[str] = set()
-        self._rounded: set[Path] = set()
-        self._mixed: set[str] = set()
+        self._warned_ignore_reasons: set[str] = set()
+        self._warned_rounded_paths: set[Path] = set()
+        self._warned_mixed_fields: set[str] = set()
 
         # A checkpoint without "fractions" may have rejected a fractional value in an open window. Recovery must reject
         # that value again.
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
-        self._takes_fractions = not is_strict
+        self._accepts_fractions = not is_strict
 
     def _referenced_columns(self, selection: dict[str, str] | None) -> tuple[set[str], set[str] | None]:
         """Return the columns that the input names, and those that it must read given its `columns=` selection."""
@@ -146,14 +150,14 @@ class InputSchema:
 
     def _restore_formats(self, saved: dict[str, Any]) -> None:
         """Restore the formats detected in an earlier run. Undetected parts use a placeholder format for now."""
-        for part in self._chosen:
+        for part in self._auto_detected_parts:
             saved_format = _saved_format(saved, part)
             is_decided = part in saved.get("decided", ())
             if self.options[f"{part}_format"] is None:
                 has_inferred = bool(saved.get("fields")) and not self._is_declared
                 is_decided = saved_format in ("json", "schema") and (is_decided or has_inferred)
             if not is_decided:
-                self._open.add(part)
+                self._undetected_parts.add(part)
                 saved_format = "json" if part == "value" else "binary"
             self.options[f"{part}_format"] = saved_format
 
@@ -163,7 +167,7 @@ class InputSchema:
         if ranges is not None:
             scan = partial(self.topic.scan, *_starts_and_ends(ranges), partitions=sorted(ranges))
 
-        for part in sorted(self._open):
+        for part in sorted(self._undetected_parts):
             if self.input.options[f"{part}_format"] is None:
                 detected = formats.of_fields(scan, reads_all=ranges is not None)
             else:
@@ -179,7 +183,7 @@ class InputSchema:
                     LOG.warning(message, self.spec.name, self.input.topic, detected)
 
             self.options[f"{part}_format"] = detected
-            self._open.remove(part)
+            self._undetected_parts.remove(part)
             self.revision += 1
 
     @property
@@ -202,16 +206,18 @@ class InputSchema:
         return {
             "key": self.options["key_format"],
             "value": self.options["value_format"],
-            "decided": sorted(self._chosen - self._open),
+            "decided": sorted(self._auto_detected_parts - self._undetected_parts),
             "dates": self.options["parse_dates"],
             "fields": _encode_schema(self.fields),
-            "fixed": _encode_schema(self._fixed) if self.is_inferred and self._fixed != self.fields else None,
-            "fractions": self._takes_fractions,
+            "fixed": _encode_schema(self._fixed_fields)
+            if self.is_inferred and self._fixed_fields != self.fields
+            else None,
+            "fractions": self._accepts_fractions,
         }
 
     def init_fields(self) -> None:
         """Infer the initial schema from a sample. If a referenced column is missing from it, search the whole topic."""
-        if not self.has_columns and "value" not in self._open:
+        if not self.has_columns and "value" not in self._undetected_parts:
             # If the sample yields no columns, `errors=` is applied to the records when they are read.
             with suppress(ValueError):
                 scan = self.topic.scan(partitions=self.partitions, **self.options)
@@ -222,13 +228,13 @@ class InputSchema:
 
         if self.is_inferred and self.fields is not None and not self._has_searched:
             self._has_searched = True
-            if self._named - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
-                self.search()
+            if self._named_columns - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
+                self.search_for_fields()
 
-    def search(self) -> bool:
+    def search_for_fields(self) -> bool:
         """Scan the whole topic for new fields, and add them to the schema. Return whether the schema changed."""
         known = self.fields
-        if "value" in self._open:
+        if "value" in self._undetected_parts:
             return False
         if self.is_inferred and known is not None:
             scan = self.topic.scan(partitions=self.partitions, **self.options, schema=known)._native
@@ -242,7 +248,7 @@ class InputSchema:
     def widen(self, scan: NativeScan, rescan: Callable[..., Scan]) -> None:
         """Widen the schema to cover every record of `scan`. `rescan` scans the same records with other options."""
         try:
-            found = pa.ipc.read_schema(pa.py_buffer(scan.infer_keeping(self._fixed or pa.schema([]))))
+            found = pa.ipc.read_schema(pa.py_buffer(scan.infer_keeping(self._fixed_fields or pa.schema([]))))
             self._widen_to_floats(found, rescan)
             self._merge_fields(found)
             self._warn_of_rounding(found)
@@ -255,8 +261,8 @@ class InputSchema:
         """Warn once per field that remains float64 even though float64 cannot represent all its values."""
         floats = {path for path, kind in leaf_types(self.fields or found).items() if kind == pa.float64()}
         for path, kind in leaf_types(found).items():
-            if kind == pa.string() and path in floats and path not in self._rounded:
-                self._rounded.add(path)
+            if kind == pa.string() and path in floats and path not in self._warned_rounded_paths:
+                self._warned_rounded_paths.add(path)
                 problem = f"{'.'.join(path)} of {self.input.topic} has values that float64 cannot represent"
                 advice = "Numeric values are rounded: give the input a schema with a decimal type"
                 LOG.warning("pipeline %r: %s. %s", self.spec.name, problem, advice)
@@ -267,37 +273,37 @@ class InputSchema:
         The values must be read, because `found` reports a string type for a field that has both a fractional and an
         undecodable value.
         """
-        if self.fields is None or self._fixed is None or not self._takes_fractions:
+        if self.fields is None or self._fixed_fields is None or not self._accepts_fractions:
             return
         candidates = {path for path, kind in leaf_types(found).items() if kind in (pa.float64(), pa.string())}
-        candidates &= {path for path, kind in leaf_types(self._fixed).items() if kind == pa.int64()}
+        candidates &= {path for path, kind in leaf_types(self._fixed_fields).items() if kind == pa.int64()}
         # Never widen output keys, because floats are serialized and partitioned differently from integers.
         candidates -= {(source_of(self.input.options, key).removeprefix("value."),) for key in self.spec.key_names()}
         if not candidates:
             return
 
         fractional = set()
-        for path, cells in self._values(retyped(self.fields, candidates, pa.float64()), rescan):
+        for path, cells in self._leaf_values(retyped(self.fields, candidates, pa.float64()), rescan):
             if path in candidates and pc.any(pc.not_equal(cells, pc.floor(cells))).as_py():
                 fractional.add(path)
         if not fractional:
             return
 
-        for path, cells in self._values(self.fields, self._scan_topic):
+        for path, cells in self._leaf_values(self.fields, self._scan_topic):
             if path in fractional and _has_inexact_integer(cells):
                 fractional.remove(path)
             if not fractional:
                 return
 
         self.fields = retyped(self.fields, fractional, pa.float64())
-        self._fixed = retyped(self._fixed, fractional, pa.float64())
+        self._fixed_fields = retyped(self._fixed_fields, fractional, pa.float64())
         names = sorted(map(".".join, fractional))
         LOG.info("pipeline %r found fractional values in %s: %s", self.spec.name, self.name, names)
 
     def _scan_topic(self, **options: Any) -> Scan:
         return self.topic._job_scan(partitions=self.partitions, **options)
 
-    def _values(self, fields: pa.Schema, create_scan: Callable[..., Scan]) -> Iterator[tuple[Path, Any]]:
+    def _leaf_values(self, fields: pa.Schema, create_scan: Callable[..., Scan]) -> Iterator[tuple[Path, Any]]:
         """Yield the leaf values of a scan. Values that do not match `fields` are null."""
         scan = create_scan(**self.options | {"schema": fields, "errors": "null"})
         for batch in map(pa.record_batch, scan._native.batches(views=False, whole=True)):
@@ -311,10 +317,10 @@ class InputSchema:
             found = self._only_wanted(found, self.wanted_columns)
 
         known = self.fields
-        if known is None or self._fixed is None:
-            self.fields = self._fixed = found
+        if known is None or self._fixed_fields is None:
+            self.fields = self._fixed_fields = found
         else:
-            self.fields = self._grown(known, found, self._fixed)
+            self.fields = self._extended_fields(known, found, self._fixed_fields)
         self._warn_of_mixed_types(mixed_type_fields(known, found, self.fields))
         self.revision += 1
 
@@ -329,7 +335,7 @@ class InputSchema:
         # If no field is wanted, keep one so that the schema is not empty. A string field accepts any value.
         return pa.schema(kept or [found.field(0).with_type(pa.string())])
 
-    def _grown(self, known: pa.Schema, found: pa.Schema, fixed: pa.Schema) -> pa.Schema:
+    def _extended_fields(self, known: pa.Schema, found: pa.Schema, fixed: pa.Schema) -> pa.Schema:
         """Return the `known` fields, extended and widened by the `found` ones, and log the changes."""
         both, reasons = grown(pa.struct(known), pa.struct(found), pa.struct(fixed))
         for reason in reasons:
@@ -343,17 +349,17 @@ class InputSchema:
         return fields
 
     def _warn_of_mixed_types(self, names: set[str]) -> None:
-        for name in sorted(names - self._mixed):
+        for name in sorted(names - self._warned_mixed_fields):
             problem = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
             is_json = self.options["value_format"] == "json"
             quotes = "" if is_json else ', in which a string such as "5" may keep its quotes'
             LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, problem, quotes)
-        self._mixed |= names
+        self._warned_mixed_fields |= names
 
     def _warn_of_ignored_fields(self, reason: str) -> None:
-        if reason not in self._left_out:
+        if reason not in self._warned_ignore_reasons:
             LOG.warning("pipeline %r ignores new fields in %s because %s", self.spec.name, self.input.topic, reason)
-        self._left_out.add(reason)
+        self._warned_ignore_reasons.add(reason)
 
     def without_errors(self, table: pa.Table) -> pa.Table:
         """Drop the `error` column, and restore the field names that a scan without that column would use."""

@@ -143,10 +143,10 @@ class Reader:
         if sum(end - start for start, end in ranges.values()) > 1:
             with suppress(_MayNotFit):
                 return self._read(ranges, max_bytes), ranges
-            ranges = self._first_records(ranges, max_bytes)
+            ranges = self._ranges_within_limit(ranges, max_bytes)
         return self.read(ranges), ranges
 
-    def _first_records(self, ranges: Ranges, max_bytes: int) -> Ranges:
+    def _ranges_within_limit(self, ranges: Ranges, max_bytes: int) -> Ranges:
         """Shorten the ranges to the first records whose decompressed bytes fit in `max_bytes`, and at least one."""
         columns = ["partition", "offset", "timestamp", "key", "value", *["headers"] * self.wants_headers]
         scan = self.cursor.scan(ranges, allow_expired=isinstance(self.input, Table), columns=columns)
@@ -165,11 +165,11 @@ class Reader:
         self.schema.detect_formats(ranges)
         self.schema.init_fields()
 
-        decode = self._json if self.schema.options["value_format"] == "json" else self._records
+        decode = self._read_json if self.schema.options["value_format"] == "json" else self._read_non_json
         try:
             table = decode(ranges, max_bytes)
         except errors.InvalidRecordError as error:
-            raise self._unreadable(error) from error
+            raise self._unreadable_record_error(error) from error
 
         internal = {PARTITION: table["partition"], OFFSET: table["offset"], STAMP: table["timestamp"].cast(pa.int64())}
         internal[ERROR] = pa.nulls(table.num_rows, pa.string())
@@ -187,7 +187,7 @@ class Reader:
             table = table.append_column(name, column)
         return prepare_input(self.spec, self.name, table, lacks_fields=not self.schema.has_columns)
 
-    def _json(self, ranges: Ranges, max_bytes: int | None) -> pa.Table:
+    def _read_json(self, ranges: Ranges, max_bytes: int | None) -> pa.Table:
         """Read JSON values using the known schema, and widen the schema first if the records require it."""
         scan = self._scan(ranges, schema=self.schema.fields or pa.schema([]))
         if not self.schema.is_inferred:
@@ -208,7 +208,7 @@ class Reader:
         self.schema.init_fields()
         return self._scan(ranges, schema=self.schema.fields or pa.schema([])).to_pyarrow()
 
-    def _records(self, ranges: Ranges, max_bytes: int | None = None) -> pa.Table:
+    def _read_non_json(self, ranges: Ranges, max_bytes: int | None = None) -> pa.Table:
         """Read records whose values are in a format other than JSON."""
         try:
             scan = self._scan(ranges)._native
@@ -220,26 +220,26 @@ class Reader:
                 raise
             if max_bytes is not None:
                 raise _MayNotFit from error
-            return self._records_without_schema(ranges, error)
+            return self._read_without_schema(ranges, error)
 
-    def _records_without_schema(self, ranges: Ranges, error: ValueError) -> pa.Table:
+    def _read_without_schema(self, ranges: Ranges, error: ValueError) -> pa.Table:
         """Read records whose scan has failed with `error`, because no sampled value has a registered schema."""
         # If an invalid argument was the cause instead, it raises again here.
         table = self._scan(ranges, value_format="binary").to_pyarrow()
         if sum(end - start for start, end in ranges.values()) > _SAMPLE_RECORDS:
-            return concat([self._records(piece) for piece in _fully_sampled_pieces(ranges)])
+            return concat([self._read_non_json(piece) for piece in _fully_sampled_pieces(ranges)])
 
         is_undecodable = table["value"].is_valid()
         table = table.drop_columns("value")
         if self.schema.options["errors"] == "raise" and pc.any(is_undecodable).as_py():
-            raise self._unreadable(error) from error
+            raise self._unreadable_record_error(error) from error
         if self.schema.options["errors"] != "column":
             return table
 
         failure = pa.scalar({"column": "value", "bytes": b"", "reason": str(error)}).cast(table["error"].type)
         return table.drop_columns("error").append_column("error", pc.if_else(is_undecodable, failure, table["error"]))
 
-    def _unreadable(self, error: Exception) -> PipelineError:
+    def _unreadable_record_error(self, error: Exception) -> PipelineError:
         policy = "reject" if isinstance(self.input, Rows) else "null"
         advice = f'give input {self.name!r} a matching schema, or pass errors="{policy}"'
         return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")
@@ -250,5 +250,5 @@ def search_all(readers: Iterable[Reader]) -> bool:
 
     `table` inputs are skipped, because they are always read in full.
     """
-    changes = [reader.schema.search() for reader in readers if isinstance(reader.input, Rows)]
+    changes = [reader.schema.search_for_fields() for reader in readers if isinstance(reader.input, Rows)]
     return any(changes)

@@ -69,7 +69,7 @@ class KeyedRows:
         known_rows = self._table.index.key_rows(known_keys)
         return not rows.equals(known_rows) and pc.is_in(rows, known_rows).false_count > 0
 
-    def some(self, limit: int) -> pa.Table:
+    def sample(self, limit: int) -> pa.Table:
         """Return up to `limit` rows."""
         return self._table.store.take(self._table.live_rows()[:limit])
 

@@ -89,7 +89,7 @@ class StateStore:
         results = run({name: rows for name, (rows, _) in given.items()})
         for name, (rows, spans) in given.items():
             result = results.get(name) if name == self.spec.output else results.pop(name, None)
-            self._apply(name, call, rows, spans, result)
+            self._apply_result(name, call, rows, spans, result)
         return results
 
     def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> tuple[Tables, Tables]:
@@ -101,7 +101,7 @@ class StateStore:
             with_hidden[name] = given[name]
             if self._is_keyed(name, empty):
                 seen = self._keys_and_times(name, call)
-                others = state.some(limit)
+                others = state.sample(limit)
                 is_in_call = pc.is_in(others[KEY], seen[KEY].combine_chunks())
                 is_expired = state.is_expired(others, pc.max(seen[TIME]))
                 with_hidden[name] = pa.concat_tables(
@@ -121,7 +121,7 @@ class StateStore:
         """Return whether every `rows` input contains the key columns of the state `name`."""
         return all({*self.spec.states[name].key} <= {*rows.column_names} for rows in empty.values())
 
-    def _typed(self, name: str, table: pa.Table, column: str, what: str) -> Any:
+    def _cast_column(self, name: str, table: pa.Table, column: str, what: str) -> Any:
         kind = self.spec.states[name].schema.field(column).type
         if column not in table.column_names or table[column].null_count == table.num_rows:
             return pa.chunked_array([pa.nulls(table.num_rows, kind)])
@@ -148,7 +148,7 @@ class StateStore:
 
                 if has_keys:
                     keys = identities(
-                        self._typed(name, rows, column, f"input {input_name!r}") for column in key_columns
+                        self._cast_column(name, rows, column, f"input {input_name!r}") for column in key_columns
                     )
                 else:
                     keys = pa.nulls(rows.num_rows, pa.large_binary())
@@ -173,10 +173,10 @@ class StateStore:
             rows = rows.filter(pc.invert(state.is_expired(rows, first_times)))
         return _CallState(rows, spans)
 
-    def _apply(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
+    def _apply_result(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
         state = self.rows[name]
         is_keyed = not spans[KEY].null_count
-        changes = [] if result is None or not result.num_rows else [self._changes(name, result)]
+        changes = [] if result is None or not result.num_rows else [self._result_to_changes(name, result)]
         if changes and is_keyed and call.count:
             self._warn_of_unseen(name, changes[0], spans)
 
@@ -193,7 +193,7 @@ class StateStore:
         if state.ttl is not None and spans.num_rows:
             state.advance(pc.max(spans["last"]).as_py())
 
-    def _changes(self, name: str, result: pa.Table) -> pa.Table:
+    def _result_to_changes(self, name: str, result: pa.Table) -> pa.Table:
         """Cast a result to the state's schema, and add the `KEY`, `TIME` and `TOMBSTONE` columns."""
         state = self.spec.states[name]
         what = f"the result for {name}"
@@ -207,7 +207,7 @@ class StateStore:
                 f"{what} is missing the state column {missing[0]!r}: its columns are {result.column_names}"
             )
 
-        columns = {column: self._typed(name, result, column, what) for column in state.schema.names}
+        columns = {column: self._cast_column(name, result, column, what) for column in state.schema.names}
         internal = {
             KEY: identities(map(columns.get, state.key)),
             TIME: pa.nulls(count, pa.int64()),

@@ -95,12 +95,12 @@ class ReadyRows:
 
     def within(self, max_rows: int, max_bytes: int) -> ReadyRows:
         """Return the first rows in merge order that fit both limits, and at least one."""
-        ready = self._first(max_rows)
+        ready = self._first_rows(max_rows)
         while ready.count > 1 and (size := ready.nbytes) > max_bytes:
-            ready = ready._first(max(1, ready.count * max_bytes // size))
+            ready = ready._first_rows(max(1, ready.count * max_bytes // size))
         return ready
 
-    def _first(self, count: int) -> ReadyRows:
+    def _first_rows(self, count: int) -> ReadyRows:
         if self.count <= count:
             return self
         ranks = pa.concat_arrays([chunk for table in self.tables.values() for chunk in table[RANK][:count].chunks])

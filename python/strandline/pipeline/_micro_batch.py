@@ -51,7 +51,7 @@ LOG = logging.getLogger("strandline")
 # The polling interval, in seconds, for events that produce no record, such as an idle timeout.
 POLL = 0.02
 # The interval, in seconds, for periodic work such as reading `table` inputs before compaction removes their tombstones.
-CHORES = 1.0
+PERIODIC_INTERVAL = 1.0
 # The number of seconds without progress after which the cause of a stall is logged.
 STALL_SECONDS = 5.0
 
@@ -85,7 +85,7 @@ class MicroBatchLoop:
         self.until = context.until
         spec = self.spec = context.spec
         may_have_lost_state = saved is None and not isinstance(spec.start, Committed)
-        self.outputs = OutputTopics(context, writer, saved, recheck_interval=CHORES)
+        self.outputs = OutputTopics(context, writer, saved, recheck_interval=PERIODIC_INTERVAL)
         saved = saved or {}
         failovers.rewind(context.client, context.reporter, saved, has_state_rows=bool(spec.states))
         state = resumable_state(spec, context.client, {**saved})
@@ -95,14 +95,16 @@ class MicroBatchLoop:
             name: Reader(spec, name, context.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
         }
         self.tables = {name: KeptTable(self.readers[name]) for name in spec.tables}
-        self.watermarks = watermark_readers(spec, self.readers)
+        self.watermark_readers = watermark_readers(spec, self.readers)
 
         self.windows = create_windows(spec, context.query.wants_windows, state.get("windows"))
         self.state_store = StateStore(spec)
         self.merge = Merge(state.get("ranks", {}))
         self.read_ahead = ReadAhead(spec, self.readers, self.merge, context.pause)
         follows = self.until is None
-        self.idle_tracker = None if spec.idle is None else IdleTracker(self.windows, spec.idle, follows=follows)
+        self.idle_tracker = (
+            None if spec.idle is None else IdleTracker(self.windows, spec.idle, follows_wall_clock=follows)
+        )
         self.batching_check = BatchingCheck(context.query, state.get("checked"), is_enabled=context.checks_batching)
         self.key_forms: dict[str, str] = state.get("keys", {})
         # The start position, kept until the first query call. Until then, a restart may change the settings.
@@ -110,16 +112,16 @@ class MicroBatchLoop:
 
         self.upstream_status: dict[PartitionId, UpstreamStatus] = {}
         self.known_ends: dict[PartitionId, int] = {}
-        self.drained: list[PartitionId] = []
+        self.drained_partitions: list[PartitionId] = []
         # Whether the last lookup of the high watermarks found records beyond the committed ends.
         self.has_hidden_records = False
         # The offset ranges of the inputs that have no new records in this micro-batch, committed or not.
-        self.unchanged: dict[str, Ranges] = {}
+        self.unchanged_bounds: dict[str, Ranges] = {}
 
         self.stall = _Stall(reason=None, closed=NEVER, since=0.0)
         self.has_tried_query = False
-        self.committed_at = self.chores_at = self.topic_checked_at = context.now()
-        self.published_wall: int | None = None
+        self.committed_at = self.periodic_work_at = self.topic_checked_at = context.now()
+        self.published_wall_time: int | None = None
         self.pace = MicroBatchPace()
         # Whether the last micro-batch read all available records. Set only in a run without `until`.
         self.has_caught_up = False
@@ -168,7 +170,7 @@ class MicroBatchLoop:
             self.context.pause(seconds)
             if self.has_caught_up and not seconds:
                 # Wake up on a timer if wall-clock time can close open windows, since no record signals that.
-                is_timed = self.idle_tracker is not None and self.idle_tracker.idle and self.windows.waiting
+                is_timed = self.idle_tracker is not None and self.idle_tracker.idle_partitions and self.windows.waiting
                 poll_interval = POLL_INTERVAL if is_timed else arrivals.poll_interval
                 arrivals.wait(self._seen_ends(), min(longest_wait, poll_interval))
                 is_dormant = arrivals.poll_interval == MAX_POLL_INTERVAL
@@ -179,7 +181,9 @@ class MicroBatchLoop:
     def _seen_ends(self) -> dict[tuple[str, int], int]:
         """Return the end offsets that the last micro-batch saw in the `rows` inputs and their watermark topics."""
         ends = {(self.spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
-        return ends | {(reader.topic.name, 0): reader.next for reader in self.watermarks.values() if reader.exists}
+        return ends | {
+            (reader.topic.name, 0): reader.next_offset for reader in self.watermark_readers.values() if reader.exists
+        }
 
     def take(self, *, is_dormant: bool = False) -> float | None:
         """Run one micro-batch. Return the minimum seconds until the next one, or `None` at the end of the run.
@@ -191,37 +195,41 @@ class MicroBatchLoop:
         started_at = context.now()
         self.has_caught_up = False
 
-        self.unchanged = self._unchanged_inputs() if is_dormant else {}
-        ends = self._ends()
+        self.unchanged_bounds = self._unchanged_inputs() if is_dormant else {}
+        ends = self._refresh_ends()
         targets = self._target_offsets(ends)
-        are_chores_due = context.now() > self.chores_at + CHORES
-        readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, are_chores_due)
+        is_periodic_work_due = context.now() > self.periodic_work_at + PERIODIC_INTERVAL
+        readable = self._readable_offsets(
+            {key: min(end, targets[key]) for key, end in ends.items()}, ends, is_periodic_work_due
+        )
 
         was_recovering = self.windows.is_recovering
         self.windows.recover()
         if self.spec.window is None:
-            parts = self.read_ahead.read_merged({key: buffer.next for key, buffer in buffers.items()}, readable)
+            parts = self.read_ahead.read_merged({key: buffer.next_offset for key, buffer in buffers.items()}, readable)
         else:
             parts = self.read_ahead.read(self._unread_for_windows(readable, ends))
-        ranges = {key: (buffers[key].next, end) for key, (_, end) in parts.items() if buffers[key].next < end}
-        has_moved = self._run_micro_batch(parts, ranges, readable, ends, is_due=are_chores_due)
+        ranges = {
+            key: (buffers[key].next_offset, end) for key, (_, end) in parts.items() if buffers[key].next_offset < end
+        }
+        has_moved = self._run_micro_batch(parts, ranges, readable, ends, is_due=is_periodic_work_due)
 
-        if are_chores_due:
-            self._do_chores(started_at, is_dormant=is_dormant)
+        if is_periodic_work_due:
+            self._do_periodic_work(started_at, is_dormant=is_dormant)
 
-        lag = sum(max(0, end - max(buffers[key].next, buffers[key].checked)) for key, end in ends.items())
+        lag = sum(max(0, end - max(buffers[key].next_offset, buffers[key].checked_offset)) for key, end in ends.items())
         context.reporter.report(lag=lag, waits_for=self._wait_reason(ends))
         if not was_recovering:
             context.reporter.note_success()
         if ranges or has_moved:
             self.pace.note_micro_batch(started_at, context.now())
 
-        if any(buffers[key].next < target for key, target in targets.items()) or was_recovering:
+        if any(buffers[key].next_offset < target for key, target in targets.items()) or was_recovering:
             return 0 if ranges or has_moved else POLL
 
         self._try_query()
         if self.until is None:
-            self._keep_publishing()
+            self._publish_idle_watermark()
             self.has_caught_up = True
             return self.pace.rest(context.now())
         if self.until == "end" or not self._awaits_idle_timeout(has_moved):
@@ -239,26 +247,26 @@ class MicroBatchLoop:
             run_state.stop_offsets = dict(ends)
         return {key: run_state.stop_offsets.get(key, 0) for key in ends}
 
-    def _do_chores(self, started_at: float, *, is_dormant: bool) -> None:
+    def _do_periodic_work(self, started_at: float, *, is_dormant: bool) -> None:
         """Do the periodic work of the micro-batch that started at the time `started_at`."""
         for name, table in self.tables.items():
             table.read(self._table_ends(name))
 
         # A deleted state topic must be noticed within `MAX_POLL_INTERVAL`. Every commit checks it too.
-        next_chores_at = started_at + (started_at - self.chores_at)
-        is_check_due = not is_dormant or next_chores_at >= self.topic_checked_at + MAX_POLL_INTERVAL
+        next_work_at = started_at + (started_at - self.periodic_work_at)
+        is_check_due = not is_dormant or next_work_at >= self.topic_checked_at + MAX_POLL_INTERVAL
         if is_check_due and self.topic_checked_at <= started_at:
             self._check_state_topic()
-        self.chores_at = self.context.now()
+        self.periodic_work_at = self.context.now()
 
     def _wait_reason(self, ends: dict[PartitionId, int]) -> str | None:
         """Return the reason why windows remain open, and log it once the pipeline has stalled for a while."""
         windows = self.windows
         wait = None
         if not windows.is_recovering:
-            upstreams = {name: reader.upstream for name, reader in self.watermarks.items()}
-            fully_read = [key for key, end in ends.items() if windows.buffers[key].next >= end]
-            wait = describe_wait(windows, self.upstream_status, upstreams, fully_read, self.drained)
+            upstreams = {name: reader.upstream for name, reader in self.watermark_readers.items()}
+            fully_read = [key for key, end in ends.items() if windows.buffers[key].next_offset >= end]
+            wait = describe_wait(windows, self.upstream_status, upstreams, fully_read, self.drained_partitions)
 
         reason = wait.reason if wait else None
         closed = windows.closed or NEVER
@@ -281,36 +289,38 @@ class MicroBatchLoop:
         unchanged = {}
         for name in self.spec.rows:
             # With an upstream pipeline, the high watermarks must be fetched after its event-time watermarks are read.
-            if name in self.watermarks and self.watermarks[name].exists:
+            if name in self.watermark_readers and self.watermark_readers[name].exists:
                 continue
             bounds = self.readers[name].bounds(isolation_level="read_uncommitted")
             if all(end == self.known_ends.get((name, partition)) for partition, (_, end) in bounds.items()):
                 unchanged[name] = bounds
         return unchanged
 
-    def _ends(self) -> dict[PartitionId, int]:
+    def _refresh_ends(self) -> dict[PartitionId, int]:
         """Return each partition's committed end offset. Add new partitions, and check for deleted records."""
         ends = {}
         for name, rows in self.spec.rows.items():
-            bounds = self.unchanged.get(name) or self.readers[name].bounds()
+            bounds = self.unchanged_bounds.get(name) or self.readers[name].bounds()
             for partition, (first, end) in bounds.items():
                 if (name, partition) not in self.windows.buffers:
                     self.windows.open(name, partition, first)
 
                 buffer = self.windows.buffers[name, partition]
-                if buffer.next < first:
-                    problem = f"it needs offset {buffer.next} of {rows.topic}-{partition}, whose log starts at {first}"
+                if buffer.next_offset < first:
+                    problem = (
+                        f"it needs offset {buffer.next_offset} of {rows.topic}-{partition}, whose log starts at {first}"
+                    )
                     if not buffer.skip_margin(first):
                         raise self.spec.needs_reset(problem)
                     LOG.warning("pipeline %r continues with an incomplete margin: %s", self.spec.name, problem)
                 ends[name, partition] = end
         return ends
 
-    def _readable(
+    def _readable_offsets(
         self, targets: dict[PartitionId, int], ends: dict[PartitionId, int], is_due: bool
     ) -> dict[PartitionId, int]:
         """Read upstream watermarks, and lower `targets` to exclude records whose watermark is not yet committed."""
-        for name, reader in self.watermarks.items():
+        for name, reader in self.watermark_readers.items():
             partitions = [key for key in ends if key[0] == name]
             has_new_records = any(ends[key] != self.known_ends.get(key) for key in partitions)
             if (reader.exists or has_new_records or is_due) and not reader.read():
@@ -327,20 +337,22 @@ class MicroBatchLoop:
         shares = {key: min(max_rows, self.read_ahead.rows_in_share(key, len(buffers))) for key in buffers}
 
         if self.windows.is_recovering:
-            unread = {key: (buffer.next, min(buffer.checked, ends[key])) for key, buffer in buffers.items()}
+            unread = {
+                key: (buffer.next_offset, min(buffer.checked_offset, ends[key])) for key, buffer in buffers.items()
+            }
         else:
-            slowest = self.windows.slowest(without=self.idle_tracker.idle if self.idle_tracker else ())
-            can_advance = any(buffers[key].next < targets[key] for key in slowest)
-            ahead = {key for key, buffer in buffers.items() if buffer.lead >= shares[key]}
+            slowest = self.windows.slowest(without=self.idle_tracker.idle_partitions if self.idle_tracker else ())
+            can_advance = any(buffers[key].next_offset < targets[key] for key in slowest)
+            ahead = {key for key, buffer in buffers.items() if buffer.rows_ahead >= shares[key]}
             waiting = ahead if can_advance or self._should_await_idle(slowest, ends) else set()
-            unread = {key: (buffer.next, targets[key]) for key, buffer in buffers.items() if key not in waiting}
+            unread = {key: (buffer.next_offset, targets[key]) for key, buffer in buffers.items() if key not in waiting}
         return {key: (start, min(end, start + shares[key])) for key, (start, end) in unread.items() if start < end}
 
     def _should_await_idle(self, slowest: list[PartitionId], ends: dict[PartitionId, int]) -> bool:
         """Return whether to pause the other partitions until the `slowest` ones become idle."""
         if self.spec.idle is None or not slowest:
             return False
-        if any(self.windows.buffers[key].next < ends[key] or self._has_upstream_time(key) for key in slowest):
+        if any(self.windows.buffers[key].next_offset < ends[key] or self._has_upstream_time(key) for key in slowest):
             return False
         # Waiting for a partition to become idle is slow, so do it only if that saves a lot of memory.
         return self.windows.held_bytes > self.spec.memory // 8
@@ -348,9 +360,11 @@ class MicroBatchLoop:
     def _has_upstream_time(self, key: PartitionId) -> bool:
         return key in self.upstream_status and self.upstream_status[key].has_time
 
-    def _progress(self) -> list[_PartitionProgress]:
+    def _partition_progress(self) -> list[_PartitionProgress]:
         buffers = self.windows.buffers.values()
-        return [_PartitionProgress(buffer.next, self.windows.frontier(buffer.latest)) for buffer in buffers]
+        return [
+            _PartitionProgress(buffer.next_offset, self.windows.frontier(buffer.effective_clock)) for buffer in buffers
+        ]
 
     def _run_micro_batch(
         self,
@@ -365,19 +379,19 @@ class MicroBatchLoop:
         spec = self.spec
         windows = self.windows
         was_recovering = windows.is_recovering
-        earlier_progress = self._progress()
-        rejected = self._add(parts)
+        earlier_progress = self._partition_progress()
+        rejected = self._buffer_rows(parts)
         windows.recover()
 
-        has_backlog = any(windows.buffers[key].next < end for key, end in targets.items())
-        self.drained = self._drained(ends, has_backlog=has_backlog, is_due=is_due)
+        has_backlog = any(windows.buffers[key].next_offset < end for key, end in targets.items())
+        self.drained_partitions = self._drained_partitions(ends, has_backlog=has_backlog, is_due=is_due)
         if not was_recovering:
-            self._move_idle(self.drained, has_backlog)
-        has_advanced = self._progress() != earlier_progress
+            self._advance_idle_clocks(self.drained_partitions, has_backlog)
+        has_advanced = self._partition_progress() != earlier_progress
 
         # Wall-clock time advances session frontiers continuously, so throttle the commits when there are no new rows.
-        if ranges or spec.sessions is None or self.until or self.context.now() >= self.committed_at + CHORES:
-            self._close(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
+        if ranges or spec.sessions is None or self.until or self.context.now() >= self.committed_at + PERIODIC_INTERVAL:
+            self._commit_ready_calls(rejected, has_advanced and not was_recovering, self._failure_note(ranges))
         if was_recovering:
             self.reporter.report(waiting=windows.waiting)
         if ranges:
@@ -394,26 +408,28 @@ class MicroBatchLoop:
             )
             raise PipelineError(f"{message}: {advice}{self._upstream_clause()}")
 
-    def _add(self, parts: Parts) -> list[pa.Table]:
+    def _buffer_rows(self, parts: Parts) -> list[pa.Table]:
         """Add the rows and their watermarks to the partition buffers. Return the rejected rows."""
         buffers = self.windows.buffers
         if not self.windows.is_recovering:
-            parts = {key: PartitionRows(None, buffer.next) for key, buffer in buffers.items()} | parts
+            parts = {key: PartitionRows(None, buffer.next_offset) for key, buffer in buffers.items()} | parts
 
         rejected = []
         for (name, partition), (rows, end) in parts.items():
-            reader = self.watermarks.get(name)
-            start = buffers[name, partition].next
+            reader = self.watermark_readers.get(name)
+            start = buffers[name, partition].next_offset
             published = None if reader is None else reader.upstream.published(partition, start, end)
             if (table := self.windows.add((name, partition), rows, end, published)) is not None:
                 rejected.append(rejections(name, self.spec.rows[name].topic, table))
 
-        for name, reader in self.watermarks.items():
-            positions = {key[1]: buffer.next for key, buffer in buffers.items() if key[0] == name}
+        for name, reader in self.watermark_readers.items():
+            positions = {key[1]: buffer.next_offset for key, buffer in buffers.items() if key[0] == name}
             reader.upstream.forget(positions)
         return rejected
 
-    def _drained(self, ends: dict[PartitionId, int], *, has_backlog: bool, is_due: bool) -> list[PartitionId]:
+    def _drained_partitions(
+        self, ends: dict[PartitionId, int], *, has_backlog: bool, is_due: bool
+    ) -> list[PartitionId]:
         """Return the partitions that have no unread records.
 
         Detecting an open transaction takes a second request, for the high watermarks, which is sent only when a
@@ -421,8 +437,10 @@ class MicroBatchLoop:
         partition's idle timer.
         """
         buffers = self.windows.buffers
-        fully_read = [key for key, buffer in buffers.items() if buffer.next >= ends[key]]
-        may_be_truncated = any(ends[key] < max(buffer.next, buffer.checked) for key, buffer in buffers.items())
+        fully_read = [key for key, buffer in buffers.items() if buffer.next_offset >= ends[key]]
+        may_be_truncated = any(
+            ends[key] < max(buffer.next_offset, buffer.checked_offset) for key, buffer in buffers.items()
+        )
         may_idle = self.idle_tracker is not None and (
             self._immediately_idle(fully_read, has_backlog) or self.idle_tracker.may_become_idle(fully_read)
         )
@@ -448,24 +466,26 @@ class MicroBatchLoop:
         """Return the partitions that have been read to their high watermarks. Raise if a log was truncated."""
         buffers = self.windows.buffers
         candidates = [
-            key for key, buffer in buffers.items() if buffer.next >= ends[key] or buffer.next < buffer.checked
+            key
+            for key, buffer in buffers.items()
+            if buffer.next_offset >= ends[key] or buffer.next_offset < buffer.checked_offset
         ]
 
         high_watermarks: dict[PartitionId, int] = {}
         for name in {name for name, _ in candidates}:
-            bounds = self.unchanged.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
+            bounds = self.unchanged_bounds.get(name) or self.readers[name].bounds(isolation_level="read_uncommitted")
             high_watermarks |= {(name, partition): end for partition, (_, end) in bounds.items()}
 
         for key in candidates:
             name, partition = key
-            read_to = max(buffers[key].next, buffers[key].checked)
+            read_to = max(buffers[key].next_offset, buffers[key].checked_offset)
             if high_watermarks[key] < read_to:
                 raise self.readers[name].cursor.truncated(partition, read_to, high_watermarks[key])
-        return [key for key in candidates if high_watermarks[key] == buffers[key].next]
+        return [key for key in candidates if high_watermarks[key] == buffers[key].next_offset]
 
-    def _move_idle(self, drained: list[PartitionId], has_backlog: bool) -> None:
+    def _advance_idle_clocks(self, drained: list[PartitionId], has_backlog: bool) -> None:
         """Advance the clocks of idle partitions, and of partitions whose next row is beyond the merge horizon."""
-        upstreams = {name: reader.upstream for name, reader in self.watermarks.items()}
+        upstreams = {name: reader.upstream for name, reader in self.watermark_readers.items()}
         self.upstream_status = upstream_statuses(self.windows, upstreams)
         beyond_horizon = [key for key in self.merge.waiting() if not self._has_upstream_time(key)]
         self.windows.move(beyond_horizon, self.merge.horizon)
@@ -476,22 +496,22 @@ class MicroBatchLoop:
         for upstream in upstreams.values():
             upstream.is_fresh &= has_backlog or self.until is not None
 
-    def _close(self, rejected: list[pa.Table], is_unsaved: bool, failure_note: str) -> None:
+    def _commit_ready_calls(self, rejected: list[pa.Table], is_unsaved: bool, failure_note: str) -> None:
         """Run and commit each call that is ready. If none is, commit any rejected rows and unsaved progress."""
         saved_closed = self.windows.closed
         for call in self.windows.calls():
-            self._commit(self._results(call, failure_note), rejected)
+            self._commit(self._run_call(call, failure_note), rejected)
             rejected = []
             is_unsaved = False
             saved_closed = self.windows.closed
         if is_unsaved or saved_closed != self.windows.closed:
             self._commit([], rejected)
 
-    def _results(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
+    def _run_call(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
         written = []
         for piece in self.state_store.pieces(call, empty):
-            written += self._results_of_piece(piece, failure_note)
+            written += self._run_piece(piece, failure_note)
 
         for topic, table in written:
             note_key(self.key_forms, topic, table, self.spec.key_of(topic))
@@ -499,7 +519,7 @@ class MicroBatchLoop:
                 mark.note(table, Call({}, call.start, call.end + self.spec.overlap), self.spec.time_names())
         return written
 
-    def _results_of_piece(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
+    def _run_piece(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
         empty = {name: self.readers[name].empty() for name in self.spec.rows}
         tables = {name: table.update(self._table_ends(name)) for name, table in self.tables.items()}
 
@@ -517,7 +537,7 @@ class MicroBatchLoop:
                 raise self.spec.needs_output()
         except BaseException as error:
             if isinstance(error, column_errors()) and search_all(self.readers.values()):
-                return self._results_of_piece(call, failure_note)
+                return self._run_piece(call, failure_note)
             error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
 
@@ -568,7 +588,7 @@ class MicroBatchLoop:
 
     def _upstream_clause(self) -> str:
         """Return a message clause that names the upstream pipelines whose watermarks keep windows open, or ""."""
-        readers = [reader for reader in self.watermarks.values() if reader.upstream.has_time]
+        readers = [reader for reader in self.watermark_readers.values() if reader.upstream.has_time]
         names = ", ".join(sorted({repr(name) for reader in readers for name in reader.upstream.writers}))
         return f"; the windows wait for the watermarks of pipeline {names}" if names else ""
 
@@ -577,13 +597,13 @@ class MicroBatchLoop:
         tracker = self.idle_tracker
         if tracker is None or not self.windows.waiting:
             return False
-        if not (silent := tracker.behind(self.upstream_status)):
+        if not (silent := tracker.silent_partitions(self.upstream_status)):
             return False
 
         # Skip partitions that received rows after the run started. Those are left for the next run, so the partition
         # never becomes idle.
-        silent = [key for key in silent if self.windows.buffers[key].next >= self.known_ends[key]]
-        if awaited := [key for key in silent if key not in tracker.idle]:
+        silent = [key for key in silent if self.windows.buffers[key].next_offset >= self.known_ends[key]]
+        if awaited := [key for key in silent if key not in tracker.idle_partitions]:
             name, partition = awaited[0]
             source = f"{self.spec.rows[name].topic}-{partition}"
             message = f"is waiting {tracker.timeout:g} s (idle=) for rows from {source}, which keeps windows open"
@@ -592,27 +612,27 @@ class MicroBatchLoop:
 
     def _quiet_time(self) -> int | None:
         """Return the event time reached by wall-clock advancement, or `None` unless the pipeline is fully idle."""
-        if self.idle_tracker is None or (wall := self.idle_tracker.wall) is None or self.windows.waiting:
+        if self.idle_tracker is None or (wall := self.idle_tracker.wall_time) is None or self.windows.waiting:
             return None
-        return max(self.windows.watermark, min(self.windows.limit(name, wall) for name in self.spec.rows))
+        return max(self.windows.watermark, min(self.windows.closable_end(name, wall) for name in self.spec.rows))
 
-    def _keep_publishing(self) -> None:
+    def _publish_idle_watermark(self) -> None:
         """Publish a watermark once per `idle` interval while idle, so downstream pipelines can close their windows."""
         if self.idle_tracker is None or not self.outputs.marks:
             return
-        is_due = self.context.now() >= self.committed_at + max(CHORES, self.idle_tracker.timeout)
-        is_new = self.idle_tracker.wall != self.published_wall or self.idle_tracker.wall == NEVER
+        is_due = self.context.now() >= self.committed_at + max(PERIODIC_INTERVAL, self.idle_tracker.timeout)
+        is_new = self.idle_tracker.wall_time != self.published_wall_time or self.idle_tracker.wall_time == NEVER
         if is_due and is_new and self._quiet_time() is not None:
             self._commit([], [])
 
     def _finish(self) -> None:
         windows = self.windows
         if self.until == "end":
-            earlier_progress = self._progress()
+            earlier_progress = self._partition_progress()
             closing_clocks = {name: windows.closing_clock(name) for name in self.spec.rows}
             for key in windows.buffers:
                 windows.move([key], closing_clocks[key[0]])
-            self._close([], self._progress() != earlier_progress, self._failure_note({}))
+            self._commit_ready_calls([], self._partition_progress() != earlier_progress, self._failure_note({}))
             self.reporter.report(waits_for=None)
         elif any(mark.quiet != self._quiet_time() for mark in self.outputs.marks.values()):
             self._commit([], [])
@@ -634,7 +654,7 @@ class MicroBatchLoop:
             mark.time = self.windows.watermark
             mark.quiet = quiet
         self.committed_at = self.context.now()
-        self.published_wall = self.idle_tracker.wall if self.idle_tracker else None
+        self.published_wall_time = self.idle_tracker.wall_time if self.idle_tracker else None
 
         self._check_state_topic()
         changes = [change for changelog in self.changelogs.values() for change in changelog.changes()]
@@ -660,7 +680,7 @@ class MicroBatchLoop:
         offsets: dict[tuple[str, int], int] = {}
         for (name, partition), buffer in self.windows.buffers.items():
             key = (self.spec.rows[name].topic, partition)
-            read_to = max(buffer.next, buffer.checked)
+            read_to = max(buffer.next_offset, buffer.checked_offset)
             offsets[key] = min(read_to, offsets.get(key, read_to))
         return offsets
 
@@ -672,14 +692,14 @@ class MicroBatchLoop:
 
         status = reporter.status
         reporter.report(
-            read=status.read + windows.read,
-            used=status.used + windows.used,
+            read=status.read + windows.rows_read,
+            used=status.used + windows.rows_used,
             written=status.written + sum(table.num_rows for _, table in results),
             rejected=status.rejected + sum(table.num_rows for table in rejected),
             waiting=windows.waiting,
             closed=None if windows.closed is None else windows.closed + self.spec.overlap,
         )
-        windows.read = windows.used = 0
+        windows.rows_read = windows.rows_used = 0
 
         for table in rejected:
             self._log_rejections(table)
@@ -692,6 +712,6 @@ class MicroBatchLoop:
             name, topic, partition, offset, reason = (column[index].as_py() for column in rows.columns[:5])
             message = f"rejected the record at offset {offset} of {topic}-{partition} ({reason})"
             message += f": rejected records are written to {self.spec.rejected_topic}"
-            if kind.startswith(LATE) and name in self.watermarks:
-                message += self.watermarks[name].upstream.cause_of_late_rows()
+            if kind.startswith(LATE) and name in self.watermark_readers:
+                message += self.watermark_readers[name].upstream.cause_of_late_rows()
             self.reporter.log_once(f"{name} {kind}", message)

@@ -34,7 +34,7 @@ class OutputTopics:
         self._writer = writer
         self._recheck_interval = recheck_interval
         # The watermark record of each open topic, or `None` if its watermark topic is unusable.
-        self._opened: dict[str, WatermarkRecord | None] = {}
+        self._marks_by_topic: dict[str, WatermarkRecord | None] = {}
         self._checked_at: dict[str, float] = {}
 
         # A first run that reads existing records may duplicate output that is already in the output topics.
@@ -46,7 +46,7 @@ class OutputTopics:
     @property
     def marks(self) -> dict[str, WatermarkRecord]:
         """The watermark records to publish, by output topic."""
-        return {topic: mark for topic, mark in self._opened.items() if mark is not None}
+        return {topic: mark for topic, mark in self._marks_by_topic.items() if mark is not None}
 
     def open_all(self, saved: PipelineState) -> None:
         """Open the declared outputs, and those in the checkpoint that the query may still write."""
@@ -71,7 +71,7 @@ class OutputTopics:
     def open(self, topic: str, saved: WatermarkRecord | None = None) -> WatermarkRecord | None:
         """Prepare to write to a topic, and return its watermark record, if it has one."""
         context = self._context
-        if topic not in self._opened:
+        if topic not in self._marks_by_topic:
             self._open_new(topic, saved)
             self._checked_at[topic] = context.now()
         elif context.now() >= self._checked_at[topic] + self._recheck_interval:
@@ -83,12 +83,12 @@ class OutputTopics:
             advice = "if no other producer writes to the outputs, call reset(clear=True) to rebuild them"
             effect = f"The recreated topic receives only new results: {advice}"
             LOG.warning("%s found that its output topic %s was deleted. %s", context.reporter.title, topic, effect)
-        return self._opened[topic]
+        return self._marks_by_topic[topic]
 
     def _open_new(self, topic: str, saved: WatermarkRecord | None) -> None:
         context = self._context
-        mark = self._opened[topic] = topics.open_output(self._writer, topic, saved)
-        context.run_state.output_topics = list(self._opened)
+        mark = self._marks_by_topic[topic] = topics.open_output(self._writer, topic, saved)
+        context.run_state.output_topics = list(self._marks_by_topic)
 
         is_unused = mark is not None and not any(mark.ends)
         if self._may_duplicate and not is_unused and topics.has_records(context.client, topic):

@@ -4,8 +4,8 @@ Times are epoch milliseconds. A partition's *clock* is the highest event time se
 upstream pipeline that writes the partition. Its *frontier* is the start of the window that contains `clock - lateness`.
 A row before the frontier is late.
 
-The checkpoint stores only offsets and clocks. A restart rereads the rows starting at `oldest`, and rejects the same
-rows as before.
+The checkpoint stores only offsets and clocks. A restart rereads the rows starting at `reread_offset`, and rejects the
+same rows as before.
 """
 
 from __future__ import annotations
@@ -153,60 +153,59 @@ def _rejected(reasons: Any, mask: Any, reason: Any) -> Any:
 class PartitionBuffer:
     """The read position, event-time clock and buffered rows of one input partition."""
 
-    next: int
-    # The highest event time seen, excluding the rows in `span`.
+    next_offset: int
+    # The highest event time seen, excluding the rows in `watermark_span`.
     clock: int = NEVER
     # Clock advances from idle detection and upstream watermarks.
     moves: list[ClockMove] = field(default_factory=list)
     # The offset range of the rows that use upstream watermarks as their clock.
-    span: OffsetSpan = _NO_OFFSETS
-    # The offset of the last row read.
-    last: int = -1
+    watermark_span: OffsetSpan = _NO_OFFSETS
+    last_row_offset: int = -1
     # The accepted rows that a future call needs, in offset order.
     held: list[pa.Table] = field(default_factory=list)
     # Rows before this offset were already checked for lateness before the restart.
-    checked: int = 0
-    # The checkpointed state, kept until recovery has reread all rows before `checked`.
-    saved: dict[str, Any] | None = None
+    checked_offset: int = 0
+    # The checkpointed state, kept until recovery has reread all rows before `checked_offset`.
+    recovery_state: dict[str, Any] | None = None
     # The number of rows read since this partition was last the slowest.
-    lead: int = 0
+    rows_ahead: int = 0
 
     @property
-    def latest(self) -> int:
+    def effective_clock(self) -> int:
         """The effective clock, including advances from idle detection and upstream watermarks."""
-        return max([self.clock, *(clock for offset, clock in self.moves[-1:] if offset <= self.next)])
+        return max([self.clock, *(clock for offset, clock in self.moves[-1:] if offset <= self.next_offset)])
 
     @property
     def has_new_rows(self) -> bool:
         """Whether this run has read any row that no earlier run read."""
-        return self.last >= self.checked
+        return self.last_row_offset >= self.checked_offset
 
     @property
-    def oldest(self) -> int:
+    def reread_offset(self) -> int:
         """The offset at which a restart starts rereading."""
-        return int(self.held[0][OFFSET][0].as_py()) if self.held else self.next
+        return int(self.held[0][OFFSET][0].as_py()) if self.held else self.next_offset
 
     def state(self, closed: int) -> dict[str, Any]:
         """Return the data to save in the checkpoint. Buffered rows before the time `closed` are only margin rows."""
-        if self.saved is not None:
-            return self.saved
+        if self.recovery_state is not None:
+            return self.recovery_state
 
-        oldest = self.oldest
+        oldest = self.reread_offset
         earlier_moves = [move for move in self.moves if move.offset <= oldest]
         later_moves = [move for move in self.moves if move.offset > oldest]
         self.moves = earlier_moves[-1:] + later_moves
 
         waiting = (between(table.select([TIME, OFFSET]), closed)[OFFSET] for table in self.held)
         return {
-            "next": self.next,
+            "next": self.next_offset,
             "oldest": oldest,
             "clock": self.held[0][CLOCK][0].as_py() if self.held else self.clock,
             "moves": self.moves,
             "held": sum(table.num_rows for table in self.held),
-            "open": next((offsets[0].as_py() for offsets in waiting if len(offsets)), self.next),
+            "open": next((offsets[0].as_py() for offsets in waiting if len(offsets)), self.next_offset),
             "newest": self.clock,
-            "span": self.span,
-            "last": self.last,
+            "span": self.watermark_span,
+            "last": self.last_row_offset,
         }
 
     @classmethod
@@ -215,46 +214,51 @@ class PartitionBuffer:
         moves = [ClockMove(offset, clock) for offset, clock in state["moves"]]
         span = OffsetSpan(*state.get("span", _NO_OFFSETS))
         last = state.get("last", -1)
-        return cls(state["oldest"], state["clock"], moves, span, last, checked=state["next"], saved=state)
+        return cls(
+            state["oldest"], state["clock"], moves, span, last, checked_offset=state["next"], recovery_state=state
+        )
 
     def skip_margin(self, first: int) -> bool:
         """Skip ahead to the offset `first` if that loses only margin rows. Return whether the skip was possible."""
-        if self.saved is None or first > self.saved.get("open", self.saved["oldest"]):
+        if self.recovery_state is None or first > self.recovery_state.get("open", self.recovery_state["oldest"]):
             return False
-        self.next = first
-        self.saved = {**self.saved, "oldest": first, "held": None}
+        self.next_offset = first
+        self.recovery_state = {**self.recovery_state, "oldest": first, "held": None}
         return True
 
-    def recovered(self) -> None:
+    def finish_recovery(self) -> None:
         """Finish recovery. Restore the checkpointed clock if the rows that advanced it have been deleted."""
-        if self.saved is not None and (newest := self.saved.get("newest", NEVER)) > self.clock:
-            self.move(max(newest, self.latest))
+        if self.recovery_state is not None and (newest := self.recovery_state.get("newest", NEVER)) > self.clock:
+            self.move(max(newest, self.effective_clock))
             self.clock = newest
-        self.saved = None
+        self.recovery_state = None
 
     def move(self, clock: int) -> None:
         """Set the clock for all rows starting at the next offset."""
-        self.moves = [*(move for move in self.moves if move.offset < self.next), ClockMove(self.next, clock)]
+        self.moves = [
+            *(move for move in self.moves if move.offset < self.next_offset),
+            ClockMove(self.next_offset, clock),
+        ]
 
-    def follow(self, published: PublishedWatermarks | None, last: int) -> None:
-        """Extend `span` over the new rows, up to the offset `last`, that an upstream pipeline wrote."""
-        start, end = self.span
+    def extend_watermark_span(self, published: PublishedWatermarks | None, last: int) -> None:
+        """Extend `watermark_span` over the new rows, up to the offset `last`, that an upstream pipeline wrote."""
+        start, end = self.watermark_span
         # Only one span is checkpointed, so a new span can start only once no buffered row is in the old one.
-        if end != ENDLESS and end <= self.oldest and published is not None and self.next < published.end:
-            start = max(self.next, published.first)
+        if end != ENDLESS and end <= self.reread_offset and published is not None and self.next_offset < published.end:
+            start = max(self.next_offset, published.first)
             end = ENDLESS
         if end == ENDLESS and (published is None or last >= published.end):
-            end = max(self.next, 0 if published is None else published.end)
-        self.span = OffsetSpan(start, end)
+            end = max(self.next_offset, 0 if published is None else published.end)
+        self.watermark_span = OffsetSpan(start, end)
 
     def times_outside_span(self, rows: pa.Table, times: Any) -> Any:
-        """Return `times` with null for the rows in `span`, which must not advance the partition's own clock."""
-        if self.span.end <= rows[OFFSET][0].as_py():
+        """Return `times` with null for the rows in `watermark_span`, which must not advance `clock`."""
+        if self.watermark_span.end <= rows[OFFSET][0].as_py():
             return times
         return pc.if_else(self._is_in_span(rows), _NULL, times)
 
     def _is_in_span(self, rows: pa.Table) -> Any:
-        return is_within(rows[OFFSET].combine_chunks(), *self.span)
+        return is_within(rows[OFFSET].combine_chunks(), *self.watermark_span)
 
     def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[ClockMove]) -> tuple[Any, Any]:
         """Advance the clock. Return each row's rejection reason (null if accepted), and the clock before each row.

@@ -201,7 +201,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         warnings.warn(_rejection_summary(spec, inputs, reasons), stacklevel=4)
 
     empty = {name: table.slice(0, 0) for name, table in inputs.rows.items()}
-    whole = windows.whole()
+    whole = windows.call_with_all_rows()
 
     def run(*calls: Call) -> Tables:
         return replayed(spec, calls, empty, lambda piece, state: query(piece, empty, inputs.tables | state))

@@ -170,13 +170,13 @@ class Query:
         """Check that the query has a parameter for each input."""
         self.spec = spec
         self._connection: Any = None
-        self._has_ends = False
+        self._needs_window_end = False
         # The null-typed fields that had to be cast to strings for the query to succeed.
-        self._texts: list[Path] = []
-        self._doubles = _LaterDoubles([], set())
-        self._logged: set[Path] = set()
+        self._paths_cast_to_text: list[Path] = []
+        self._cached_doubles = _LaterDoubles([], set())
+        self._logged_untyped_paths: set[Path] = set()
         # For each statement, the columns that it compares with a string and that are yet to be checked for dates.
-        self._compared: dict[str, set[Path]] = {}
+        self._unchecked_comparisons: dict[str, set[Path]] = {}
         # The DuckDB type of each SQL result column, by topic and column name.
         self.sql_types: dict[str, dict[str, Any]] = {}
 
@@ -188,11 +188,11 @@ class Query:
         names = [*spec.rows, *spec.tables, *spec.states, *spec.frames]
         self._positional_input: str | None = None
         if isinstance(spec.query, str | dict):
-            self.kinds = self._sql_kinds(names)
+            self.frame_kinds = self._sql_kinds(names)
         else:
-            self.kinds = self._function_kinds(spec.query, names)
+            self.frame_kinds = self._function_kinds(spec.query, names)
 
-        self.wants_windows = "windows" in self.kinds and "windows" not in names
+        self.wants_windows = "windows" in self.frame_kinds and "windows" not in names
         if self.wants_windows:
             self._check_has_empty_windows()
 
@@ -212,7 +212,7 @@ class Query:
             message = f"the function of pipeline {self.spec.name!r} is async: it must be a regular function"
             raise TypeError(message)
 
-        positional = self._positional_input = self._bind(function, names, "windows" in kinds)
+        positional = self._positional_input = self._check_parameters(function, names, "windows" in kinds)
         if positional is None:
             return kinds
         first, *others = kinds
@@ -230,7 +230,7 @@ class Query:
             )
             raise ValueError(message)
 
-    def _bind(self, function: Callable[..., Any], names: list[str], takes_windows: bool) -> str | None:
+    def _check_parameters(self, function: Callable[..., Any], names: list[str], takes_windows: bool) -> str | None:
         """Check the function's parameters. Return the name of the only input if it must be passed by position."""
         signature = inspect.signature(function)
         windows = {"windows": None} if takes_windows else {}
@@ -261,11 +261,11 @@ class Query:
         """
         spec = self.spec
         grid = self.spec.grid
-        inputs = {name: self._input(name, [empty[name], *parts], call) for name, parts in call.rows.items()}
+        inputs = {name: self._build_input(name, [empty[name], *parts], call) for name, parts in call.rows.items()}
         inputs.update({name: visible(table) for name, table in tables.items()})
         inputs.update(spec.frames)
         if grid is None:
-            return self._results(inputs)
+            return self._run_with_retyping(inputs)
 
         if self.wants_windows:
             bounds = integers(grid.boundaries(call.start, call.end))
@@ -275,20 +275,22 @@ class Query:
 
         results = None
         may_use_end = spec.sql is None or "window_end" in spec.sql.words
-        if not self._has_ends and spec.sessions is None:
+        if not self._needs_window_end and spec.sessions is None:
             with suppress(*column_errors() if may_use_end else ()):
-                results = self._results(inputs)
+                results = self._run_with_retyping(inputs)
         if results is None:
-            results = self._results(inputs | {name: _with_ends(inputs[name], grid, spec.overlap) for name in spec.rows})
-            self._has_ends = True
+            results = self._run_with_retyping(
+                inputs | {name: _with_ends(inputs[name], grid, spec.overlap) for name in spec.rows}
+            )
+            self._needs_window_end = True
 
         # Do not sort state results, because the last row for each key wins.
         return {
-            topic: table if topic in spec.states else self._sorted(topic, table, call, grid)
+            topic: table if topic in spec.states else self._sort_result(topic, table, call, grid)
             for topic, table in results.items()
         }
 
-    def _input(self, name: str, parts: list[pa.Table], call: Call) -> pa.Table:
+    def _build_input(self, name: str, parts: list[pa.Table], call: Call) -> pa.Table:
         if (grid := self.spec.grid) is None:
             return concat([visible(part) for part in parts])
 
@@ -314,16 +316,16 @@ class Query:
             columns.append(time_columns[0])
         return table.take(pc.sort_indices(table.select(columns).combine_chunks(), _ascending(columns)))
 
-    def _results(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
+    def _run_with_retyping(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
         """Run the query. Fields that have had no value are null-typed, and are retried as strings if it fails."""
         if not (parts := untyped.untyped_parts(inputs)):
-            return self._converted(self._run(inputs))
+            return self._results_to_tables(self._run(inputs))
 
         self._log_untyped_columns(inputs, parts)
         has_texts = False
         try:
-            results = self._converted(self._run(inputs))
-        except self._failures() as error:
+            results = self._results_to_tables(self._run(inputs))
+        except self._retyping_errors() as error:
             if (retried := self._with_fewest_texts(inputs, parts)) is None:
                 if isinstance(error, column_errors()):
                     error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(parts)]  # type: ignore[attr-defined]
@@ -342,9 +344,13 @@ class Query:
                 continue
 
             if self.spec.sql is None or self.has_side_effects or value_format == "json-schema":
-                names = untyped.default_types(table, parts, "pandas" in self.kinds.values() and value_format == "avro")
+                names = untyped.default_types(
+                    table, parts, "pandas" in self.frame_kinds.values() and value_format == "avro"
+                )
             else:
-                doubles = self._later_doubles(inputs, parts, self._texts if has_texts else [], self.spec.sql.words)
+                doubles = self._later_doubles(
+                    inputs, parts, self._paths_cast_to_text if has_texts else [], self.spec.sql.words
+                )
                 names = {field.name for field in table.schema if field.name in doubles and field.type != pa.float64()}
 
             plain = untyped.without_types(table, names, has_texts, typed)
@@ -361,7 +367,7 @@ class Query:
         cannot promote to doubles. Each field is tested both as a double and as a list of doubles.
         """
         schemas = [table.schema for table in inputs.values()]
-        if schemas != self._doubles.input_schemas:
+        if schemas != self._cached_doubles.input_schemas:
             names = set()
             empty = {name: table[:0] for name, table in inputs.items()}
             empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
@@ -373,19 +379,21 @@ class Query:
                     result = self._run(untyped.with_type(empty, [part], kind))
                     for table in result.values() if isinstance(result, dict) else [result]:
                         names |= {field.name for field in table.schema if field.type == pa.float64()}
-            self._doubles = _LaterDoubles(schemas, names)
-        return self._doubles.columns
+            self._cached_doubles = _LaterDoubles(schemas, names)
+        return self._cached_doubles.columns
 
     def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
         """Warn once per null-typed column passed to pandas, where it behaves differently from its eventual type."""
-        pandas_inputs = {name for name, table in inputs.items() if self.kinds.get(name) == "pandas" and len(table)}
-        columns = {path for path in parts if path[0] in pandas_inputs} - self._logged
+        pandas_inputs = {
+            name for name, table in inputs.items() if self.frame_kinds.get(name) == "pandas" and len(table)
+        }
+        columns = {path for path in parts if path[0] in pandas_inputs} - self._logged_untyped_paths
         if unlogged := sorted(path for path in columns if pa.types.is_null(inputs[path[0]][path[1]].type)):
-            self._logged |= {*unlogged}
+            self._logged_untyped_paths |= {*unlogged}
             effect = "pandas receives None, so results may differ from a backfill"
             LOG.warning("pipeline %r: %s. %s", self.spec.name, effect, untyped.advice(unlogged))
 
-    def _failures(self) -> tuple[type[BaseException], ...]:
+    def _retyping_errors(self) -> tuple[type[BaseException], ...]:
         """Return the exception types that trigger a retry with other input types. For a function, that is any error."""
         polars = imported("polars")
         function_errors = (Exception, *([polars.exceptions.PanicException] if polars else []))
@@ -396,18 +404,18 @@ class Query:
 
         def attempt(texts: list[Path]) -> dict[str, pa.Table] | None:
             typed = untyped.with_type(inputs, texts, pa.string())
-            with suppress(*self._failures()):
-                return self._converted(self._run(typed))
+            with suppress(*self._retyping_errors()):
+                return self._results_to_tables(self._run(typed))
             return None
 
         if self.has_side_effects:
             return attempt(parts)
-        if (known := sorted({*self._texts} & {*parts})) and (results := attempt(known)) is not None:
+        if (known := sorted({*self._paths_cast_to_text} & {*parts})) and (results := attempt(known)) is not None:
             return results
-        self._texts, results = untyped.fewest_texts(parts, attempt) or ([], None)
+        self._paths_cast_to_text, results = untyped.fewest_texts(parts, attempt) or ([], None)
         return results
 
-    def _converted(self, results: Any) -> dict[str, pa.Table]:
+    def _results_to_tables(self, results: Any) -> dict[str, pa.Table]:
         spec = self.spec
         is_exact = spec.sql is not None or not isinstance(results, Mapping)
         if not isinstance(results, Mapping):
@@ -432,7 +440,7 @@ class Query:
         if isinstance(query, str | dict):
             return self._run_sql(query, inputs)
 
-        frames = {name: to_frame(table, self.kinds.get(name, "pyarrow")) for name, table in inputs.items()}
+        frames = {name: to_frame(table, self.frame_kinds.get(name, "pyarrow")) for name, table in inputs.items()}
         positional = [] if self._positional_input is None else [frames.pop(self._positional_input)]
         return query(*positional, **frames)
 
@@ -476,22 +484,22 @@ class Query:
 
     def _warn_of_times_as_text(self, query: str, inputs: dict[str, pa.Table]) -> None:
         """Warn once per inferred JSON field that holds dates as strings and that the query compares with a string."""
-        if query not in self._compared:
-            self._compared[query] = hints.compared_with_text(sys.modules["duckdb"], query)
+        if query not in self._unchecked_comparisons:
+            self._unchecked_comparisons[query] = hints.compared_with_text(sys.modules["duckdb"], query)
 
         for name in [*self.spec.rows, *self.spec.tables]:
             source = self.spec.rows.get(name) or self.spec.tables[name]
             is_json = source.options["value_format"] in (None, "auto", "json")
             if not is_json or source.options["schema"] is not None or source.options["parse_dates"]:
                 continue
-            for compared in sorted(self._compared[query]):
+            for compared in sorted(self._unchecked_comparisons[query]):
                 cells = _column_at(inputs[name], compared)
                 if cells is not None and cells.null_count < len(cells):
-                    self._compared[query].remove(compared)
+                    self._unchecked_comparisons[query].remove(compared)
                     if as_dates(cells.drop_null()[:1000]) is not None:
                         warnings.warn(hints.compared_as_text(".".join(compared), source.topic), stacklevel=1)
 
-    def _sorted(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
+    def _sort_result(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by time, so that the row order does not depend on the number of windows per call."""
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
         bounds = ["window_start"] if self.spec.sessions is None else ["window_end", "window_start"]

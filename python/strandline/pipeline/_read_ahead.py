@@ -38,16 +38,16 @@ class ReadAhead:
         self._readers = readers
         self._merge = merge
         self._pause = pause
-        self._sizes = ReadSizes()
-        self._budget = batch_bytes(spec.memory)
+        self._read_sizes = ReadSizes()
+        self._budget_bytes = batch_bytes(spec.memory)
 
     def rows_in_share(self, key: PartitionId, partition_count: int) -> int:
         """Return how many rows fit in a partition's share of a read. Half of the budget is left for larger rows."""
-        return self._sizes.rows_within(key, self._budget // 2 // partition_count)
+        return self._read_sizes.rows_within(key, self._budget_bytes // 2 // partition_count)
 
     def read(self, ranges: InputRanges) -> Parts:
         """Read as much of these offset ranges as fits in the budget."""
-        return self._read(ranges, self._budget)
+        return self._read(ranges, self._budget_bytes)
 
     def read_merged(self, starts: dict[PartitionId, int], targets: dict[PartitionId, int]) -> Parts:
         """Read ahead until a full micro-batch is ready or the backlog ends, and release that micro-batch.
@@ -62,18 +62,18 @@ class ReadAhead:
             unread = {key: (start, targets[key]) for key, start in positions.items() if start < targets[key]}
             ready = merge.ready(unread)
             # A read without rows ends the micro-batch, so that progress through aborted records is committed.
-            if not unread or not has_read_rows or ready.count >= batch_rows or ready.nbytes >= self._budget:
+            if not unread or not has_read_rows or ready.count >= batch_rows or ready.nbytes >= self._budget_bytes:
                 break
             has_read_rows = self._fill_merge(unread, ready)
 
-        return merge.release(ready.within(batch_rows, self._budget))
+        return merge.release(ready.within(batch_rows, self._budget_bytes))
 
     def _fill_merge(self, unread: InputRanges, ready: ReadyRows) -> bool:
         """Add the next rows to the merge, and return whether there were any."""
         self._pause(0)
         # Even with full buffers, the partition that holds back the others must be read.
-        free_bytes = max(2 * self._budget - self._merge.held_bytes, self._budget // len(unread))
-        parts = self._read(self._next_ranges(unread, ready), min(free_bytes, self._budget))
+        free_bytes = max(2 * self._budget_bytes - self._merge.held_bytes, self._budget_bytes // len(unread))
+        parts = self._read(self._next_ranges(unread, ready), min(free_bytes, self._budget_bytes))
 
         for key, (rows, end) in parts.items():
             self._merge.add(key, rows, end)
@@ -103,11 +103,11 @@ class ReadAhead:
             if not wanted:
                 continue
             input_bytes = max_bytes * len(wanted) // len(ranges)
-            planned = self._sizes.first_ranges(name, wanted, input_bytes)
+            planned = self._read_sizes.first_ranges(name, wanted, input_bytes)
             table, covered = self._readers[name].read_within(planned, input_bytes)
 
             tables = dict(by_partition(table))
-            self._sizes.observe(name, tables)
+            self._read_sizes.observe(name, tables)
             for partition, (_, end) in covered.items():
                 parts[name, partition] = PartitionRows(tables.get(partition), end)
         return parts

@@ -30,19 +30,19 @@ class ReadSizes:
     def __init__(self) -> None:
         """Start without an estimate."""
         # The average row size in each partition's last read, and the largest such average in each input's last read.
-        self._by_partition: dict[PartitionId, int] = {}
-        self._by_input: dict[str, int] = {}
+        self._row_bytes_by_partition: dict[PartitionId, int] = {}
+        self._row_bytes_by_input: dict[str, int] = {}
 
     def observe(self, name: str, rows: Mapping[int, pa.Table]) -> None:
         """Update the estimates from one read of an input. `rows` has a non-empty table for each partition."""
         sizes = {(name, partition): table.nbytes // table.num_rows for partition, table in rows.items()}
-        self._by_partition |= sizes
+        self._row_bytes_by_partition |= sizes
         if sizes:
-            self._by_input[name] = max(sizes.values())
+            self._row_bytes_by_input[name] = max(sizes.values())
 
     def row_bytes(self, key: PartitionId) -> int:
         """Return the expected size of a partition's next rows."""
-        return max(self._by_partition.get(key, 1), self._by_input.get(key[0], 1))
+        return max(self._row_bytes_by_partition.get(key, 1), self._row_bytes_by_input.get(key[0], 1))
 
     def rows_within(self, key: PartitionId, size: int) -> int:
         """Return how many of a partition's rows fit in `size` bytes, and at least one."""

@@ -94,7 +94,7 @@ class SessionWindows(Windows):
         return {**super().state(), "watermark": self._watermark}
 
     @property
-    def _first_open(self) -> int:
+    def _first_open_time(self) -> int:
         return NEVER
 
     @property
@@ -104,7 +104,7 @@ class SessionWindows(Windows):
 
     def closing_clock(self, name: str) -> int:
         """Return a clock at which all open sessions close."""
-        return self._times().highest + self.rule.gap + self.spec.lateness if self.waiting else NEVER
+        return self._buffered_times().highest + self.rule.gap + self.spec.lateness if self.waiting else NEVER
 
     def calls(self) -> Iterator[Call]:
         """Close the sessions that every frontier has passed, and yield one call with their rows."""
@@ -117,26 +117,26 @@ class SessionWindows(Windows):
         call = self._take_closed_sessions(end, saves_cuts=True)
         self.cuts.advance(end)
         self.closed = end
-        self._watermark = min(end, self._times().lowest)
+        self._watermark = min(end, self._buffered_times().lowest)
 
-        self.used += call.count
+        self.rows_used += call.count
         if call.count:
             yield call
 
-    def whole(self) -> Call:
+    def call_with_all_rows(self) -> Call:
         """Return one call with all sessions, including open ones."""
-        return self._take_closed_sessions(self._times().highest + self.rule.gap)
+        return self._take_closed_sessions(self._buffered_times().highest + self.rule.gap)
 
     def recover(self) -> None:
         """Drop closed sessions during recovery, because one long open session may span many closed ones."""
         if self.is_recovering and self.closed is not None:
-            self._forget(min(self.closed, self._min_frontier()))
+            self._drop_closed_rows(min(self.closed, self._min_frontier()))
         super().recover()
 
     def _min_frontier(self) -> int:
-        return min((self.frontier(buffer.latest) for buffer in self.buffers.values()), default=NEVER)
+        return min((self.frontier(buffer.effective_clock) for buffer in self.buffers.values()), default=NEVER)
 
-    def _forget(self, closed: int) -> None:
+    def _drop_closed_rows(self, closed: int) -> None:
         if self.cuts:
             for buffer in self.buffers.values():
                 kept = [table.filter(pc.greater_equal(table[TIME], self._cuts_of(table[KEY]))) for table in buffer.held]
@@ -149,7 +149,7 @@ class SessionWindows(Windows):
 
     def _take_closed_sessions(self, end: int, *, saves_cuts: bool = False) -> Call:
         """Remove and return the rows of the sessions that end at or before `end`."""
-        oldest_time = self._times().lowest
+        oldest_time = self._buffered_times().lowest
         shortest_session = min(self.rule.gap, self.rule.longest or self.rule.gap)
         if oldest_time + shortest_session > end:
             return Call({name: [] for name in self.spec.rows}, oldest_time, end)
@@ -189,7 +189,7 @@ class SessionWindows(Windows):
                 closed_rows[input_name].append(with_bounds.filter(is_closed[span]))
             if closed_count < table.num_rows:
                 open_rows = table.filter(pc.invert(is_closed[span])) if closed_count else table
-                self._hold(partition, open_rows)
+                self._buffer_rows(partition, open_rows)
         return closed_rows
 
     def _save_cuts(self, keys: pa.Array, ends: pa.Array, is_cut: pa.Array) -> None:

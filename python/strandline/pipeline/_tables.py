@@ -28,61 +28,61 @@ class KeptTable:
     def __init__(self, reader: Reader) -> None:
         """Create an empty table."""
         self.reader = reader
-        self.next: dict[int, int] = {}
-        self._sizes = ReadSizes()
+        self.next_offsets: dict[int, int] = {}
+        self._read_sizes = ReadSizes()
         self._clear()
 
     def _clear(self) -> None:
         self._index = RowIndex()
         # The records applied to the index, including tombstones and superseded records.
         self._records: pa.Table | None = None
-        self._current: pa.Table | None = None
+        self._current_rows: pa.Table | None = None
 
     def read(self, ends: Ranges) -> None:
         """Read up to the ends of these offset ranges."""
         name = self.reader.name
         max_bytes = batch_bytes(self.reader.spec.memory)
-        while unread := self._unread(ends, max_bytes // 2):
-            table, unread = self.reader.read_within(self._sizes.first_ranges(name, unread, max_bytes), max_bytes)
-            self._sizes.observe(name, dict(by_partition(table)))
+        while unread := self._next_ranges(ends, max_bytes // 2):
+            table, unread = self.reader.read_within(self._read_sizes.first_ranges(name, unread, max_bytes), max_bytes)
+            self._read_sizes.observe(name, dict(by_partition(table)))
 
             if self._records is not None and self._key_type(self._records) != self._key_type(table):
                 # The key field got its first value, which changes the type of the key column, so reread the topic.
-                self.next = {}
+                self.next_offsets = {}
                 self._clear()
                 continue
 
             if table.num_rows:
-                self._add(table.filter(table[ERROR].is_null()))
-            self.next.update({partition: end for partition, (_, end) in unread.items()})
+                self._add_records(table.filter(table[ERROR].is_null()))
+            self.next_offsets.update({partition: end for partition, (_, end) in unread.items()})
 
         # Combine the chunks only after the last read, because each time copies the whole table.
         records = self._records
         if records is not None and records[KEY].num_chunks > 8 + math.isqrt(records.num_rows) // 16:
             self._records = records.combine_chunks()
 
-    def _unread(self, ends: Ranges, size: int) -> Ranges:
+    def _next_ranges(self, ends: Ranges, size: int) -> Ranges:
         """Return the ranges to read next, which are expected to contain at most `size` bytes."""
-        starts = {partition: max(first, self.next.get(partition, 0)) for partition, (first, _) in ends.items()}
+        starts = {partition: max(first, self.next_offsets.get(partition, 0)) for partition, (first, _) in ends.items()}
         behind = [partition for partition, (_, end) in ends.items() if starts[partition] < end]
         unread = {}
         for partition in behind:
-            rows = self._sizes.rows_within((self.reader.name, partition), size // len(behind))
+            rows = self._read_sizes.rows_within((self.reader.name, partition), size // len(behind))
             end = starts[partition] + min(rows, self.reader.spec.batch_rows * 4)
             unread[partition] = starts[partition], min(end, ends[partition][1])
         return unread
 
-    def _add(self, rows: pa.Table) -> None:
-        self._apply(rows)
+    def _add_records(self, rows: pa.Table) -> None:
+        self._index_records(rows)
         records = rows if self._records is None else concat([self._records, rows])
         if records.num_rows > 1.5 * self._index.head_count():
             records = records.filter(self._index.head_mask())
             self._index = RowIndex()
-            self._apply(records)
+            self._index_records(records)
         self._records = records
-        self._current = None
+        self._current_rows = None
 
-    def _apply(self, rows: pa.Table) -> None:
+    def _index_records(self, rows: pa.Table) -> None:
         self._index.apply(rows[KEY], partitions=rows[PARTITION], timestamps=rows[STAMP], tombstones=rows[TOMBSTONE])
 
     def _key_type(self, rows: pa.Table) -> pa.DataType | None:
@@ -94,7 +94,7 @@ class KeptTable:
         self.read(ends)
         if self._records is None:
             return self.reader.empty()
-        if self._current is None:
+        if self._current_rows is None:
             is_current = self._index.current_mask()
-            self._current = self._records.filter(is_current) if is_current.false_count else self._records
-        return self._current
+            self._current_rows = self._records.filter(is_current) if is_current.false_count else self._records
+        return self._current_rows

@@ -36,7 +36,7 @@ def describe_wait(
     if not windows.waiting:
         return None
 
-    limits = {key: windows.limit(key[0], buffer.latest) for key, buffer in windows.buffers.items()}
+    limits = {key: windows.closable_end(key[0], buffer.effective_clock) for key, buffer in windows.buffers.items()}
     slowest = min(limits, key=lambda key: (limits[key], key))
     if slowest not in read:
         return None

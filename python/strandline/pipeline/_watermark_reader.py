@@ -26,9 +26,8 @@ class WatermarkReader:
         self.topic = reader.client.topic(topic_of(reader.input.topic))
         self.exists = False
         self._is_denied = False
-        self._id: str | None = None
-        # The next offset to read in the watermark topic.
-        self.next = 0
+        self._topic_id: str | None = None
+        self.next_offset = 0
 
     def read(self) -> bool:
         """Read new watermarks. Return `False` if some are written but not yet readable, as in an open transaction."""
@@ -45,24 +44,24 @@ class WatermarkReader:
 
         self.upstream = Upstream(self.upstream.column, self.topic.name if self._is_denied else None)
         self.exists = False
-        self.next = 0
+        self.next_offset = 0
         return True
 
     def _read_new_records(self) -> bool:
         written = self.topic.scan(columns=["offset"], isolation_level="read_uncommitted")
-        if (current_id := topic_id(written)) != self._id:
+        if (current_id := topic_id(written)) != self._topic_id:
             self.upstream = Upstream(self.upstream.column)
-            self._id = current_id
-            self.next = 0
+            self._topic_id = current_id
+            self.next_offset = 0
 
         first, end = written._ranges[0]
         self.exists = True
-        if self.next < end:
-            scan = self.topic._job_scan(max(self.next, first), partitions=[0], columns=["offset", "value"])
+        if self.next_offset < end:
+            scan = self.topic._job_scan(max(self.next_offset, first), partitions=[0], columns=["offset", "value"])
             for offset, value in zip(*scan.to_pyarrow().to_pydict().values(), strict=True):
                 self.upstream.add(offset, value, self.reader.cursor.known_lineage)
-            self.next = scan._ranges[0][1]
-        return bool(self.next >= end)
+            self.next_offset = scan._ranges[0][1]
+        return bool(self.next_offset >= end)
 
     def _log_denial(self) -> None:
         # Without DESCRIBE permission, the broker does not reveal whether the topic exists. Most inputs have no

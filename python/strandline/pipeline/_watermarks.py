@@ -138,9 +138,9 @@ class Upstream:
         """
         self.column = column
         self._denied_topic = denied_topic
-        self._marks: dict[str, list[WatermarkRecord]] = {}
+        self._marks_by_writer: dict[str, list[WatermarkRecord]] = {}
         # The offset of each writer's latest record in the watermark topic.
-        self._seen: dict[str, int] = {}
+        self._latest_offsets: dict[str, int] = {}
         # Whether a watermark has arrived that the micro-batch loop has not acted on yet.
         self.is_fresh = False
 
@@ -159,11 +159,11 @@ class Upstream:
 
         name = record.pop("pipeline")
         if not record or not _matches_output(record, output):
-            self._marks.pop(name, None)
+            self._marks_by_writer.pop(name, None)
             return
 
         mark = WatermarkRecord(**record)
-        history = self._marks.get(name, [])
+        history = self._marks_by_writer.get(name, [])
         if history and history[-1].began != mark.began:
             history = []
         elif history and history[-1].ends == mark.ends:
@@ -171,15 +171,15 @@ class Upstream:
             history.pop()
         history.append(mark)
 
-        self._marks[name] = history
-        self._seen[name] = offset
+        self._marks_by_writer[name] = history
+        self._latest_offsets[name] = offset
         self.is_fresh = True
 
     @property
     def writers(self) -> dict[str, WatermarkRecord]:
         """Each writer's latest record, excluding writers that have not published since another writer started."""
-        began = max((marks[-1].began for marks in self._marks.values()), default=0)
-        return {name: marks[-1] for name, marks in self._marks.items() if self._seen[name] >= began}
+        began = max((marks[-1].began for marks in self._marks_by_writer.values()), default=0)
+        return {name: marks[-1] for name, marks in self._marks_by_writer.items() if self._latest_offsets[name] >= began}
 
     @property
     def has_time(self) -> bool:
@@ -213,7 +213,7 @@ class Upstream:
 
     def end(self, partition: int) -> int:
         """Return the offset after the last record of any writer in a partition."""
-        return max((marks[-1].end(partition) for marks in self._marks.values()), default=0)
+        return max((marks[-1].end(partition) for marks in self._marks_by_writer.values()), default=0)
 
     def published(self, partition: int, start: int, end: int) -> PublishedWatermarks | None:
         """Return a partition's watermarks between two offsets, or `None` if they do not apply to the time column."""
@@ -221,20 +221,20 @@ class Upstream:
             return None
 
         offsets = {start}
-        for history in self._marks.values():
+        for history in self._marks_by_writer.values():
             new_marks = history[_count_passed(history, partition, start) : _count_passed(history, partition, end)]
             offsets.update(mark.end(partition) for mark in new_marks)
         writers = self.writers
         moves = [ClockMove(offset, self._watermark_at(partition, offset, writers)) for offset in sorted(offsets)]
 
-        firsts = [history[-1].first for history in self._marks.values()]
+        firsts = [history[-1].first for history in self._marks_by_writer.values()]
         first = min(starts[partition] if partition < len(starts) else 0 for starts in firsts)
         return PublishedWatermarks(first, self.end(partition), moves)
 
     def _watermark_at(self, partition: int, offset: int, writers: Mapping[str, WatermarkRecord]) -> int:
         """Return the lowest watermark at an offset, among the current `writers` and any others with later records."""
         times = []
-        for name, history in self._marks.items():
+        for name, history in self._marks_by_writer.items():
             count = _count_passed(history, partition, offset)
             if name in writers or count < len(history):
                 times.append(history[count - 1].time if count else NEVER)
@@ -246,6 +246,6 @@ class Upstream:
         def is_ahead(mark: WatermarkRecord) -> bool:
             return any(mark.end(partition) > position for partition, position in positions.items())
 
-        for history in self._marks.values():
+        for history in self._marks_by_writer.values():
             passed_count = bisect_right(history, False, key=is_ahead)
             del history[: max(0, passed_count - 1)]

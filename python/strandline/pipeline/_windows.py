@@ -164,29 +164,29 @@ class Windows:
             for partition, saved in partitions.items()
         }
         # Counts since the last commit: new rows read, and rows passed to the query other than as margin rows.
-        self.read = self.used = 0
+        self.rows_read = self.rows_used = 0
 
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
         saved: dict[str, dict[str, Any]] = {name: {} for name in self.spec.rows}
         for (name, partition), buffer in self.buffers.items():
-            saved[name][str(partition)] = buffer.state(self._first_open)
+            saved[name][str(partition)] = buffer.state(self._first_open_time)
         # The checkpoint format stores the partition buffers under the key "lanes".
         return {"closed": self.closed, **asdict(self.start), "lanes": saved}
 
     def open(self, name: str, partition: int, offset: int) -> None:
         """Add a partition. Any of its rows that belong to closed windows are late."""
         moves = [] if self.closed is None else [ClockMove(offset, self.closed + self.spec.overlap + self.spec.lateness)]
-        self.buffers[name, partition] = PartitionBuffer(next=offset, moves=moves)
+        self.buffers[name, partition] = PartitionBuffer(next_offset=offset, moves=moves)
 
     @property
-    def _first_open(self) -> int:
+    def _first_open_time(self) -> int:
         return self.start.begin if self.closed is None else self.closed
 
     @property
     def is_recovering(self) -> bool:
         """Whether some rows that were read before the restart have yet to be reread."""
-        return any(buffer.next < buffer.checked for buffer in self.buffers.values())
+        return any(buffer.next_offset < buffer.checked_offset for buffer in self.buffers.values())
 
     @property
     def held_bytes(self) -> int:
@@ -206,14 +206,14 @@ class Windows:
         for (name, _), buffer in self.buffers.items():
             has_margin = bool(self.spec.rows[name].before)
             for table in buffer.held:
-                count += between(table.select([TIME]), self._first_open).num_rows if has_margin else table.num_rows
+                count += between(table.select([TIME]), self._first_open_time).num_rows if has_margin else table.num_rows
         return count
 
     @property
     def watermark(self) -> int:
         """The event time up to which all rows have been passed to the query."""
         if self.spec.grid is None:
-            return min((buffer.latest for buffer in self.buffers.values()), default=NEVER)
+            return min((buffer.effective_clock for buffer in self.buffers.values()), default=NEVER)
         return NEVER if self.closed is None else self.closed
 
     def frontier(self, clock: int) -> int:
@@ -221,7 +221,7 @@ class Windows:
         grid = self.spec.grid
         return clock if grid is None or clock == NEVER else grid.floor(clock - self.spec.lateness)
 
-    def limit(self, name: str, clock: int) -> int:
+    def closable_end(self, name: str, clock: int) -> int:
         """Return the end of the last window that can close when a partition of the input `name` is at `clock`."""
         if (grid := self.spec.grid) is None or clock == NEVER:
             return clock
@@ -230,21 +230,27 @@ class Windows:
     def closing_clock(self, name: str) -> int:
         """Return the lowest clock at which a partition of the input `name` allows all non-empty windows to close."""
         if (grid := self.spec.grid) is None:
-            return max(buffer.latest for buffer in self.buffers.values())
+            return max(buffer.effective_clock for buffer in self.buffers.values())
         return (
-            grid.ceil(self.span(grid).highest + self.spec.after(name)) + self.spec.lateness if self.waiting else NEVER
+            grid.ceil(self.window_span(grid).highest + self.spec.after(name)) + self.spec.lateness
+            if self.waiting
+            else NEVER
         )
 
     def slowest(self, without: Collection[PartitionId] = ()) -> list[PartitionId]:
-        """Return the partitions that keep the next window open, and reset their `lead`.
+        """Return the partitions that keep the next window open, and reset their `rows_ahead`.
 
         The caller passes idle partitions in `without`, because their clocks follow the others.
         """
-        limits = {key: self.limit(key[0], buffer.latest) for key, buffer in self.buffers.items() if key not in without}
+        limits = {
+            key: self.closable_end(key[0], buffer.effective_clock)
+            for key, buffer in self.buffers.items()
+            if key not in without
+        }
         min_limit = min(limits.values(), default=NEVER)
         slowest = [key for key, limit in limits.items() if limit == min_limit]
         for key in slowest:
-            self.buffers[key].lead = 0
+            self.buffers[key].rows_ahead = 0
         return slowest
 
     def add(
@@ -263,12 +269,12 @@ class Windows:
         # During recovery, the span and the watermarks come from the checkpoint.
         marks: list[ClockMove] = []
         if not self.is_recovering:
-            buffer.follow(published, last)
+            buffer.extend_watermark_span(published, last)
             if published is not None:
-                marks = self._advancing_marks(published, buffer.latest)
-            self.read += 0 if rows is None else rows.num_rows
-        buffer.next = end
-        buffer.last = max(buffer.last, last)
+                marks = self._advancing_marks(published, buffer.effective_clock)
+            self.rows_read += 0 if rows is None else rows.num_rows
+        buffer.next_offset = end
+        buffer.last_row_offset = max(buffer.last_row_offset, last)
 
         if marks and (rows is None or not rows.num_rows or self.spec.grid is None):
             last_mark = marks[-1]
@@ -289,7 +295,7 @@ class Windows:
     def _add_rows(self, key: PartitionId, rows: pa.Table, marks: list[ClockMove]) -> pa.Table | None:
         """Advance a partition's clock, and buffer the accepted rows. Return the newly rejected rows."""
         buffer = self.buffers[key]
-        buffer.lead += rows.num_rows
+        buffer.rows_ahead += rows.num_rows
         if self.spec.grid is None:
             reasons = rows[ERROR]
             times = buffer.times_outside_span(rows, plausible_times(rows)).fill_null(integer(NEVER))
@@ -302,10 +308,10 @@ class Windows:
             accepted = accepted.append_column(CLOCK, clocks)
 
         has_rejected = reasons.null_count < len(reasons)
-        self._hold(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
+        self._buffer_rows(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
         return self._new_rejections(key, rows.append_column(REASON, reasons)) if has_rejected else None
 
-    def _hold(self, key: PartitionId, rows: pa.Table) -> None:
+    def _buffer_rows(self, key: PartitionId, rows: pa.Table) -> None:
         held = self.buffers[key].held
         if (begin := self.start.begin) > NEVER:
             rows = between(rows, begin - self.spec.rows[key[0]].before)
@@ -317,7 +323,7 @@ class Windows:
 
     def _new_rejections(self, key: PartitionId, rows: pa.Table) -> pa.Table | None:
         """Return the rejected rows, except those reported by an earlier run or by another input of the same records."""
-        is_new = pc.greater_equal(rows[OFFSET], integer(self.buffers[key].checked))
+        is_new = pc.greater_equal(rows[OFFSET], integer(self.buffers[key].checked_offset))
         rows = rows.filter(pc.and_(rows[REASON].is_valid(), is_new))
         if (first := self.spec.first_like(key[0])) != key[0]:
             rows = rows.filter(pc.invert(pc.is_in(rows[REASON], pa.array([LATE, NO_TIME, TOO_EARLY]))))
@@ -329,7 +335,7 @@ class Windows:
         """Advance these partitions to `clock`, wherever that moves the frontier."""
         for key in keys:
             buffer = self.buffers[key]
-            if self.frontier(clock) > self.frontier(buffer.latest):
+            if self.frontier(clock) > self.frontier(buffer.effective_clock):
                 buffer.move(clock)
 
     def calls(self) -> Iterator[Call]:
@@ -338,24 +344,27 @@ class Windows:
             return
 
         if (grid := self.spec.grid) is None:
-            if (call := self.whole()).count:
+            if (call := self.call_with_all_rows()).count:
                 for buffer in self.buffers.values():
                     buffer.held = []
-                self.used += call.count
+                self.rows_used += call.count
                 yield call
             return
 
-        end = min((self.limit(name, buffer.latest) for (name, _), buffer in self.buffers.items()), default=NEVER)
-        start = self.closed if self.closed is not None else self.span(grid).lowest
+        end = min(
+            (self.closable_end(name, buffer.effective_clock) for (name, _), buffer in self.buffers.items()),
+            default=NEVER,
+        )
+        start = self.closed if self.closed is not None else self.window_span(grid).lowest
         while start < end:
             stop = min(end, grid.floor(start + MAX_WINDOWS * grid.size)) if self.wants_empty else end
             stop = min(stop, self._max_call_end(grid, start))
-            call = self._held().part(self.spec, start, stop)
+            call = self._buffered_rows().part(self.spec, start, stop)
             self.closed = start = stop
-            self._forget(stop)
+            self._drop_closed_rows(stop)
 
             count = call.in_windows()
-            self.used += count
+            self.rows_used += count
             if count or self.wants_empty or (self.spec.overlap and call.count):
                 yield call
 
@@ -371,14 +380,14 @@ class Windows:
         end = grid.floor(times.sort()[max_rows].as_py() - self.spec.overlap)
         return max(end, start + grid.size * max(1, MAX_COPIES // len(times)))
 
-    def whole(self) -> Call:
+    def call_with_all_rows(self) -> Call:
         """Return one call with all buffered rows, including those in open windows."""
-        held = self._held()
+        held = self._buffered_rows()
         if (grid := self.spec.grid) is None:
             names = None if self.spec.sql is None or self.spec.states else self.spec.sql.columns
             rows = {name: [merged(tables, names)] if tables else [] for name, tables in held.rows.items()}
-            return Call(rows, *self._times())
-        first, last = self.span(grid)
+            return Call(rows, *self._buffered_times())
+        first, last = self.window_span(grid)
         return held.part(self.spec, first, last) if first < last else Call({name: [] for name in held.rows})
 
     def recover(self) -> None:
@@ -386,26 +395,26 @@ class Windows:
 
         Raise if the number of buffered rows differs from the checkpoint.
         """
-        restored = {key: buffer for key, buffer in self.buffers.items() if buffer.saved is not None}
+        restored = {key: buffer for key, buffer in self.buffers.items() if buffer.recovery_state is not None}
         if not restored or self.is_recovering:
             return
 
         if self.closed is not None:
-            self._forget(self.closed)
+            self._drop_closed_rows(self.closed)
 
         for (name, partition), buffer in restored.items():
             held_count = sum(table.num_rows for table in buffer.held)
-            expected_count = (buffer.saved or {})["held"]
+            expected_count = (buffer.recovery_state or {})["held"]
             if expected_count not in (None, held_count):
                 raise self.spec.needs_reset(
                     f"its open windows had {expected_count} rows of {self.spec.rows[name].topic}-{partition}, but have "
                     f"{held_count} after compaction or with this schema (the earlier schema still works)"
                 )
-            buffer.recovered()
+            buffer.finish_recovery()
 
-    def span(self, grid: Grid) -> TimeBounds:
+    def window_span(self, grid: Grid) -> TimeBounds:
         """Return the start of the first window that contains a buffered row, and the end of the last such window."""
-        first, last = self._times()
+        first, last = self._buffered_times()
         first = max(grid.floor(first - self.spec.overlap), self.start.begin)
         last = grid.end(last)
         if self.wants_empty and self.closed is None and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
@@ -415,7 +424,7 @@ class Windows:
             )
         return TimeBounds(first, last)
 
-    def _times(self) -> TimeBounds:
+    def _buffered_times(self) -> TimeBounds:
         """Return the lowest and highest event times of the buffered rows."""
         spans = [pc.min_max(table[TIME]).as_py() for buffer in self.buffers.values() for table in buffer.held]
         spans = [span for span in spans if span["min"] is not None]
@@ -423,13 +432,13 @@ class Windows:
         highest = max((span["max"] for span in spans), default=NEVER)
         return TimeBounds(lowest, highest)
 
-    def _held(self) -> Call:
+    def _buffered_rows(self) -> Call:
         rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}
         for (name, _), buffer in sorted(self.buffers.items()):
             rows[name] += buffer.held
         return Call(rows)
 
-    def _forget(self, closed: int) -> None:
+    def _drop_closed_rows(self, closed: int) -> None:
         for (name, _), buffer in self.buffers.items():
             kept = (between(table, closed - self.spec.rows[name].before) for table in buffer.held)
             buffer.held = [table for table in kept if table.num_rows]

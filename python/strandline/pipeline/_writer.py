@@ -96,9 +96,9 @@ class MicroBatchWriter(StateLog[PipelineState]):
         """Fence earlier instances of the pipeline. `pause` sleeps, and may raise to cancel the wait."""
         self.spec = spec
         # The outputs for which the next commit tells downstream pipelines to stop waiting for this pipeline.
-        self._retired: list[str] = []
+        self._retired_outputs: list[str] = []
         # The outputs whose records were deleted since the last commit.
-        self._cleared: list[str] = []
+        self._cleared_outputs: list[str] = []
         super().__init__(spec.job, client, FORMAT, pause, [rows.topic for rows in spec.rows.values()])
 
     def once_known(self, request: Callable[[], _T]) -> _T:
@@ -116,12 +116,12 @@ class MicroBatchWriter(StateLog[PipelineState]):
     def retire(self, output: str) -> None:
         """Announce in the next commit that the pipeline stopped writing `output`, if permitted."""
         if self._may_publish(output):
-            self._retired.append(output)
+            self._retired_outputs.append(output)
 
     def note_cleared(self, output: str) -> None:
         """Announce in the next commit that `output` was cleared on purpose, if its watermark topic is writable."""
         if topics.exists(self.client, output) and self._may_publish(output):
-            self._cleared.append(output)
+            self._cleared_outputs.append(output)
 
     def _may_publish(self, output: str) -> bool:
         with suppress(errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError):
@@ -162,17 +162,17 @@ class MicroBatchWriter(StateLog[PipelineState]):
 
         outputs = {topic: asdict(mark) for topic, mark in marks.items()}
         self.commit({**state, "outputs": outputs}, offsets)
-        self._retired = []
-        self._cleared = []
+        self._retired_outputs = []
+        self._cleared_outputs = []
 
     def _send_watermarks(self, marks: Mapping[str, WatermarkRecord]) -> None:
         """Send the `marks`, and announce the outputs that were retired or cleared."""
-        records = dict.fromkeys(self._retired, retirement(self.spec.name))
+        records = dict.fromkeys(self._retired_outputs, retirement(self.spec.name))
         records |= {topic: mark.record(self.spec.name) for topic, mark in marks.items()}
         for topic, (key, value) in records.items():
             self.send_text(topic_of(topic), key, value)
 
-        for topic in self._cleared:
+        for topic in self._cleared_outputs:
             self.send_text(topic_of(topic), cleared.KEY, cleared.value(self.client.topic(topic).scan()._native))
 
     def _send_result(self, topic: str, table: pa.Table) -> None:

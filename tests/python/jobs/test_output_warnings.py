@@ -36,7 +36,7 @@ def test_a_renamed_sink_warns(cluster: sl.Cluster, caplog: pytest.LogCaptureFixt
 def test_a_pipeline_warns_of_a_deleted_output(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("strandline.pipeline._micro_batch.CHORES", 0)
+    monkeypatch.setattr("strandline.pipeline._micro_batch.PERIODIC_INTERVAL", 0)
     pipeline = cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out")
     pipeline.run(until="latest")
     cluster.topic("out").delete()

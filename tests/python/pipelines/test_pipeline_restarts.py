@@ -205,7 +205,7 @@ def test_table_input_keeps_updating_while_no_rows_arrive(cluster: sl.Cluster, mo
 
     def noting(table: KeptTable, ends: Any) -> None:
         read(table, ends)
-        positions.append(table.next.get(0))
+        positions.append(table.next_offsets.get(0))
 
     monkeypatch.setattr(KeptTable, "read", noting)
     put(cluster, {"country": "NO"}, topic="users", key="ada")
