@@ -105,7 +105,7 @@ class ExportContext:
         self.unclassified_failures = 0
         self.reporter.note_success()
 
-    def idle(self, log: StateLog[ExportState]) -> None:
+    def note_idle(self, log: StateLog[ExportState]) -> None:
         """Report that there is nothing to write, and stop if another run has taken over."""
         self.reporter.note_success()
         self._do_housekeeping(log)

@@ -68,7 +68,7 @@ class DeltaTarget(Target):
             cursor.positions = cursor.rewound(dict.fromkeys(partitions, 0) | from_saved(state["first"]))
         else:
             cursor.positions = cursor.rewound(saved)
-            self._verify(state, cursor, startup, store.offsets(lineage, partitions))
+            self._check_matches_checkpoint(state, cursor, startup, store.offsets(lineage, partitions))
 
         state["unfinished"] = None
         has_new_failover = store.failovers(lineage) < len(lineage.failovers)
@@ -87,7 +87,9 @@ class DeltaTarget(Target):
             parts.append(f"sl.{unit}({column!r})" if is_derived else repr(name))
         return f"[{', '.join(parts)}]"
 
-    def _verify(self, state: ExportState, cursor: InputCursor, startup: Startup, offsets: dict[int, int]) -> None:
+    def _check_matches_checkpoint(
+        self, state: ExportState, cursor: InputCursor, startup: Startup, offsets: dict[int, int]
+    ) -> None:
         """Check that the table, whose stored offsets are `offsets`, is consistent with the checkpoint."""
         target = self.spec.target
         saved_offsets = state.get("finished") or state["unfinished"] or state["offsets"]

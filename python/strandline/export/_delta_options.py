@@ -26,20 +26,20 @@ class DeltaOptions:
 
     def __init__(self, url: str | None, storage_options: dict[str, str]) -> None:
         """Choose the credential source. Raises `ValueError` if there is none, before deltalake can search for one."""
-        self._target = urlsplit(url) if url else None
-        self._objects = NativeObjects(url, storage_options) if url else None
-        self._allows_metadata = storage_options.get("machine_identity") == "true"
-        self._has_given_key = any(name.lower().endswith("access_key_id") for name in storage_options)
+        self._target_url = urlsplit(url) if url else None
+        self._object_store = NativeObjects(url, storage_options) if url else None
+        self._allows_machine_identity = storage_options.get("machine_identity") == "true"
+        self._has_access_key = any(name.lower().endswith("access_key_id") for name in storage_options)
 
     def current(self) -> dict[str, str] | None:
         """Return the options with credentials that are valid now, or `None` for a local table."""
-        if self._target is None or self._objects is None:
+        if self._target_url is None or self._object_store is None:
             return None
 
-        options = self._objects.resolved_options()
+        options = self._object_store.resolved_options()
         if options.keys().isdisjoint(("timeout", "azure_timeout", "google_timeout")):
             options["retry_timeout"] = _RETRY_TIMEOUT
-        if self._allows_metadata or not self._target.scheme.startswith("s3"):
+        if self._allows_machine_identity or not self._target_url.scheme.startswith("s3"):
             return options
 
         sdk_features = [name for name in _SDK_VARIABLES if name in os.environ]
@@ -51,9 +51,9 @@ class DeltaOptions:
             # Without an endpoint, deltalake starts the AWS SDK, which queries instance metadata for the region.
             host = f"s3.{options['aws_region']}.amazonaws.com"
             if _is_true(options, "aws_virtual_hosted_style_request"):
-                host = f"{self._target.netloc}.{host}"
+                host = f"{self._target_url.netloc}.{host}"
             options.setdefault("aws_endpoint", f"https://{host}")
-            if not self._has_given_key and _is_refreshed_by_deltalake(options):
+            if not self._has_access_key and _is_refreshed_by_deltalake(options):
                 # Static credentials could expire during a long commit.
                 for name in _ACCESS_KEY:
                     options.pop(name, None)

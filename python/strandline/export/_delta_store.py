@@ -118,7 +118,7 @@ class DeltaStore:
             return deltalake.DeltaTable(self._spec.target, storage_options=self._options.current())
         return None
 
-    def _version(self) -> tuple[object, int] | None:
+    def _id_and_version(self) -> tuple[object, int] | None:
         return None if self._table is None else (self._table.metadata().id, self._table.version())
 
     def reopen(self) -> bool:
@@ -126,9 +126,9 @@ class DeltaStore:
 
         Raises `Overtaken` if the export's own marks have changed.
         """
-        known_version = self._version()
+        known_version = self._id_and_version()
         self._table = self._open()
-        if self._version() == known_version:
+        if self._id_and_version() == known_version:
             return False
         self._check_marks()
         return True
@@ -165,7 +165,7 @@ class DeltaStore:
         """The table's partition columns."""
         return [] if self._table is None else self._table.metadata().partition_columns
 
-    def _application(self, mark: str) -> str:
+    def _transaction_app_id(self, mark: str) -> str:
         return f"strandline/{self._spec.name}/{mark}"
 
     def mark(self, name: str) -> int | None:
@@ -173,7 +173,7 @@ class DeltaStore:
         if name not in self._marks:
             with self._translate_errors():
                 table = self._table
-                self._marks[name] = None if table is None else table.transaction_version(self._application(name))
+                self._marks[name] = None if table is None else table.transaction_version(self._transaction_app_id(name))
         return self._marks[name]
 
     def offsets(self, lineage: Lineage, partitions: Iterable[int]) -> dict[int, int]:
@@ -235,15 +235,15 @@ class DeltaStore:
         # Log retention has deleted the first commits.
         return True
 
-    def _properties(self, marks: Marks, **options: Any) -> deltalake.CommitProperties:
-        transactions = [deltalake.Transaction(self._application(name), value) for name, value in marks.items()]
+    def _commit_properties(self, marks: Marks, **options: Any) -> deltalake.CommitProperties:
+        transactions = [deltalake.Transaction(self._transaction_app_id(name), value) for name, value in marks.items()]
         author = {_AUTHOR: self._spec.name}
         return deltalake.CommitProperties(custom_metadata=author, app_transactions=transactions, **options)
 
     def _write(self, rows: pa.Table | pa.RecordBatchReader, marks: Marks, **options: Any) -> None:
         assert self._table is not None
         with self._translate_errors():
-            deltalake.write_deltalake(self._table, rows, commit_properties=self._properties(marks), **options)
+            deltalake.write_deltalake(self._table, rows, commit_properties=self._commit_properties(marks), **options)
         self._marks.update(marks)
 
     def append(self, rows: pa.Table | None, marks: Marks) -> None:
@@ -291,7 +291,7 @@ class DeltaStore:
                 configuration=properties,
                 storage_options=self._options.current(),
                 # A retry would append the rows to a table that another process has just created.
-                commit_properties=self._properties(marks, max_commit_retries=0),
+                commit_properties=self._commit_properties(marks, max_commit_retries=0),
             )
         self._marks.update(marks)
         self.reopen()
@@ -326,7 +326,7 @@ class DeltaStore:
                 target_alias="target",
                 merge_schema=True,
                 streamed_exec=False,
-                commit_properties=self._properties(marks),
+                commit_properties=self._commit_properties(marks),
             )
             columns = {quoted(name): f"source.{quoted(name)}" for name in rows.column_names if name != DELETED}
             merge = merge.when_matched_delete(f"source.{_DELETED_FLAG}")

@@ -48,7 +48,7 @@ class LocalFiles:
         """Store the root path. The directory is created when the first file is written."""
         self._root = root
         # The paths that are known to exist with exactly this spelling. On Windows, `Path` objects ignore case.
-        self._spelled_exactly: set[str] = set()
+        self._case_checked_paths: set[str] = set()
 
     def names(self) -> list[str]:
         """List the files in the directory, recursively."""
@@ -94,12 +94,12 @@ class LocalFiles:
             path /= part
             if not path.exists():
                 return
-            if str(path) not in self._spelled_exactly:
-                self._spelled_exactly.update(str(path.parent / entry) for entry in os.listdir(path.parent))
+            if str(path) not in self._case_checked_paths:
+                self._case_checked_paths.update(str(path.parent / entry) for entry in os.listdir(path.parent))
 
             # HFS+ lists every name in its decomposed form.
             decomposed = path.with_name(unicodedata.normalize("NFD", part))
-            if self._spelled_exactly.isdisjoint((str(path), str(decomposed))):
+            if self._case_checked_paths.isdisjoint((str(path), str(decomposed))):
                 raise ValueError(
                     f"{path} would be merged with a name that differs only in case, because this volume ignores case: "
                     "export to a case-sensitive volume, or partition by another column"

@@ -46,13 +46,13 @@ class ParquetTarget(Target):
         super().__init__(spec, runner)
         self._files = files_of(spec)
         stem = rf"{re.escape(spec.name)}-(?P<number>{_MICRO_BATCH_NUMBER})"
-        self._own_name = re.compile(rf"(?P<path>(?:[^/=]+=[^/]*/)+)?{stem}(?(path)-[0-9a-f]{{8}})\.parquet")
+        self._own_file_pattern = re.compile(rf"(?P<path>(?:[^/=]+=[^/]*/)+)?{stem}(?(path)-[0-9a-f]{{8}})\.parquet")
 
     def _micro_batches_of_files(self, names: list[str]) -> dict[str, int]:
         """Map each file that belongs to this export to its micro-batch number."""
         batch_numbers = {}
         for name in names:
-            match = self._own_name.fullmatch(name)
+            match = self._own_file_pattern.fullmatch(name)
             if match is not None and self._is_parquet(name):
                 batch_numbers[name] = int(match["number"])
         return batch_numbers

@@ -78,7 +78,7 @@ class Reader:
         self._topic = runner.client.topic(spec.topic)
 
         declared = None if spec.schema is None else pa.schema(spec.schema)
-        self._required = set() if declared is None else required(declared)
+        self._required_fields = set() if declared is None else required(declared)
         self._schema = None if declared is None else without_required(declared)
 
         # The declared type of each field that is scanned as a string, and the fields already reported as missing.
@@ -108,13 +108,13 @@ class Reader:
             return [name for name in self._spec.columns or () if name != "value"]
 
         value_format = "json" if self._spec.value_format in ("auto", "schema") else self._spec.value_format
-        scan = self._shaped(log.within([]), value_format)
-        rows = visible(self._named(empty_table(reading.schema(scan)), scan))
+        scan = self._scan_with_format(log.within([]), value_format)
+        rows = visible(self._with_output_names(empty_table(reading.schema(scan)), scan))
         return paths(self._without_change_columns(rows).schema)
 
     def read(self, records: NativeScan, *, is_whole: bool = False, hive_paths: bool = True) -> MicroBatch:
         """Read records until the rows reach `MICRO_BATCH_BYTES`, or read all of them if `is_whole` is set."""
-        if (scan := self._scan(records)) is None:
+        if (scan := self._decoding_scan(records)) is None:
             ends = {partition: end for partition, _, end in records.ranges}
             return MicroBatch(ends, records.count(), rows=None, misfits=pa.table({}), has_gaps=False)
 
@@ -124,7 +124,7 @@ class Reader:
             scan = scan.widened()
             result = self._read_batches(scan, max_bytes)
         scanned = pa.Table.from_batches(result.batches or [], reading.schema(scan))
-        rows = self._decoded(scanned, scan)
+        rows = self._with_declared_types(scanned, scan)
         record_count = rows.num_rows
 
         rows = self._with_deletions(rows, records)
@@ -155,7 +155,7 @@ class Reader:
             rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
         return rows
 
-    def _scan(self, records: NativeScan) -> NativeScan | None:
+    def _decoding_scan(self, records: NativeScan) -> NativeScan | None:
         """Return a scan that decodes the rows.
 
         Returns `None` if the schema must come from the registry and the topic contains only tombstones.
@@ -165,9 +165,9 @@ class Reader:
             scan = self._with_registered_schema(records)
         elif spec.value_format == "auto":
             self.decided_format = self.decided_format or self._detect_value_format(records)
-            scan = self._shaped(records, self.decided_format or "json")
+            scan = self._scan_with_format(records, self.decided_format or "json")
         else:
-            scan = self._shaped(records, spec.value_format)
+            scan = self._scan_with_format(records, spec.value_format)
         if scan is None:
             return None
 
@@ -178,7 +178,7 @@ class Reader:
     def _detect_value_format(self, records: NativeScan) -> str | None:
         return formats.of_fields(partial(latest.shaped, self._topic, records), reads_all=True)
 
-    def _shaped(self, records: NativeScan, value_format: str) -> NativeScan:
+    def _scan_with_format(self, records: NativeScan, value_format: str) -> NativeScan:
         spec = self._spec
         scan = latest.shaped(
             self._topic,
@@ -197,22 +197,22 @@ class Reader:
         is_change = self._spec.value_format == "debezium"
         cause = None
         if self._spec.value_format == "json" or (is_change and self._detect_value_format(records) == "json"):
-            raise self._missing_schema(records)
+            raise self._missing_schema_error(records)
 
         for sample in (records, self._topic._job_scan(columns=["offset"])._native):
             try:
                 if self._has_values(sample):
-                    return self._shaped(sample, "debezium" if is_change else "schema")
+                    return self._scan_with_format(sample, "debezium" if is_change else "schema")
             except ValueError as error:
                 if self._detect_value_format(sample) == "schema":
                     raise
                 cause = error
 
         if self._has_values(records):
-            raise self._missing_schema(records) from cause
+            raise self._missing_schema_error(records) from cause
         return None
 
-    def _missing_schema(self, records: NativeScan) -> ValueError:
+    def _missing_schema_error(self, records: NativeScan) -> ValueError:
         """Return the error for values without a schema, suggesting a declaration inferred from a sample."""
         topic = self._spec.topic
         problem = f"topic {topic} has no registered value schema, and exports do not infer schemas"
@@ -239,7 +239,7 @@ class Reader:
         next_offsets = read.next_offsets({partition: end for partition, _, end in scan.ranges})
         return _ScanResult(None if read.reader.outgrown else batches, next_offsets, read.reader.has_gaps)
 
-    def _named(self, table: pa.Table, scan: NativeScan) -> pa.Table:
+    def _with_output_names(self, table: pa.Table, scan: NativeScan) -> pa.Table:
         """Return the columns under their output names, followed by the reader's internal columns."""
         columns: dict[str, Any] = {}
         internal: dict[str, Any] = {}
@@ -273,8 +273,8 @@ class Reader:
                 fields[name] = field
         return fields
 
-    def _decoded(self, scanned: pa.Table, scan: NativeScan) -> pa.Table:
-        """Return the `_named` rows, with a capture's bytes and floats in their declared types."""
+    def _with_declared_types(self, scanned: pa.Table, scan: NativeScan) -> pa.Table:
+        """Return the `_with_output_names` rows, with a capture's bytes and floats in their declared types."""
         problems = []
         for name, field in self._declared_fields(scan).items():
             if (data_type := self._captured_types.get(field)) is not None:
@@ -282,7 +282,7 @@ class Reader:
                 scanned = scanned.set_column(scanned.column_names.index(name), name, values)
                 problems.append((is_invalid, f"its field {field} cannot be decoded as {data_type}"))
 
-        rows = self._named(scanned, scan)
+        rows = self._with_output_names(scanned, scan)
         for is_invalid, reason in problems:
             rows = _with_reason(rows, is_invalid, reason)
         return rows
@@ -333,19 +333,19 @@ class Reader:
         """Return each required field that has nulls, with a mask of the affected rows, excluding deletions."""
         nulls = {}
         for name, field in self._declared_fields(scan).items():
-            if field in self._required and scanned[name].null_count:
+            if field in self._required_fields and scanned[name].null_count:
                 nulls[field] = scanned[name].is_null()
         if not nulls:
             return []
 
         if self._spec.value_format == "debezium":
             # A delete event may contain only the row's key.
-            has_row = pc.is_in(self._operations(records, scanned.num_rows), pa.array(["c", "r", "u"]))
+            has_row = pc.is_in(self._change_operations(records, scanned.num_rows), pa.array(["c", "r", "u"]))
         else:
             has_row = pc.invert(scanned[DELETED])
         return [(field, pc.and_(is_null, has_row)) for field, is_null in nulls.items()]
 
-    def _operations(self, records: NativeScan, count: int) -> pa.ChunkedArray:
+    def _change_operations(self, records: NativeScan, count: int) -> pa.ChunkedArray:
         """Return the `op` of the first `count` Debezium events."""
         options = {"value_format": "debezium", "schema": pa.schema([]), "columns": ["op"], "errors": "null"}
         return latest.shaped(self._topic, records, limit=count, **options).to_pyarrow()["op"]
@@ -413,7 +413,7 @@ class Reader:
 
     def _change_event_rows(self, rows: pa.Table, records: NativeScan) -> tuple[pa.Table, pa.ChunkedArray]:
         """Return Debezium events as table rows, and a mask of the events that delete their key."""
-        operations = self._operations(records, rows.num_rows)
+        operations = self._change_operations(records, rows.num_rows)
         # Debezium's JSON converter may write a tombstone as `null`.
         is_tombstone = pc.and_(operations.is_null(), rows[_REASON].is_null())
         rows = rows.set_column(rows.column_names.index(DELETED), DELETED, is_tombstone)

@@ -55,7 +55,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         self.spec = spec
         self._context = ExportContext(spec, self)
         self._input_topic = spec.topic
-        self._table: TableSource | None = None
+        self._source_table: TableSource | None = None
 
     def describe(self) -> Description:
         """Return the description shown in the job's status."""
@@ -71,13 +71,15 @@ class ExportRunner(BaseRunner[JobStatus]):
 
     def missing_input(self) -> Obstacle | None:
         """Return an input that its upstream job does not provide, if there is one."""
-        return first_missing(self.client, [table_source.parse(self.spec.topic)], are_tables=self._table is not None)
+        return first_missing(
+            self.client, [table_source.parse(self.spec.topic)], are_tables=self._source_table is not None
+        )
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
         """Wait until the target has caught up with the source's current contents."""
         super().await_inputs(pause)
-        if self._table is not None:
-            self._table.await_written(pause)
+        if self._source_table is not None:
+            self._source_table.await_written(pause)
 
     def _table_source(self) -> TableSource:
         spec = self.spec
@@ -90,7 +92,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         return TableSource(self, spec.topic, columns, spec.key)
 
     @contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _as_job_errors(self) -> Iterator[None]:
         """Raise storage and column errors as `JobError`."""
         try:
             yield
@@ -115,7 +117,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         return super().is_retriable(error)
 
     def _check_target(self) -> None:
-        with self._explained():
+        with self._as_job_errors():
             if self.spec.format == "delta":
                 self._context.new_target()
             else:
@@ -152,24 +154,24 @@ class ExportRunner(BaseRunner[JobStatus]):
             is_table = table_source.await_source(self, self.spec.topic)
 
         if is_table:
-            self._table = self._table_source()
+            self._source_table = self._table_source()
 
     def attempt(self) -> None:
         """Resume from the checkpoint with a new producer."""
-        if self._table is not None:
-            self._input_topic = self._table.await_current().table.topic
+        if self._source_table is not None:
+            self._input_topic = self._source_table.await_current().table.topic
 
         with (
-            self._explained(),
+            self._as_job_errors(),
             self._context.ownership.new_log([self._input_topic]) as log,
             closing(Arrivals(self.client, self.pause, on_idle=self.note_progress)) as arrivals,
         ):
-            if self._table is None:
+            if self._source_table is None:
                 TopicMicroBatchLoop(self._context, log).run(arrivals)
             else:
                 from strandline.export._table_micro_batch import TableMicroBatchLoop
 
-                TableMicroBatchLoop(self._context, log, self._table).run(arrivals)
+                TableMicroBatchLoop(self._context, log, self._source_table).run(arrivals)
 
     def saved_status(self) -> JobStatus:
         """Return a status with the number of records that have not been exported yet."""
@@ -177,7 +179,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             is_table = table_source.is_table(self.client, self.spec.topic)
         except errors.UnknownTopicOrPartitionError:
             return self.status._with(waits_for=table_source.describe_missing(self.spec.topic))
-        with self._explained():
+        with self._as_job_errors():
             return self._table_status(self._table_source()) if is_table else self._topic_status()
 
     def _table_status(self, source: TableSource) -> JobStatus:
@@ -217,7 +219,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             table_source.reject_options(self, self.spec.topic, ["start"])
         restart = None if start is None else self._context.first_state(start)
 
-        with self._explained():
+        with self._as_job_errors():
             # This rejects the state of another kind of job.
             saved = FORMAT.last(self.job, self.client) or {}
             if clear and self.spec.format == "delta" and is_table is not False:
@@ -238,7 +240,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             log.settle_all()
 
         if clear:
-            self._clear(has_topic=has_topic)
+            self._clear_target(has_topic=has_topic)
 
         if restart is not None:
             restart["is_reset"] = True
@@ -257,7 +259,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         if not saved.get("fields") or saved["target"] != self.spec.target:
             check_written(self.spec, DeltaStore(self.spec), None)
 
-    def _clear(self, *, has_topic: bool) -> None:
+    def _clear_target(self, *, has_topic: bool) -> None:
         if has_topic:
             partitions = list(topics.ends(self.client.topic(self.spec.topic)))
             self._context.new_target().clear(lineage_of_topic(self.client, self.spec.topic), partitions)

@@ -23,12 +23,12 @@ class Superseded:
     def __init__(self, reader: Reader, key: list[str], records: NativeScan) -> None:
         """Read the records with a reader from `Reader.for_keys`."""
         # The partitions and offsets of records that are the latest for their key, or whose key is unreadable.
-        self._kept: list[pa.Table] = []
+        self._kept_positions: list[pa.Table] = []
         latest: pa.Table | None = None
         while records.ranges:
             batch = reader.read(records)
             if batch.misfits.num_rows:
-                self._kept.append(batch.misfits)
+                self._kept_positions.append(batch.misfits)
             if batch.rows is not None:
                 parts = [batch.rows] if latest is None else [latest, batch.rows]
                 rows = pa.concat_tables(parts, promote_options="permissive")
@@ -38,14 +38,14 @@ class Superseded:
             records = records.within([(partition, first, end) for partition, first, end in remaining if first < end])
 
         if latest is not None:
-            self._kept.append(latest.select([PARTITION, OFFSET]).rename_columns(["partition", "offset"]))
+            self._kept_positions.append(latest.select([PARTITION, OFFSET]).rename_columns(["partition", "offset"]))
 
     def mask(self, partitions: pa.ChunkedArray, offsets: pa.ChunkedArray, before: Mapping[int, int]) -> pa.Array:
         """Return whether each record is superseded and lies before the given offset of its partition."""
         mask = pa.repeat(False, len(offsets))
         for partition, end in before.items():
             is_superseded = pc.and_(pc.equal(partitions, partition), pc.less(offsets, end))
-            for kept in self._kept:
+            for kept in self._kept_positions:
                 kept_offsets = kept["offset"].filter(pc.equal(kept["partition"], partition))
                 is_superseded = pc.and_not(is_superseded, pc.is_in(offsets, kept_offsets))
             mask = pc.or_(mask, is_superseded)

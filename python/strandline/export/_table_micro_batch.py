@@ -64,7 +64,7 @@ class TableMicroBatchLoop:
         """Replicate the table immediately, and then after each change, until the run stops."""
         context = self._context
         version = self._source.await_current()
-        self._verify(version)
+        self._check_may_overwrite(version)
         self._warn_of_new_source()
 
         bookmark = bookmark_of(self._store, version)
@@ -105,12 +105,12 @@ class TableMicroBatchLoop:
         """Return the current version once a change has waited for `every`."""
         context = self._context
         while self._source.await_current().is_same(written):
-            context.idle(self._log)
+            context.note_idle(self._log)
             arrivals.wait(self._source.seen_ends)
         context.await_interval(self._log)
         return self._source.await_current()
 
-    def _verify(self, version: TableVersion) -> None:
+    def _check_may_overwrite(self, version: TableVersion) -> None:
         """Check that the export may overwrite the Delta table."""
         spec = self._spec
         store = self._store
@@ -133,7 +133,7 @@ class TableMicroBatchLoop:
     def _replicate(self, version: TableVersion, rows: TableRows) -> None:
         store = self._store
         store.reopen()
-        self._verify(version)
+        self._check_may_overwrite(version)
 
         changes = version.changes_since(self._trusted_bookmark(version, rows))
         if changes is not None and not changes.record_count:

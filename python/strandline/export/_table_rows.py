@@ -44,38 +44,38 @@ class TableRows:
         self._version = version
         self._converter = converter
 
-        self._sources = list(dict.fromkeys(version.columns.values()))
+        self._source_columns = list(dict.fromkeys(version.columns.values()))
         self._casts = {}
-        for name in self._sources:
+        for name in self._source_columns:
             sql_type = converter.sql_type(version.table, name)
             storable = storable_type(name, sql_type)
             is_text = version.table.schema.field(name).type == pa.string()
             if storable != str(sql_type) or (is_text and storable != "VARCHAR"):
                 self._casts[name] = f"CAST(CAST({quoted(name)} AS {sql_type}) AS {storable})"
 
-        no_rows = self._typed(empty_table(version.table.schema).select(self._sources))
+        no_rows = self._with_delta_types(empty_table(version.table.schema).select(self._source_columns))
         self.schema = partitioning.with_time_parts(spec, no_rows).schema
 
-    def _typed(self, rows: pa.Table) -> pa.Table:
+    def _with_delta_types(self, rows: pa.Table) -> pa.Table:
         """Convert source columns to Delta's types, under their target names."""
         rows = self._converter.convert(rows, self._casts)
         rows = rows.cast(delta_schema(rows.schema))
         columns = {target: source for target, source in self._version.columns.items() if source in rows.column_names}
         return rows.select(list(columns.values())).rename_columns(list(columns))
 
-    def _storable(self, batch: pa.RecordBatch) -> pa.Table:
-        """Return the `_typed` rows of a view, or of a capture's text. Raises `JobError` or `ValueError`."""
+    def _storable_rows(self, batch: pa.RecordBatch) -> pa.Table:
+        """Return the `_with_delta_types` rows of a view, or of a capture's text. Raises `JobError` or `ValueError`."""
         if (captured := self._version.table.captured) is not None:
             batch = captured.decode(batch)
-        rows = self._typed(pa.Table.from_batches([batch]))
+        rows = self._with_delta_types(pa.Table.from_batches([batch]))
         if has_unsupported_date(rows):
             raise ValueError("Delta supports only the years 1 to 9999")
         return rows
 
-    def _problem(self, column: pa.RecordBatch) -> str | None:
+    def _storage_problem(self, column: pa.RecordBatch) -> str | None:
         """Return why a value in this single-column batch cannot be stored, or `None` if all can."""
         try:
-            self._storable(column)
+            self._storable_rows(column)
         except JobError:
             sql_type = self._converter.sql_type(self._version.table, column.schema.names[0])
             return f"{sql_type} cannot represent it exactly"
@@ -92,10 +92,12 @@ class TableRows:
     def _check_column(self, batch: pa.RecordBatch, name: str) -> None:
         """Raise an error that identifies the first value of a column that cannot be stored, if there is one."""
         column = batch.select([name])
-        if self._problem(column) is None:
+        if self._storage_problem(column) is None:
             return
 
-        index = bisect_left(range(len(column)), True, key=lambda last: self._problem(column[: last + 1]) is not None)
+        index = bisect_left(
+            range(len(column)), True, key=lambda last: self._storage_problem(column[: last + 1]) is not None
+        )
 
         version = self._version
         partition_sources = [part if isinstance(part, str) else part.column for part in self._spec.partition_by]
@@ -104,13 +106,13 @@ class TableRows:
         if name not in required_columns:
             advice += ", convert the source column to text, or exclude the column with columns="
         value = f"column {name!r} is {_format_value(batch, name, index)} in {self._describe_row(batch, index)}"
-        raise ValueError(f"{value}, and {self._problem(column.slice(index, 1))}. {advice}") from None
+        raise ValueError(f"{value}, and {self._storage_problem(column.slice(index, 1))}. {advice}") from None
 
     def _complete(self, batch: pa.RecordBatch) -> pa.Table:
         try:
-            rows = self._storable(batch)
+            rows = self._storable_rows(batch)
         except (JobError, ValueError):
-            for name in self._sources:
+            for name in self._source_columns:
                 self._check_column(batch, name)
             raise
 
@@ -125,7 +127,7 @@ class TableRows:
         """Yield a row for each record."""
         table = self._version.table
         read = table.rows if table.captured is None else table.captured.texts
-        for batch in read(self._version.cursor.topic, records, self._sources):
+        for batch in read(self._version.cursor.topic, records, self._source_columns):
             yield from self._complete(batch).to_batches()
 
     def for_merge(self, changes: Changes) -> pa.Table | None:
@@ -147,7 +149,7 @@ class TableRows:
         if keys is None:
             return None
         try:
-            deletions = self._typed(keys)
+            deletions = self._with_delta_types(keys)
         except ValueError:
             # The key was written under an intermediate schema.
             return None

@@ -154,28 +154,28 @@ class TopicMicroBatchLoop:
     def run(self, arrivals: Arrivals) -> None:
         """Write micro-batches until the run is stopped, or has reached `until`."""
         context = self._context
-        self._unread()
+        self._unread_records()
         context.reporter.note_begun()
 
         if self._state["unfinished"] is not None:
-            self._repeat()
+            self._rewrite_last_micro_batch()
 
         if context.until is not None:
-            records = self._unread(context.stop_offsets or None)
+            records = self._unread_records(context.stop_offsets or None)
             context.stop_offsets = context.stop_offsets or _ends(records)
             self._export_until(context.stop_offsets, time.time(), records)
             self._log.settle_all()
             context.reporter.note_success()
-            context.reporter.report(lag=self._unread().count())
+            context.reporter.report(lag=self._unread_records().count())
             return
 
         while True:
             self._await_records(arrivals)
             now = time.time()
-            records = self._unread()
+            records = self._unread_records()
             self._export_until(_ends(records), now, records)
 
-    def _unread(self, ends: dict[int, int] | None = None) -> NativeScan:
+    def _unread_records(self, ends: dict[int, int] | None = None) -> NativeScan:
         """Return the committed records after the positions, and before `ends`."""
         log = self._cursor.checked_log()
         log_ends = log.positions
@@ -193,10 +193,10 @@ class TopicMicroBatchLoop:
             if self._cursor.unread(ends):
                 break
             self._state["unread_since"] = now
-            self._context.idle(self._log)
+            self._context.note_idle(self._log)
             arrivals.wait({(self._spec.topic, partition): end for partition, end in ends.items()})
 
-        self._context.await_interval(self._log, lambda: self._unread().estimated_size() >= MICRO_BATCH_BYTES)
+        self._context.await_interval(self._log, lambda: self._unread_records().estimated_size() >= MICRO_BATCH_BYTES)
 
     def _export_until(self, ends: dict[int, int], ends_at: float, records: NativeScan) -> None:
         """Write micro-batches up to `ends`, which were the topic's end offsets at time `ends_at`.
@@ -211,7 +211,7 @@ class TopicMicroBatchLoop:
                 batch = self._without_superseded(batch, records)
 
             state["hive_paths"] = True
-            rows = self._prepared(batch)
+            rows = self._prepare_rows(batch)
             rejected = self._send_rejected(records, batch)
 
             self._advance_offsets(batch.ends)
@@ -229,22 +229,22 @@ class TopicMicroBatchLoop:
             del batch, rows
             if not self._cursor.unread(ends):
                 break
-            records = self._unread(ends)
+            records = self._unread_records(ends)
         self._superseded = None
 
-    def _repeat(self) -> None:
+    def _rewrite_last_micro_batch(self) -> None:
         """Write the rows of the last micro-batch again. Its rejected records are already committed."""
         ends = from_saved(self._state["offsets"])
         # On a broker that has just started, some committed records may not be visible yet.
         for partition, (_, end) in self._cursor.unread(ends).items():
-            while _ends(self._unread(ends)).get(partition, 0) < end:
+            while _ends(self._unread_records(ends)).get(partition, 0) < end:
                 if (log_end := topics.ends(self._cursor.topic).get(partition, 0)) < end:
                     raise self._cursor.truncated(partition, end, log_end)
                 self._context.pause(_POLL)
 
         hive_paths = self._state.get("hive_paths", False)
-        batch = self._reader.read(self._unread(ends), is_whole=True, hive_paths=hive_paths)
-        self._write(batch, self._prepared(batch))
+        batch = self._reader.read(self._unread_records(ends), is_whole=True, hive_paths=hive_paths)
+        self._write(batch, self._prepare_rows(batch))
 
     def _check_tombstones(self, batch: MicroBatch) -> None:
         """Fail if compaction may have removed a tombstone for a key that is in the table."""
@@ -282,7 +282,7 @@ class TopicMicroBatchLoop:
             batch = batch._replace(rows=rows if rows.num_rows else None)
         return batch
 
-    def _prepared(self, batch: MicroBatch) -> pa.Table | None:
+    def _prepare_rows(self, batch: MicroBatch) -> pa.Table | None:
         """Return the rows that a micro-batch writes, and record their columns in the checkpoint."""
         if batch.misfits.num_rows and self._spec.errors == "raise":
             partition, offset, reason = (column[0].as_py() for column in batch.misfits.columns)
