@@ -102,7 +102,7 @@ class InputCursor:
     def log(self, start: Any = "earliest", end: Any = "latest", **options: Any) -> Scan:
         """Return an offsets-only scan of the cursor's partitions between two positions."""
         scan = self.topic._job_scan(start, end, partitions=self._partitions, columns=["offset"], **options)
-        log = self._verified(scan)
+        log = self._check_same_topic(scan)
 
         is_whole = isinstance(start, str) and isinstance(end, str) and (start, end) == ("earliest", "latest")
         if is_whole and options.get("isolation_level", "read_committed") == "read_committed":
@@ -111,7 +111,7 @@ class InputCursor:
 
     def offsets_at(self, position: Any) -> dict[int, int]:
         """Resolve a `start=` argument to offsets, and warn if records after it were deleted."""
-        scan = self._verified(self.topic.scan(position, partitions=self._partitions, columns=["offset"]))
+        scan = self._check_same_topic(self.topic.scan(position, partitions=self._partitions, columns=["offset"]))
         return {partition: first for partition, (first, _) in scan._ranges.items()}
 
     def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:
@@ -125,7 +125,7 @@ class InputCursor:
 
         starts = {partition: first for partition, (first, _) in ranges.items()}
         ends = scan_ends.UncheckedEnds({partition: end for partition, (_, end) in ranges.items()})
-        scan = self._verified(self.topic._job_scan(starts, ends, partitions=sorted(ranges), **options))
+        scan = self._check_same_topic(self.topic._job_scan(starts, ends, partitions=sorted(ranges), **options))
         if allow_expired:
             return scan
 
@@ -135,11 +135,11 @@ class InputCursor:
                 log = self.log()._ranges
                 log_start, log_end = log.get(partition, (0, 0))
                 if first < log_start:
-                    raise self._expired(partition, first, log)
+                    raise self._expired_error(partition, first, log)
                 raise self.truncated(partition, end, log_end)
         return scan
 
-    def _verified(self, scan: Scan) -> Scan:
+    def _check_same_topic(self, scan: Scan) -> Scan:
         if self.known_lineage is None:
             lineage = lineage_of(self._client, scan)
             if lineage.continues(self._saved_id):
@@ -158,7 +158,7 @@ class InputCursor:
         for partition, (first, end) in log._ranges.items():
             position = self.positions.get(partition, 0)
             if position < first:
-                raise self._expired(partition, position, log._ranges)
+                raise self._expired_error(partition, position, log._ranges)
             # An open transaction can hide offsets that the job has already passed.
             if position > end and position > topics.ends(self.topic)[partition]:
                 raise self.truncated(partition, position, end)
@@ -173,7 +173,7 @@ class InputCursor:
                 ranges[partition] = position, end
         return ranges
 
-    def _expired(self, partition: int, position: int, log: Ranges) -> Exception:
+    def _expired_error(self, partition: int, position: int, log: Ranges) -> Exception:
         lost = f"offsets {position} to {log[partition][0] - 1} of {self.topic.name}-{partition}"
         problem = f"retention or DeleteRecords has deleted {lost} before they were processed"
         restart = {index: max(first, self.positions.get(index, 0)) for index, (first, _) in log.items()}

@@ -38,12 +38,12 @@ class JobGroup:
         self._warn = warn
         self._is_adopted = is_adopted
         self._is_own: bool | None = None
-        self._lookup: Future[bool] | None = None
+        self._ownership_lookup: Future[bool] | None = None
 
     def prefetch(self) -> None:
         """Start the `is_own` lookup early, as it must connect to the coordinator. Call after `tag_legacy_offsets`."""
         if self._is_own is None:
-            self._lookup = in_background(self._look_up)
+            self._ownership_lookup = in_background(self._look_up)
 
     def _look_up(self) -> bool:
         return self._client.admin()._is_job_group(self._job.name, self._job.kind, is_legacy=False)
@@ -51,8 +51,8 @@ class JobGroup:
     def is_own(self) -> bool:
         """Return whether the group is unused, or used only by this job."""
         if self._is_own is None:
-            lookup = self._lookup
-            self._lookup = None
+            lookup = self._ownership_lookup
+            self._ownership_lookup = None
             self._is_own = self._look_up() if lookup is None else lookup.result()
         return self._is_own
 

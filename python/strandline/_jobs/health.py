@@ -25,7 +25,7 @@ class Health:
     error: str | None = None
     error_count: int = 0
     _failing_since: float = 0.0
-    _next_log: float = 0.0
+    _next_log_at: float = 0.0
 
     def note_success(self, now: float) -> None:
         """Record a success, which ends an outage."""
@@ -36,13 +36,13 @@ class Health:
         """Record an error, and return whether to log it. The interval doubles as an outage continues."""
         if self.error is None:
             self._failing_since = now
-            self._next_log = now
+            self._next_log_at = now
         self.error = error
         self.error_count += 1
-        if now < self._next_log:
+        if now < self._next_log_at:
             return False
         outage = now - self._failing_since
-        self._next_log = now + min(max(outage, _MIN_LOG_INTERVAL), _MAX_LOG_INTERVAL)
+        self._next_log_at = now + min(max(outage, _MIN_LOG_INTERVAL), _MAX_LOG_INTERVAL)
         return True
 
     def retry_delay(self, now: float) -> float:

@@ -174,21 +174,21 @@ class StateLog(Generic[StateT]):
         self._format = state_format
         self.inputs = list(inputs)
 
-        self._created: set[str] = set()
+        self._created_topics: set[str] = set()
         self._started_empty: dict[str, bool] = {}
         self._output_ids: dict[str, str] = {}
         # Output topics that were deleted and recreated since the job last used them.
         self.recreated: set[str] = set()
 
         # End offsets of committed writes by topic and partition, including any that an earlier process may have made.
-        self._committed: dict[str, dict[int, int]] = {}
+        self._committed_ends: dict[str, dict[int, int]] = {}
         # End offsets written by the open transaction, and the deliveries of records sent with `send_text`.
-        self._uncommitted: dict[str, dict[int, int]] = {}
+        self._uncommitted_ends: dict[str, dict[int, int]] = {}
         self._deliveries: list[tuple[str, Delivery]] = []
         self._transaction: Transaction | None = None
 
         # The most recently committed consumer group offsets, and the time of the last commit.
-        self._offsets: dict[TopicPartition, CommittedOffset] = {}
+        self._group_offsets: dict[TopicPartition, CommittedOffset] = {}
         self._committed_at = monotonic()
         self.found_empty_state_topic = False
         # The run whose positions this log commits. `None` during a reset.
@@ -200,13 +200,13 @@ class StateLog(Generic[StateT]):
             self._producer = client.producer(transactional_id=job.name, linger_ms=0, **producer_configs)
             stack.callback(self._producer.close)
             self._producer._preconnect(job.name if self.inputs else None)
-            self._group = client.consumer(group_id=job.name, enable_auto_commit=False)
-            stack.callback(self._group.close)
+            self._group_consumer = client.consumer(group_id=job.name, enable_auto_commit=False)
+            stack.callback(self._group_consumer.close)
 
             self.state_topic_id = self._open_state_topic()
             with self._producer.transaction():
                 pass
-            self._clients = stack.pop_all()
+            self._close_clients = stack.pop_all()
 
     def _open_state_topic(self) -> str:
         """Create the state topic, and return its ID. Reject a topic that belongs to something else."""
@@ -227,7 +227,7 @@ class StateLog(Generic[StateT]):
 
     def close(self) -> None:
         """Abort any open transaction and close the clients."""
-        with self._clients, suppress(errors.KafkaError):
+        with self._close_clients, suppress(errors.KafkaError):
             self.abort()
 
     def _offsets_of(self, topic: str) -> Scan:
@@ -251,7 +251,7 @@ class StateLog(Generic[StateT]):
 
         If an input topic is replicated, the new topic uses the same replication factor.
         """
-        if topic in self._created:
+        if topic in self._created_topics:
             return
 
         is_new = not topics.exists(self.client, topic)
@@ -259,7 +259,7 @@ class StateLog(Generic[StateT]):
             topic_configs.create_topic(self.client, topic, partitions, self._replication_factor, configs)
         if topic != self.job.state_topic:
             self._record_use(topic, is_new=is_new)
-        self._created.add(topic)
+        self._created_topics.add(topic)
 
     @cached_property
     def _replication_factor(self) -> int | None:
@@ -281,42 +281,42 @@ class StateLog(Generic[StateT]):
         with suppress(errors.UnknownTopicOrPartitionError):
             if topic_id(self.client.topic(topic).scan(columns=["offset"])) == self._output_ids.get(topic):
                 return
-        self._created.discard(topic)
+        self._created_topics.discard(topic)
         self.create(topic)
 
     def forget(self, topic: str) -> None:
         """Discard cached information about a deleted topic."""
-        self._created.discard(topic)
-        self._committed.pop(topic, None)
+        self._created_topics.discard(topic)
+        self._committed_ends.pop(topic, None)
 
     def has_written(self, topic: str) -> bool:
         """Return whether this producer has written to a topic.
 
         Fencing already waited for earlier producers' markers.
         """
-        return topic in self._committed
+        return topic in self._committed_ends
 
     def written_ends(self, topic: str) -> dict[int, int]:
         """Return the end offsets of this producer's writes to a topic, including the open transaction."""
-        return self._committed.get(topic, {}) | self._uncommitted.get(topic, {})
+        return self._committed_ends.get(topic, {}) | self._uncommitted_ends.get(topic, {})
 
     def settle(self, topic: str, deadline: float = math.inf) -> None:
         """Wait until all commits to a topic are visible to readers. A commit returns before its markers are written."""
-        if topic not in self._committed:
-            self._committed[topic] = topics.ends(self.client.topic(topic))
-        if any(self._committed[topic].values()):
-            topics.await_markers(self.client.topic(topic), self._committed[topic], self.pause, deadline)
+        if topic not in self._committed_ends:
+            self._committed_ends[topic] = topics.ends(self.client.topic(topic))
+        if any(self._committed_ends[topic].values()):
+            topics.await_markers(self.client.topic(topic), self._committed_ends[topic], self.pause, deadline)
 
     def settle_all(self) -> None:
         """Wait until the last commit is visible in all topics, giving up if another open transaction delays it."""
         deadline = monotonic() + MARKER_TIMEOUT
-        for topic in list(self._committed):
+        for topic in list(self._committed_ends):
             self.settle(topic, deadline)
 
     def load(self) -> StateT | None:
         """Return the last committed state."""
         self.settle(self.job.state_topic)
-        is_empty = not any(self._committed[self.job.state_topic].values())
+        is_empty = not any(self._committed_ends[self.job.state_topic].values())
         state = None if is_empty else self._format.last(self.job, self.client)
 
         saved: State = state or {}
@@ -329,14 +329,14 @@ class StateLog(Generic[StateT]):
         """Whether a transaction is open."""
         return self._transaction is not None
 
-    def _begin(self) -> Transaction:
+    def _begin_transaction(self) -> Transaction:
         if self._transaction is None:
             self._transaction = self._producer.transaction().__enter__()
         return self._transaction
 
     def send_rows(self, topic: str, table: pa.Table, **options: Any) -> None:
         """Send rows, passing `options` to `send_table`. Raise `RefusedRow` if a row fails with a permanent error."""
-        self._begin()
+        self._begin_transaction()
         if not options.get("key_schema"):
             # A job's key encoding is fixed, so the producer's advice about UUID keys does not apply.
             options.setdefault("key_format", "binary")
@@ -350,7 +350,7 @@ class StateLog(Generic[StateT]):
                 raise error
             raise RefusedRow(row) from error
 
-        ends = self._uncommitted.setdefault(topic, {})
+        ends = self._uncommitted_ends.setdefault(topic, {})
         for partition, part in sent.partitions.items():
             assert part.last_offset is not None, "a transactional producer always receives offsets"
             ends[partition] = part.last_offset + 1
@@ -366,7 +366,7 @@ class StateLog(Generic[StateT]):
 
     def send_text(self, topic: str, key: str, text: str) -> None:
         """Send one record to the first partition of a topic."""
-        self._begin()
+        self._begin_transaction()
         with untraced():
             delivery = self._producer.send(topic, text, key=key, partition=0)
         self._deliveries.append((topic, delivery))
@@ -388,10 +388,10 @@ class StateLog(Generic[StateT]):
 
         commits = self.runner.group.commits(offsets) if offsets and self.runner is not None else {}
         self.send_text(self.job.state_topic, self.job.name, text)
-        transaction = self._begin()
+        transaction = self._begin_transaction()
         if commits:
-            self._offsets = commits
-            transaction.send_offsets(self._group, self._offsets)
+            self._group_offsets = commits
+            transaction.send_offsets(self._group_consumer, self._group_offsets)
 
         self._transaction = None
         try:
@@ -412,26 +412,26 @@ class StateLog(Generic[StateT]):
         """Add the end offsets of the transaction that has just committed to those of earlier transactions."""
         for topic, delivery in self._deliveries:
             if (offset := delivery.result().offset) is not None:
-                self._uncommitted.setdefault(topic, {})[0] = offset + 1
-        for topic, ends in self._uncommitted.items():
-            self._committed.setdefault(topic, {}).update(ends)
-        self._uncommitted = {}
+                self._uncommitted_ends.setdefault(topic, {})[0] = offset + 1
+        for topic, ends in self._uncommitted_ends.items():
+            self._committed_ends.setdefault(topic, {}).update(ends)
+        self._uncommitted_ends = {}
         self._deliveries = []
 
     def abort(self) -> None:
         """Abort the open transaction, if any."""
         transaction = self._transaction
         self._transaction = None
-        self._uncommitted = {}
+        self._uncommitted_ends = {}
         self._deliveries = []
         if transaction is not None:
             transaction.__exit__(errors.JobError, errors.JobError("the step is aborted"), None)
 
     def heartbeat(self) -> None:
         """Recommit the consumer group offsets if the job has been idle for a long time. This writes no checkpoint."""
-        if self._offsets and not self.is_open and monotonic() >= self._committed_at + _OFFSET_REFRESH:
+        if self._group_offsets and not self.is_open and monotonic() >= self._committed_at + _OFFSET_REFRESH:
             with self._producer.transaction() as transaction:
-                transaction.send_offsets(self._group, self._offsets)
+                transaction.send_offsets(self._group_consumer, self._group_offsets)
             self._committed_at = monotonic()
 
 
@@ -446,7 +446,7 @@ class Ownership(Generic[StateT]):
         """Initialize. `if_deleted` is appended to the error message if the `NAME-state` topic is deleted."""
         self._runner = runner
         self._format = state_format
-        self._if_deleted = if_deleted
+        self._deletion_advice = if_deleted
         self._topic_id: str | None = None
         # The state topic's end offset at the last check, minus the number of status records written by this run.
         self._checked_offsets: int | None = None
@@ -462,7 +462,9 @@ class Ownership(Generic[StateT]):
                 if topic_id(scan) == self._topic_id:
                     return scan._ranges[0][1]
                 break
-        raise job.error(f"{job.title} has stopped, because its topic {job.state_topic} was deleted{self._if_deleted}")
+        raise job.error(
+            f"{job.title} has stopped, because its topic {job.state_topic} was deleted{self._deletion_advice}"
+        )
 
     def check(self) -> None:
         """Stop if another run has taken over since the last attempt, because a new producer would fence that run."""

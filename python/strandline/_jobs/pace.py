@@ -22,13 +22,13 @@ class MicroBatchPace:
     def __init__(self) -> None:
         """Start with a full token bucket."""
         # The time at which the bucket's balance is zero. Time elapsed since then is credit.
-        self._paid_at = -math.inf
+        self._zero_balance_at = -math.inf
 
     def note_micro_batch(self, began: float, ended: float) -> None:
         """Charge for a micro-batch. If it started early because of a backlog, any earlier debt is forgiven."""
-        credit = min(max(began - self._paid_at, 0.0), _MAX_CREDIT)
-        self._paid_at = ended - credit + min(_FACTOR * (ended - began), _MAX_COST)
+        credit = min(max(began - self._zero_balance_at, 0.0), _MAX_CREDIT)
+        self._zero_balance_at = ended - credit + min(_FACTOR * (ended - began), _MAX_COST)
 
     def rest(self, now: float) -> float:
         """Return the delay before the next micro-batch."""
-        return max(0.0, self._paid_at - now)
+        return max(0.0, self._zero_balance_at - now)

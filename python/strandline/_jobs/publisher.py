@@ -48,10 +48,10 @@ class Publisher:
         self._closed = threading.Event()
 
         self._is_started = False
-        self._takes_over = False
+        self._is_takeover_pending = False
         self._has_checked_topic = False
         self._has_warned = False
-        self._last_contact = monotonic()
+        self._last_contact_at = monotonic()
         self.records_written = 0
         # The first and the latest response from an existing state topic.
         self.first: Published | None = None
@@ -76,7 +76,7 @@ class Publisher:
     def take_over(self) -> None:
         """Publish that this run owns the job, which stops earlier runs from publishing."""
         with self._lock:
-            self._takes_over = True
+            self._is_takeover_pending = True
         self.note_change()
         self.flush()
 
@@ -103,7 +103,7 @@ class Publisher:
     @property
     def is_cut_off(self) -> bool:
         """Whether the cluster has been unreachable for so long that it lists the job as lost."""
-        return self._is_started and monotonic() - self._last_contact > 3 * HEARTBEAT
+        return self._is_started and monotonic() - self._last_contact_at > 3 * HEARTBEAT
 
     def _send_heartbeats(self) -> None:
         while not self._closed.is_set():
@@ -126,7 +126,7 @@ class Publisher:
             self._warn(error)
         except Exception as error:  # it must neither end the heartbeats nor hide the job's own error
             self._warn(repr(error))
-        self._last_contact = monotonic()
+        self._last_contact_at = monotonic()
 
     def _publish(self, *, may_create: bool) -> None:
         update = self._snapshot()
@@ -134,7 +134,7 @@ class Publisher:
             return
 
         update["report"]["heartbeat_ms"] = round(HEARTBEAT * 1000)
-        update["takes_over"] = self._takes_over
+        update["takes_over"] = self._is_takeover_pending
         published = registry.publish(self._client, self._job.name, update, _TIMEOUT)
         if published.outcome == "missing":
             if self.first is None:
@@ -142,7 +142,7 @@ class Publisher:
                 self.note_change()
             return
 
-        self._takes_over = False
+        self._is_takeover_pending = False
         self.first = self.first or published
         self.latest = published
         self.records_written += published.outcome == "written"

@@ -117,7 +117,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.watchdog = Watchdog()
         # When the service that runs this job started, if there is one.
         self.service_started_at: float | None = None
-        self._next_input_check = 0.0
+        self._next_input_check_at = 0.0
 
         self.publisher = Publisher(client, self.job, self._snapshot)
         is_adopted = isinstance(start, Committed) and start.group_id == name
@@ -131,12 +131,12 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.final_state: str | None = None
 
         # The IDs of this run and the run whose checkpoint it resumed. `None` until the checkpoint is loaded.
-        self._known_runs: set[str | None] | None = None
+        self._known_run_ids: set[str | None] | None = None
         self._is_owner = False
         self._has_found_topics = False
         self._waiting_since: float | None = None
-        self._catch_ups: list[object] = []
-        self._logged: set[str] = set()
+        self._catch_up_callers: list[object] = []
+        self._logged_kinds: set[str] = set()
 
     # Methods for subclasses to implement
 
@@ -201,9 +201,9 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.watchdog.note_progress(monotonic() + idle_seconds)
 
     def _check_inputs(self) -> None:
-        if self.until is not None or monotonic() < self._next_input_check:
+        if self.until is not None or monotonic() < self._next_input_check_at:
             return
-        self._next_input_check = monotonic() + _INPUT_CHECK
+        self._next_input_check_at = monotonic() + _INPUT_CHECK
 
         try:
             obstacle = self.missing_input()
@@ -211,7 +211,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             # The job's own requests report an outage. Repeating a denied request would fill the broker's audit log.
             LOG.debug("%s could not check its upstream jobs: %s", self.title, error)
             if isinstance(error, errors.TopicAuthorizationFailedError):
-                self._next_input_check = math.inf
+                self._next_input_check_at = math.inf
             obstacle = None
         self.watchdog.set_obstacle("input", obstacle, monotonic())
 
@@ -274,7 +274,7 @@ class BaseRunner(ABC, Generic[StatusT]):
     def _resumes_untagged_group(self, positions: Mapping[tuple[str, int], int]) -> bool:
         """Return whether the previous run published no status, and left exactly these offsets in the group."""
         first = self.publisher.first
-        if self._known_runs == {self.id} or (first is not None and first.owner is not None):
+        if self._known_run_ids == {self.id} or (first is not None and first.owner is not None):
             return False
         committed = self.client.admin().committed_offsets(self.name)
         return {tuple(partition): commit.offset for partition, commit in committed.items()} == positions
@@ -290,14 +290,14 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     def log_once(self, kind: str, message: str, level: int = logging.WARNING) -> None:
         """Log a message about the job, at most once per run for each `kind`."""
-        if kind not in self._logged:
-            self._logged.add(kind)
+        if kind not in self._logged_kinds:
+            self._logged_kinds.add(kind)
             LOG.log(level, "%s %s", self.title, message)
 
     def warn_of_failover(self, topic: str, lasting_effect: str = "") -> None:
         """Warn, once per run, that the checkpoint predates a failover. `lasting_effect` is appended to the warning."""
-        if "failover" not in self._logged:
-            self._logged.add("failover")
+        if "failover" not in self._logged_kinds:
+            self._logged_kinds.add("failover")
             message = f"{self.title} continues after a failover of topic {topic}"
             effect = "results from the seconds before the failover may be missing or duplicated"
             warnings.warn(f"{message}, so {effect}{lasting_effect}", stacklevel=1)
@@ -312,7 +312,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             self._waiting_since = monotonic()
 
         if is_new:
-            self._next_input_check = 0.0
+            self._next_input_check_at = 0.0
         self.note_progress()
         self._check_inputs()
         if is_new:
@@ -345,19 +345,19 @@ class BaseRunner(ABC, Generic[StatusT]):
     @property
     def has_loaded_state(self) -> bool:
         """Whether an attempt has called `check_owner`."""
-        return self._known_runs is not None
+        return self._known_run_ids is not None
 
     def check_owner(self, run: str | None) -> None:
         """Stop if the checkpoint's run id shows that another run or a reset has written it since the first call."""
-        if self._known_runs is None:
-            self._known_runs = {self.id, run}
-        if run not in self._known_runs:
+        if self._known_run_ids is None:
+            self._known_run_ids = {self.id, run}
+        if run not in self._known_run_ids:
             raise self.replaced()
 
     def note_id_saved(self) -> None:
         """Record that this run owns the job. After this, a checkpoint without a run ID indicates a reset."""
-        if self._known_runs is not None:
-            self._known_runs.discard(None)
+        if self._known_run_ids is not None:
+            self._known_run_ids.discard(None)
         self._is_owner = True
         self.publisher.take_over()
 
@@ -445,11 +445,11 @@ class BaseRunner(ABC, Generic[StatusT]):
     @property
     def is_catching_up(self) -> bool:
         """Whether a `catch_up` call is waiting, in which case the job must skip its batching delay."""
-        return bool(self._catch_ups)
+        return bool(self._catch_up_callers)
 
     def catch_up(self, pause: Callable[[float], object]) -> None:
         """Wait until the output includes everything acknowledged so far. `pause` may raise to cancel the wait."""
-        self._catch_ups.append(pause)
+        self._catch_up_callers.append(pause)
         try:
             while not self._is_owner:
                 pause(catch_up.POLL)
@@ -457,7 +457,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             catch_up.await_visibility(self.client, [*self.describe().outputs, self.job.state_topic], pause)
             self.publisher.flush()
         finally:
-            self._catch_ups.remove(pause)
+            self._catch_up_callers.remove(pause)
 
     def _snapshot(self) -> Update:
         description = self.describe()
