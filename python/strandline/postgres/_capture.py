@@ -54,25 +54,25 @@ class CaptureRunner(DatabaseRunner):
         self.spec = spec
         self.ownership = Ownership(self, FORMAT, ": call reset() to take a new snapshot of its tables")
         # Guards status updates, which the `watch` thread also makes.
-        self.reporting = threading.RLock()
+        self._status_lock = threading.RLock()
 
         self.report(wal_bytes=0)
         # The LSN at which a run with `until` ends, and the last checkpointed LSN.
-        self.goal: int | None = None
-        self.saved: int | None = None
+        self.stop_lsn: int | None = None
+        self.checkpoint_lsn: int | None = None
 
         self._has_slot = False
         self._measured_at = -math.inf
         # The tables in the last checkpoint, and the LSN up to which all their topics are complete.
-        self.titles: list[str] = []
+        self.table_titles: list[str] = []
         self.complete_lsn = 0
         # The LSNs that callers of `catch_up` are waiting for.
-        self.awaited: list[int] = []
+        self.awaited_lsns: list[int] = []
 
     def describe(self) -> Description:
         """Return the tables and their topics."""
         tables = [self.table_label(table) for table in self.spec.tables]
-        topics = [topic_of(self.name, title) for title in self.titles]
+        topics = [topic_of(self.name, title) for title in self.table_titles]
         return self.description(tables, topics, slot=self.name, publication=self.spec.publication_name)
 
     def writes(self, name: str) -> bool:
@@ -81,7 +81,7 @@ class CaptureRunner(DatabaseRunner):
 
     def report(self, **counts: Any) -> None:
         """Update counters in the status."""
-        with self.reporting:
+        with self._status_lock:
             super().report(**counts)
 
     def own_gauges(self) -> dict[str, int]:
@@ -108,12 +108,12 @@ class CaptureRunner(DatabaseRunner):
                 except psycopg.OperationalError:
                     pause(RETRY)
 
-        self.awaited.append(goal)
+        self.awaited_lsns.append(goal)
         try:
             while self.complete_lsn < goal:
                 pause(POLL)
         finally:
-            self.awaited.remove(goal)
+            self.awaited_lsns.remove(goal)
 
     def run_attempts(self) -> None:
         """Run the capture, with a second thread that keeps measuring the slot even if a micro-batch is stuck."""
@@ -158,9 +158,11 @@ class CaptureRunner(DatabaseRunner):
         slot = source.slot(db, self.name)
         self._has_slot = slot is not None and not slot.is_lost
         if slot is not None:
-            with self.reporting:
-                position = self.saved or slot.confirmed or slot.current
-                self.report(lag=max(0, (self.goal or slot.current) - position), wal_bytes=slot.held)
+            with self._status_lock:
+                position = self.checkpoint_lsn or slot.confirmed_lsn or slot.current_lsn
+                self.report(
+                    lag=max(0, (self.stop_lsn or slot.current_lsn) - position), wal_bytes=slot.retained_wal_bytes
+                )
                 self._measured_at = monotonic()
 
         return slot
@@ -190,7 +192,7 @@ class CaptureRunner(DatabaseRunner):
 
     def saved_status(self) -> PipelineStatus:
         """Return a status with the lag of the checkpointed LSN and the amount of WAL that the slot retains."""
-        self.saved = self._last_state().get("lsn")
+        self.checkpoint_lsn = self._last_state().get("lsn")
         with self.explained(), self.connect() as db:
             self.measure(db)
         return self.status
@@ -205,8 +207,8 @@ class CaptureRunner(DatabaseRunner):
 
             tables = catalog.describe_all(db, self.spec)
             for table in tables:
-                if table.unreadable is not None and table.title not in state.get("tables", {}):
-                    raise catalog.cannot_capture(self.spec, f"table {table.given} {table.unreadable}")
+                if table.read_problem is not None and table.title not in state.get("tables", {}):
+                    raise catalog.cannot_capture(self.spec, f"table {table.given_name} {table.read_problem}")
             if self.spec.publication is not None:
                 source.check_published(db, self.spec, tables)
 
@@ -264,7 +266,7 @@ class CaptureRunner(DatabaseRunner):
                     log.settle(self.job.state_topic)
 
             end_other_backends(db)
-            if (slot := source.slot(db, self.name)) is not None and slot.is_here:
+            if (slot := source.slot(db, self.name)) is not None and slot.is_in_this_database:
                 source.free_slot(db, self.name)
                 db.execute(
                     "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1",

@@ -90,22 +90,22 @@ class Table:
     """A captured table."""
 
     # The table's name as given in `tables`.
-    given: str
+    given_name: str
     oid: int
     schema: str
     name: str
     topic: str
     key: list[str]
-    chosen: list[str] | None
+    selected_columns: list[str] | None
     shape: Shape
     is_partitioned: bool
     # The columns that were added with a default value for existing rows.
-    filled: list[str]
+    backfilled_columns: list[str]
     # The names of the tables that inherit from this one, by OID.
     children: dict[int, str]
     # Why the publication misses changes to the table, and why the role cannot read all rows. Both include advice.
-    unpublished: str | None
-    unreadable: str | None
+    publication_problem: str | None
+    read_problem: str | None
 
     @property
     def title(self) -> str:
@@ -147,7 +147,7 @@ class Table:
             return False
 
         added_columns = new_columns[len(old_columns) :]
-        return not any(column.use == "dropped" or column.name in self.filled for column in added_columns)
+        return not any(column.use == "dropped" or column.name in self.backfilled_columns for column in added_columns)
 
 
 def cannot_capture(spec: CaptureSpec, problem: str) -> PipelineError:
@@ -191,8 +191,8 @@ def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements
     holding the lock. Raises one of `LOCK_ERRORS` if the table cannot be locked.
     """
     lock = [f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'", f"LOCK {table.sql} IN ACCESS SHARE MODE"]
-    result_sets = results(db, *lock, _query(db, spec, table.given), *statements)
-    return _table(db, spec, table.given, result_sets[0]), result_sets[-1]
+    result_sets = results(db, *lock, _query(db, spec, table.given_name), *statements)
+    return _table(db, spec, table.given_name, result_sets[0]), result_sets[-1]
 
 
 def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
@@ -221,19 +221,19 @@ def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Ta
     )
 
     return Table(
-        given=given,
+        given_name=given,
         oid=catalog_entry["oid"],
         schema=catalog_entry["schema"],
         name=catalog_entry["name"],
         topic=topic_of(spec.name, f"{catalog_entry['schema']}.{catalog_entry['name']}"),
         key=catalog_entry["key"],
-        chosen=spec.tables[given],
+        selected_columns=spec.tables[given],
         shape=shape,
         is_partitioned=catalog_entry["kind"] == "p",
-        filled=catalog_entry["filled"],
+        backfilled_columns=catalog_entry["filled"],
         children=dict(catalog_entry["children"]),
-        unpublished=_unpublished(spec, catalog_entry),
-        unreadable=_unreadable(db, catalog_entry),
+        publication_problem=_unpublished(spec, catalog_entry),
+        read_problem=_unreadable(db, catalog_entry),
     )
 
 

@@ -55,9 +55,9 @@ def drop_capture(client: Connected, listed: ListedJob, url: str) -> None:
         slot = source.slot(db, job.name)
         if slot is None:
             LOG.warning("%s has no replication slot on this server; check that none remains elsewhere", job.title)
-        elif not slot.is_here:
+        elif not slot.is_in_this_database:
             raise job.error(f"the slot of {job.title} belongs to another database: pass that database's URL")
-        elif state.get("lsn") and (slot.confirmed or 0) > state["lsn"]:
+        elif state.get("lsn") and (slot.confirmed_lsn or 0) > state["lsn"]:
             advice = f"if it is unused, run SELECT pg_drop_replication_slot('{job.name}')"
             LOG.warning("keeping the slot of %s, because another cluster has advanced it: %s", job.title, advice)
             return

@@ -140,7 +140,7 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         self._url_parts = _parse_url(url) or {}
         self._connections: list[Connection] = []
         self.has_default_timeouts = not _sets_timeouts(self._url_parts)
-        self._next_probe = 0.0
+        self._next_probe_at = 0.0
 
     def table_label(self, table: str) -> str:
         """Return the name under which a table appears among the job's inputs or outputs."""
@@ -173,10 +173,10 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
     def drop_dead_connections(self) -> None:
         """Close the connections if a new one times out. TCP cannot detect a frozen server or proxy."""
         connections = list(self._connections)
-        if not connections or not self.has_default_timeouts or monotonic() < self._next_probe:
+        if not connections or not self.has_default_timeouts or monotonic() < self._next_probe_at:
             return
 
-        self._next_probe = monotonic() + _PROBE_INTERVAL
+        self._next_probe_at = monotonic() + _PROBE_INTERVAL
         try:
             psycopg.connect(self._url, **connection_options(self.job, self._url)).close()
         except psycopg.errors.ConnectionTimeout:

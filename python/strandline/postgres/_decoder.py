@@ -82,24 +82,23 @@ class Decoder:
         self._db = db
         self._stream = stream
         self._reads = reads
-        self._end = end
+        self._end_lsn = end
         self.tables = {table.oid: table for table in tables}
 
         # By table OID: the last Relation message, the partition's Relation that followed it, and the buffered changes.
         self._relations: dict[int, Relation] = {}
-        self._partitions: dict[int, Relation] = {}
+        self._partition_relations: dict[int, Relation] = {}
         self._changes: dict[int, events.Changes] = {}
         # The partitioned table whose Relation has just arrived.
-        self._root: int | None = None
+        self._root_oid: int | None = None
 
         # The LSN up to which all transactions have been decoded, and the transaction currently being decoded.
-        self.position = writer.lsn
+        self.decoded_lsn = writer.lsn
         self.origin: events.Origin | None = None
-        # The position at the last commit.
-        self.committed = writer.lsn
+        self.committed_lsn = writer.lsn
 
         # The size of the buffered, unsent messages, and whether the open micro-batch has already sent changes.
-        self._size = 0
+        self._buffered_bytes = 0
         self._has_flushed = False
         # Whether the server is waiting for its LSN to be confirmed, as it does before a shutdown.
         self.is_urgent = False
@@ -107,7 +106,7 @@ class Decoder:
     @property
     def has_changes(self) -> bool:
         """Whether the open micro-batch contains any changes."""
-        return self._size > 0 or self._has_flushed
+        return self._buffered_bytes > 0 or self._has_flushed
 
     def read(self, wait: float, *, stops_at_commit: bool) -> bool:
         """Decode the messages that arrive within `wait` seconds, and return whether there were any."""
@@ -119,23 +118,23 @@ class Decoder:
                 # No transaction is open.
                 if kind == _KEEPALIVE:
                     lsn, is_urgent = replication.keepalive(message)
-                    self.position = max(self.position, lsn)
+                    self.decoded_lsn = max(self.decoded_lsn, lsn)
                     self.is_urgent |= is_urgent
                 elif kind == _BEGIN:
                     lsn, millis = replication.begin(message)
-                    if self._end is not None and lsn >= self._end:
-                        self.position = self._end
+                    if self._end_lsn is not None and lsn >= self._end_lsn:
+                        self.decoded_lsn = self._end_lsn
                         break
                     self.origin = events.origin(lsn, millis)
             elif kind in (_INSERT, _UPDATE, _DELETE):
                 self._buffer_change(kind, message, self.origin)
             elif kind == _COMMIT:
                 self.origin = None
-                self.position = replication.commit(message)
+                self.decoded_lsn = replication.commit(message)
                 if stops_at_commit:
                     break
             elif kind == _RELATION:
-                self._describe(replication.relation(message))
+                self._store_relation(replication.relation(message))
             elif kind == _TRUNCATE:
                 self._truncate(replication.truncated(message), self.origin)
 
@@ -154,55 +153,55 @@ class Decoder:
         changes.add(old, new, origin)
 
         # Add a per-column overhead: a null takes one byte in the message, but the event includes the column name.
-        self._size += len(message) + 64 * len(old or new or ())
-        if self._size >= events.BATCH_BYTES:
+        self._buffered_bytes += len(message) + 64 * len(old or new or ())
+        if self._buffered_bytes >= events.BATCH_BYTES:
             self._flush()
 
     def commit(self) -> None:
-        """Commit the micro-batch, which contains all transactions before `position`."""
+        """Commit the micro-batch, which contains all transactions before `decoded_lsn`."""
         self._flush()
         for table in self.tables.values():
             saved = self._writer.tables[table.title]
-            saved["lsn"] = max(saved["lsn"], self.position)
+            saved["lsn"] = max(saved["lsn"], self.decoded_lsn)
 
         self._writer.commit()
         for read in self._reads.values():
             read.file.commit()
 
-        self.committed = self.position
+        self.committed_lsn = self.decoded_lsn
         self._has_flushed = self.is_urgent = False
-        self._stream.confirmed = self._writer.lsn
+        self._stream.confirmed_lsn = self._writer.lsn
         self._stream.reply()
 
     def _flush(self) -> None:
         for changes in self._changes.values():
             self._send(changes)
-        self._has_flushed |= self._size > 0
-        self._size = 0
+        self._has_flushed |= self._buffered_bytes > 0
+        self._buffered_bytes = 0
 
     def _send(self, changes: events.Changes) -> None:
         if (read := self._reads.get(changes.table.title)) is None:
             self._writer.send(changes.table, changes.take_events())
         elif rows := changes.take_rows():
-            read.take(rows)
+            read.accept_changes(rows)
 
-    def _describe(self, relation: Relation) -> None:
+    def _store_relation(self, relation: Relation) -> None:
         """Store a Relation message until the table's next change arrives.
 
         A partitioned table's Relation message is followed by one for the partition.
         """
-        root = self._root
-        self._root = None
+        root = self._root_oid
+        self._root_oid = None
 
         if (table := self.tables.get(relation.oid)) is not None:
             if (changes := self._changes.pop(table.oid, None)) is not None:
                 self._send(changes)
             self._relations[table.oid] = relation
-            self._root = table.oid if table.is_partitioned else None
+            self._root_oid = table.oid if table.is_partitioned else None
         elif root is not None:
-            self._partitions[root] = relation
+            self._partition_relations[root] = relation
 
-    def _skips(self, table: Table, lsn: int) -> bool:
+    def _should_skip(self, table: Table, lsn: int) -> bool:
         """Return whether to skip a transaction's changes to a table.
 
         They are skipped if they are already in the topic, or if a table read will supply their rows.
@@ -217,9 +216,9 @@ class Decoder:
 
         Returns `None` if the change is skipped. Raises `NeedsReread` if the stream alone cannot keep the topic in sync.
         """
-        partition = self._partitions.pop(oid, None)
+        partition = self._partition_relations.pop(oid, None)
         table = self.tables.get(oid)
-        if table is None or self._skips(table, lsn):
+        if table is None or self._should_skip(table, lsn):
             return None
 
         relation = self._relations[oid]
@@ -234,10 +233,10 @@ class Decoder:
                 raise NeedsReread([table])
         else:
             # The table is already being read, so restart that read instead of requesting another.
-            read.review(table, is_doubtful=may_have_migrated)
+            read.adopt_definition(table, is_doubtful=may_have_migrated)
             self._hold_incompatible_changes(read, row_format)
             # A restart resets the read's marker, so a read that holds back changes now supplies this row itself.
-            if self._skips(table, lsn):
+            if self._should_skip(table, lsn):
                 return None
 
         self._changes[oid] = events.Changes(table, relation.columns)
@@ -266,17 +265,17 @@ class Decoder:
         except catalog.LOCK_ERRORS:
             locked = None
 
-        described = locked or catalog.describe(self._db, spec, table.given)
+        described = locked or catalog.describe(self._db, spec, table.given_name)
         if described.title != table.title:
             raise self._writer.runner.lost(f"table {table.title} was replaced by a different table")
         return _Definition(described, was_locked=locked is not None)
 
     def _truncate(self, oids: Iterable[int], origin: events.Origin) -> None:
-        self._root = None
-        self._partitions.clear()
+        self._root_oid = None
+        self._partition_relations.clear()
 
         tables = [self.tables[oid] for oid in oids if oid in self.tables]
-        tables = [table for table in tables if not self._skips(table, origin.lsn)]
+        tables = [table for table in tables if not self._should_skip(table, origin.lsn)]
         # Deleting every key requires the list of keys, which only a table read's row file has.
         if unread := [table for table in tables if table.title not in self._reads]:
             raise NeedsReread(unread)

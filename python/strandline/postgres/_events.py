@@ -232,14 +232,14 @@ class Changes:
     def __init__(self, table: Table, columns: Mapping[str, list[int]]) -> None:
         """Create an empty buffer. `columns` holds the type OID and modifier of each column in the Relation."""
         self.table = table
-        self._width = len(columns)
-        self._captured: dict[str, _CapturedColumn] = {}
+        self._column_count = len(columns)
+        self._captured_columns: dict[str, _CapturedColumn] = {}
         for index, (name, (type_oid, _)) in enumerate(columns.items()):
-            if not table.chosen or name in table.chosen:
-                self._captured[name] = _CapturedColumn(index, type_oid)
+            if not table.selected_columns or name in table.selected_columns:
+                self._captured_columns[name] = _CapturedColumn(index, type_oid)
 
-        self._key = [self._captured[name].position for name in table.key]
-        self._nothing: Row = [None] * self._width
+        self._key_positions = [self._captured_columns[name].position for name in table.key]
+        self._null_row: Row = [None] * self._column_count
         self._operations: list[str] = []
         self._origins: list[Origin] = []
         # A flat list of values: each event's old row followed by its new row.
@@ -247,17 +247,21 @@ class Changes:
 
     def add(self, old: Row | None, new: Row | None, event_origin: Origin) -> None:
         """Add an insert, update or delete. An update that changes the key becomes a delete and an insert."""
-        if old and new and [old[index] for index in self._key] == [new[index] for index in self._key]:
-            self._add("u", old, new, event_origin)
+        if (
+            old
+            and new
+            and [old[index] for index in self._key_positions] == [new[index] for index in self._key_positions]
+        ):
+            self._add_event("u", old, new, event_origin)
             return
 
         if old:
-            self._add("d", old, self._nothing, event_origin)
-            self._add(_TOMBSTONE, old, self._nothing, event_origin)
+            self._add_event("d", old, self._null_row, event_origin)
+            self._add_event(_TOMBSTONE, old, self._null_row, event_origin)
         if new:
-            self._add("c", self._nothing, new, event_origin)
+            self._add_event("c", self._null_row, new, event_origin)
 
-    def _add(self, operation: str, old: Row, new: Row, event_origin: Origin) -> None:
+    def _add_event(self, operation: str, old: Row, new: Row, event_origin: Origin) -> None:
         self._operations.append(operation)
         self._origins.append(event_origin)
         self._values += old
@@ -265,19 +269,19 @@ class Changes:
 
     def _json_columns(self, row_start: int) -> dict[str, pa.Array]:
         """Encode the captured columns of the rows that start at `row_start` within each event's values."""
-        event_width = 2 * self._width
+        event_width = 2 * self._column_count
         columns = {}
-        for name, (index, type_oid) in self._captured.items():
+        for name, (index, type_oid) in self._captured_columns.items():
             texts = pa.array(self._values[row_start + index :: event_width], pa.string())
             columns[name] = _json(texts, type_oid)
         return columns
 
-    def _take(self) -> _EncodedChanges:
+    def _take_encoded(self) -> _EncodedChanges:
         """Drain the buffer, and encode its keys and rows as JSON."""
         operations = pa.array(self._operations, pa.string())
         origins = self._origins
         old = self._json_columns(0)
-        new = self._json_columns(self._width)
+        new = self._json_columns(self._column_count)
 
         self._operations = []
         self._origins = []
@@ -294,7 +298,7 @@ class Changes:
         if not self._operations:
             return None
 
-        operations, keys, before, after, origins = self._take()
+        operations, keys, before, after, origins = self._take_encoded()
         origin_texts = pa.array([event_origin.text for event_origin in origins], pa.string())
         return pa.table({"key": keys, "value": _values(self.table, before, after, operations, origin_texts)})
 
@@ -303,7 +307,7 @@ class Changes:
         if not self._operations:
             return []
 
-        operations, keys, _, after, origins = self._take()
+        operations, keys, _, after, origins = self._take_encoded()
         key_bytes = keys.cast(pa.binary()).to_pylist()
         rows = after.cast(pa.binary()).to_pylist()
 

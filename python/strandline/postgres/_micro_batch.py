@@ -33,7 +33,7 @@ class CaptureWriter:
         self.saved_at = monotonic()
         # When the open micro-batch started, and how many records it contains.
         self.began_at: float | None = None
-        self._count = 0
+        self._record_count = 0
 
     def send(self, table: Table, records: pa.Table | None) -> None:
         """Write keys and values within the open micro-batch."""
@@ -51,7 +51,7 @@ class CaptureWriter:
 
         ends = self.log.written_ends(table.topic)
         self.tables[table.title]["ends"] |= {str(partition): end for partition, end in ends.items()}
-        self._count += records.num_rows
+        self._record_count += records.num_rows
         runner.count(read=records.num_rows)
         runner.newest = newest_rows(records)
 
@@ -74,26 +74,26 @@ class CaptureWriter:
             state["topic_id"] = self.state_topic_id
         self.log.commit(state)
 
-        runner.saved = self.lsn
-        runner.count(written=self._count)
-        runner.titles = list(self.tables)
+        runner.checkpoint_lsn = self.lsn
+        runner.count(written=self._record_count)
+        runner.table_titles = list(self.tables)
         if self.tables and not any(table["reading"] for table in self.tables.values()):
             runner.complete_lsn = self.lsn
-        if self._count:
+        if self._record_count:
             runner.note_success()
 
         self.saved_at = monotonic()
         self.began_at = None
-        self._count = 0
+        self._record_count = 0
 
     def abort(self) -> None:
         """Discard the open micro-batch's events, and roll back to the last checkpoint."""
         self.log.abort()
         state = self.runner.ownership.load(self.log)
         self.tables = saved_tables(state or {})
-        self.runner.count(read=-self._count)
+        self.runner.count(read=-self._record_count)
         self.began_at = None
-        self._count = 0
+        self._record_count = 0
 
     def follow_shape(self, table: Table) -> bool:
         """Save a table's new shape if it leaves the existing rows unchanged, and return whether it does."""

@@ -44,14 +44,14 @@ class Pieces:
         self._spec = spec
         self._page_bytes: int = one(db, "SELECT current_setting('block_size')::int")
         self._slots_per_page = self._page_bytes // _SMALLEST_ROW + 1
-        self._position = 0
-        self._length = FIRST_PAGES * self._slots_per_page
-        self._end: int | None = None
+        self._next_slot = 0
+        self._piece_slots = FIRST_PAGES * self._slots_per_page
+        self._end_slot: int | None = None
 
     @property
     def is_finished(self) -> bool:
         """Whether the last piece has been returned."""
-        return self._end is not None and self._position >= self._end
+        return self._end_slot is not None and self._next_slot >= self._end_slot
 
     def read(self, table: Table) -> tuple[Table, bytes | None]:
         """Return the table's current definition, and the next rows in the format that `events.of_piece` accepts.
@@ -62,7 +62,7 @@ class Pieces:
         try:
             described, [(table_bytes,)] = catalog.describe_locked(self._db, self._spec, table, *self._statements(table))
         except psycopg.errors.QueryCanceled:
-            self._length = max(1, self._length // 4)
+            self._piece_slots = max(1, self._piece_slots // 4)
             return table, None
 
         fetched = self._db.execute("FETCH FIRST FROM piece; CLOSE piece").pgresult
@@ -70,12 +70,12 @@ class Pieces:
             return described, None
         rows = bytes(fetched.get_value(0, 0) or b"")
 
-        if self._end is None:
-            self._end = table_bytes // self._page_bytes * self._slots_per_page
-        self._position += self._length
+        if self._end_slot is None:
+            self._end_slot = table_bytes // self._page_bytes * self._slots_per_page
+        self._next_slot += self._piece_slots
 
-        ideal_length = self._length * PIECE_BYTES // max(1, len(rows))
-        self._length = max(1, min(ideal_length, 2 * self._length, MOST_PAGES * self._slots_per_page))
+        ideal_length = self._piece_slots * PIECE_BYTES // max(1, len(rows))
+        self._piece_slots = max(1, min(ideal_length, 2 * self._piece_slots, MOST_PAGES * self._slots_per_page))
         return described, rows
 
     def _ctid(self, position: int) -> str:
@@ -85,7 +85,9 @@ class Pieces:
     def _statements(self, table: Table) -> list[str]:
         # A row literal is CSV in parentheses. The two nulls put each parenthesis in a separate field.
         row = f"ROW(NULL::int, {', '.join(quoted('t', column.name) for column in table.columns)}, NULL::int)::text"
-        ctid_range = f"t.ctid >= {self._ctid(self._position)} AND t.ctid < {self._ctid(self._position + self._length)}"
+        ctid_range = (
+            f"t.ctid >= {self._ctid(self._next_slot)} AND t.ctid < {self._ctid(self._next_slot + self._piece_slots)}"
+        )
         query = f"SELECT string_agg({row}, chr(10)) FROM {table.sql} t WHERE {ctid_range}"
 
         return [
@@ -93,6 +95,6 @@ class Pieces:
             f"SELECT coalesce(max(pg_relation_size(id)), 0) FROM unnest(ARRAY{table.oids}::oid[]) id",
             f"DECLARE piece SCROLL CURSOR WITH HOLD FOR {query}",
             # The timeout does not apply at commit, so run the query before it. A single-row piece has no time limit.
-            f"SET LOCAL statement_timeout = '{TIMEOUT if self._length > 1 else 0}'",
+            f"SET LOCAL statement_timeout = '{TIMEOUT if self._piece_slots > 1 else 0}'",
             "MOVE ALL IN piece",
         ]

@@ -65,21 +65,21 @@ class Read:
         self.is_loaded = False
 
         # The LSN of the first marker, and of the marker that the stream has yet to pass.
-        self.marker: int | None = None
+        self.first_marker_lsn: int | None = None
         self.awaited: int | None = None
         # The reason for the current wait, once it has become slow.
         self.waits_for: str | None = None
-        self._next_try = 0.0
-        self._work = self._load()
+        self._retry_at = 0.0
+        self._steps = self._load_topic()
 
     @property
-    def _saved(self) -> SavedTable:
+    def _saved_table(self) -> SavedTable:
         return self._writer.tables[self.table.title]
 
     @property
     def is_held(self) -> bool:
         """Whether the table's changes are held back."""
-        return self._saved["spelling"] is None
+        return self._saved_table["spelling"] is None
 
     @property
     def can_follow(self) -> bool:
@@ -88,57 +88,57 @@ class Read:
 
     def is_fresh(self, lsn: int) -> bool:
         """Return whether a transaction committed after the first marker."""
-        return self.marker is not None and lsn >= self.marker
+        return self.first_marker_lsn is not None and lsn >= self.first_marker_lsn
 
     def advance(self) -> bool:
         """Do one unit of work between the stream's micro-batches, and return whether more can be done immediately."""
-        if monotonic() < self._next_try:
+        if monotonic() < self._retry_at:
             return False
-        can_continue = next(self._work, False)
+        can_continue = next(self._steps, False)
         self.file.commit()
         return can_continue
 
-    def review(self, table: Table, *, is_doubtful: bool = False) -> None:
+    def adopt_definition(self, table: Table, *, is_doubtful: bool = False) -> None:
         """Adopt a new table definition, and restart the read if the table's rows may have changed."""
         has_same_rows = self._writer.follow_shape(table)
         self.table = table
         if is_doubtful or not has_same_rows:
-            self._saved["shape"] = table.shape
+            self._saved_table["shape"] = table.shape
             self._restart_read()
 
     def hold(self) -> None:
         """Hold back the table's changes, starting at the current stream position."""
-        self._saved["spelling"] = None
+        self._saved_table["spelling"] = None
         self._restart_read()
 
     def _restart_read(self) -> None:
         if self.is_loaded:
-            self.marker = self.awaited = self.waits_for = None
-            self._work = self._read()
+            self.first_marker_lsn = self.awaited = self.waits_for = None
+            self._steps = self._read_table()
 
-    def take(self, changes: Sequence[Change]) -> None:
+    def accept_changes(self, changes: Sequence[Change]) -> None:
         """Write the events for streamed changes in the open micro-batch, or hold the changes back."""
         fresh = [change for change in changes if self.is_fresh(change.origin.lsn)]
         self.file.note_fresh(fresh)
         if self.is_held:
             self.file.hold(fresh)
         else:
-            self._write(changes)
+            self._write_changes(changes)
 
     def truncate(self, origin: events.Origin, progress: Callable[[], object]) -> None:
         """Delete every key in the open micro-batch, calling `progress` after each batch of keys."""
         self._restart_read()
         if not self.is_held:
             for keys in self.file.keys(only_gone=False):
-                self._write([Change("d", key, None, origin) for key in keys])
+                self._write_changes([Change("d", key, None, origin) for key in keys])
                 progress()
 
-    def _write(self, changes: Sequence[Change]) -> None:
+    def _write_changes(self, changes: Sequence[Change]) -> None:
         new_events = events.Events(self.table)
         self.file.apply(changes, new_events)
         self._writer.send(self.table, new_events.take())
 
-    def _load(self) -> Iterator[bool]:
+    def _load_topic(self) -> Iterator[bool]:
         topic = self._runner.client.topic(self.table.topic)
         topics.await_markers(topic, topics.ends(topic), self._runner.pause)
 
@@ -151,7 +151,7 @@ class Read:
             self.file.store({key: events.row_of(value) for key, value in latest.items() if key is not None})
             yield True
 
-        self._saved["ends"] = {str(partition): offset + 1 for partition, offset in last_offsets.items()}
+        self._saved_table["ends"] = {str(partition): offset + 1 for partition, offset in last_offsets.items()}
         self._writer.commit()
 
         self.file.release_memory()
@@ -159,7 +159,7 @@ class Read:
         self._restart_read()
         yield True
 
-    def _read(self) -> Iterator[bool]:
+    def _read_table(self) -> Iterator[bool]:
         self.file.forget_table()
         yield from self._set_first_marker()
         yield from self._compare_pieces()
@@ -167,25 +167,25 @@ class Read:
         yield from self._write_deletions()
         yield from self._write_rows()
 
-        self._saved["reading"] = False
-        self._saved["spelling"] = self.table.spelling
+        self._saved_table["reading"] = False
+        self._saved_table["spelling"] = self.table.spelling
         self._writer.commit()
 
-    def _wait(self, since: float, reason: str) -> bool:
+    def _schedule_retry(self, since: float, reason: str) -> bool:
         """Schedule a retry, and report the reason if the wait is long. Returns `False` for the generator to yield."""
-        self._next_try = monotonic() + RETRY
+        self._retry_at = monotonic() + RETRY
         if monotonic() >= since + SLOW:
             self.waits_for = f"{reason}, to read table {self.table.title}"
             self._runner.log_once(self.waits_for, f"waits for {self.waits_for}")
         return False
 
     def _wait_for_lock(self, since: float) -> bool:
-        self.review(catalog.describe(self._db, self._runner.spec, self.table.given))
-        return self._wait(since, "a lock that another transaction holds")
+        self.adopt_definition(catalog.describe(self._db, self._runner.spec, self.table.given_name))
+        return self._schedule_retry(since, "a lock that another transaction holds")
 
     def _await_stream(self, marker: int) -> Iterator[bool]:
         self.awaited = marker
-        while self._saved["lsn"] < marker:
+        while self._saved_table["lsn"] < marker:
             yield False
         self.awaited = None
 
@@ -199,24 +199,26 @@ class Read:
                 yield self._wait_for_lock(since)
 
         self._writer.follow_shape(self.table)
-        self._saved["shape"] = self.table.shape
+        self._saved_table["shape"] = self.table.shape
         self._writer.commit()
 
-        self.marker = source.flushed_end(self._db)
+        self.first_marker_lsn = source.flushed_end(self._db)
         writers = source.writers(self._db, self.table)
-        yield from self._await_stream(self.marker)
+        yield from self._await_stream(self.first_marker_lsn)
 
-        while writers := self._still_open(writers):
+        while writers := self._remaining_writers(writers):
             pid = next(iter(writers.values()))
-            yield self._wait(since, "a prepared transaction" if pid is None else f"the transaction of backend {pid}")
+            yield self._schedule_retry(
+                since, "a prepared transaction" if pid is None else f"the transaction of backend {pid}"
+            )
         self.waits_for = None
 
         # Check the key encoding here too: the stream reveals a new one only if a row has changed since the migration.
-        if self._saved["spelling"] != self.table.spelling and not self.is_held:
-            self._saved["spelling"] = None
+        if self._saved_table["spelling"] != self.table.spelling and not self.is_held:
+            self._saved_table["spelling"] = None
             self._writer.commit()
 
-    def _still_open(self, writers: dict[str, int | None]) -> dict[str, int | None]:
+    def _remaining_writers(self, writers: dict[str, int | None]) -> dict[str, int | None]:
         current_writers = source.writers(self._db, self.table) if writers else {}
         return {transaction: pid for transaction, pid in current_writers.items() if transaction in writers}
 
@@ -232,24 +234,24 @@ class Read:
 
             since = monotonic()
             self.waits_for = None
-            self.review(table)
+            self.adopt_definition(table)
             if rows:
                 for piece in events.of_piece(table, rows):
                     self.file.compare(piece)
             yield True
 
     def _origin(self) -> events.Origin:
-        return events.origin(self._saved["lsn"], int(time.time() * 1000))
+        return events.origin(self._saved_table["lsn"], int(time.time() * 1000))
 
     def _write_micro_batch(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         origin = self._origin()
-        self._write([Change("r", key, row, origin) for key, row in rows])
+        self._write_changes([Change("r", key, row, origin) for key, row in rows])
         if self._writer.log.is_open:
             self._writer.commit()
 
     def _write_deletions(self) -> Iterator[bool]:
         for keys in self.file.keys(only_gone=True):
-            self._saved["respelled"] |= self.is_held and bool(keys)
+            self._saved_table["respelled"] |= self.is_held and bool(keys)
             self._write_micro_batch([(key, None) for key in keys])
             yield True
 
@@ -257,7 +259,7 @@ class Read:
             rows, are_last = self.file.held(only_deleted=True)
             self._write_micro_batch(rows)
             if are_last:
-                self._saved["spelling"] = self.table.spelling
+                self._saved_table["spelling"] = self.table.spelling
                 self._writer.commit()
             yield True
 

@@ -90,24 +90,24 @@ class Replica:
     def __init__(self, db: Connection, name: str, target: Target) -> None:
         """Prepare the SQL fragments for the sink called `name`."""
         self._db = db
-        self._name = name
+        self._sink_name = name
         self._target = target
-        self._table = quoted(target.schema, target.name)
-        self._keys = quoted(target.schema, "strandline_keys")
-        self._staged = {column.name: f"c{index}" for index, column in enumerate(target.written)}
+        self._quoted_table = quoted(target.schema, target.name)
+        self._keys_table = quoted(target.schema, "strandline_keys")
+        self._stage_columns = {column.name: f"c{index}" for index, column in enumerate(target.written)}
 
-        key_texts = ", ".join(f's.{self._staged[column]}::text COLLATE "C"' for column in target.key)
-        self._key = f"ARRAY[{key_texts}]"
-        key_text = f"{self._key}::text"
-        self._id = (
+        key_texts = ", ".join(f's.{self._stage_columns[column]}::text COLLATE "C"' for column in target.key)
+        self._key_sql = f"ARRAY[{key_texts}]"
+        key_text = f"{self._key_sql}::text"
+        self._key_id_sql = (
             f"CASE WHEN octet_length({key_text}) < 2000 THEN {key_text} ELSE sha256(textsend({key_text}))::text END"
         )
         self._staged_rows = 0
 
     def stage(self, texts: pa.Table) -> None:
         """Copy rows into the temporary table, where the server parses their text."""
-        names = [name for name in texts.column_names if name in self._staged]
-        stage_columns = ", ".join(self._staged[name] for name in names)
+        names = [name for name in texts.column_names if name in self._stage_columns]
+        stage_columns = ", ".join(self._stage_columns[name] for name in names)
         copy_rows(self._db, f"{STAGE} ({stage_columns})", texts.select(names))
         self._staged_rows += texts.num_rows
 
@@ -115,7 +115,7 @@ class Replica:
         if rows >= _ANALYZED_ROWS:
             self._db.execute(f"ANALYZE {table}")
 
-    def _matches(self, source: str, values: dict[str, str]) -> Iterator[tuple[str, str]]:
+    def _key_conditions(self, source: str, values: dict[str, str]) -> Iterator[tuple[str, str]]:
         """Yield a filter on `source` and a join condition for each combination of null key columns.
 
         `IS NOT DISTINCT FROM` could use neither an index nor a hash join.
@@ -138,7 +138,7 @@ class Replica:
             return False
 
         self._analyze(STAGE, self._staged_rows)
-        self.delete_written(layout, f"k.id IN (SELECT {self._id} FROM {STAGE} s)")
+        self.delete_written(layout, f"k.id IN (SELECT {self._key_id_sql} FROM {STAGE} s)")
         self._db.execute(f"DELETE FROM {STAGE}")
         self._staged_rows = 0
         return True
@@ -147,7 +147,7 @@ class Replica:
         """Delete previously written rows that are not in the staged snapshot, or all of them if the key has changed."""
         key = [column and column.name for column in self._key_columns(layout)]
         if key == self._target.key:
-            self.delete_written(layout, f"NOT EXISTS (SELECT FROM {STAGE} s WHERE {self._id} = k.id)")
+            self.delete_written(layout, f"NOT EXISTS (SELECT FROM {STAGE} s WHERE {self._key_id_sql} = k.id)")
         else:
             self.delete_written(layout)
 
@@ -162,8 +162,10 @@ class Replica:
         """Delete the rows whose tracked key meets a condition, and stop tracking them."""
         db = self._db
         create_work_table(db)
-        delete_keys = f"DELETE FROM {self._keys} k WHERE name = $1 AND {condition} RETURNING key"
-        count = db.execute(f"WITH gone AS ({delete_keys}) INSERT INTO {_REMOVED} TABLE gone", [self._name]).rowcount
+        delete_keys = f"DELETE FROM {self._keys_table} k WHERE name = $1 AND {condition} RETURNING key"
+        count = db.execute(
+            f"WITH gone AS ({delete_keys}) INSERT INTO {_REMOVED} TABLE gone", [self._sink_name]
+        ).rowcount
         if not count or is_empty(db, self._target):
             return
 
@@ -171,22 +173,26 @@ class Replica:
         values = {}
         for position, column in enumerate(self._key_columns(layout), 1):
             if column is not None:
-                values[column.name] = f"(s.key[{position}]::{column.staged})"
+                values[column.name] = f"(s.key[{position}]::{column.staged_type})"
         if not values or len(values) < len(layout["key"]):
-            raise self._unidentifiable(layout)
+            raise self._missing_key_error(layout)
 
         try:
-            for row_filter, join_condition in self._matches(_REMOVED, values):
-                db.execute(f"DELETE FROM {self._table} t USING {_REMOVED} s WHERE {row_filter} AND {join_condition}")
+            for row_filter, join_condition in self._key_conditions(_REMOVED, values):
+                db.execute(
+                    f"DELETE FROM {self._quoted_table} t USING {_REMOVED} s WHERE {row_filter} AND {join_condition}"
+                )
         except psycopg.DataError as error:
-            raise self._unidentifiable(layout) from error
+            raise self._missing_key_error(layout) from error
 
-    def _unidentifiable(self, layout: Layout) -> PipelineError:
+    def _missing_key_error(self, layout: Layout) -> PipelineError:
         key = ", ".join(layout["key"] or layout["columns"])
         problem = f"its previous key ({key}) was dropped from table {self._target.name} or changed its type there"
-        advice = f"delete those rows yourself, and then run DELETE FROM {self._keys} WHERE name = '{self._name}'"
+        advice = (
+            f"delete those rows yourself, and then run DELETE FROM {self._keys_table} WHERE name = '{self._sink_name}'"
+        )
         return PipelineError(
-            f"sink {self._name!r} cannot identify the rows it has written, because {problem}: {advice}"
+            f"sink {self._sink_name!r} cannot identify the rows it has written, because {problem}: {advice}"
         )
 
     def upsert_staged(self, retired: Sequence[str]) -> None:
@@ -203,29 +209,29 @@ class Replica:
         for column in target.written:
             if column.name not in target.key and not column.is_always_identity:
                 name = quoted(column.name)
-                value = f"s.{self._staged[column.name]}"
+                value = f"s.{self._stage_columns[column.name]}"
                 assignments.append(f"{name} = {value}")
                 # Not every type has an equality operator.
-                differences.append(f'(t.{name}::{column.staged})::text COLLATE "C" IS DISTINCT FROM {value}::text')
+                differences.append(f'(t.{name}::{column.staged_type})::text COLLATE "C" IS DISTINCT FROM {value}::text')
 
-        names = ", ".join(map(quoted, self._staged))
-        stage_columns = ", ".join(self._staged.values())
-        insert = f"INSERT INTO {self._table} ({names}) OVERRIDING SYSTEM VALUE SELECT {stage_columns}"
-        key_values = {name: f"s.{self._staged[name]}" for name in target.key}
+        names = ", ".join(map(quoted, self._stage_columns))
+        stage_columns = ", ".join(self._stage_columns.values())
+        insert = f"INSERT INTO {self._quoted_table} ({names}) OVERRIDING SYSTEM VALUE SELECT {stage_columns}"
+        key_values = {name: f"s.{self._stage_columns[name]}" for name in target.key}
 
-        for row_filter, join_condition in self._matches(STAGE, key_values):
+        for row_filter, join_condition in self._key_conditions(STAGE, key_values):
             if assignments:
-                update = f"UPDATE {self._table} t SET {', '.join(assignments)} FROM {STAGE} s"
+                update = f"UPDATE {self._quoted_table} t SET {', '.join(assignments)} FROM {STAGE} s"
                 db.execute(f"{update} WHERE {row_filter} AND {join_condition} AND ({' OR '.join(differences)})")
 
-            existing_row = f"SELECT FROM {self._table} t WHERE {join_condition}"
+            existing_row = f"SELECT FROM {self._quoted_table} t WHERE {join_condition}"
             new_rows = f"SELECT * FROM {STAGE} s WHERE {row_filter} AND NOT EXISTS ({existing_row})"
             # Materialized, so that the search for existing rows never scans the rows that are being inserted.
             db.execute(f"WITH new AS MATERIALIZED ({new_rows}) {insert} FROM new WHERE (SELECT count(*) FROM new) > 0")
 
-        staged_keys = f"SELECT $1::text, {self._id}, {self._key} FROM {STAGE} s"
-        db.execute(f"INSERT INTO {self._keys} {staged_keys} ON CONFLICT DO NOTHING", [self._name])
+        staged_keys = f"SELECT $1::text, {self._key_id_sql}, {self._key_sql} FROM {STAGE} s"
+        db.execute(f"INSERT INTO {self._keys_table} {staged_keys} ON CONFLICT DO NOTHING", [self._sink_name])
 
     def other_rows(self) -> int:
         """Return how many rows of the table are not part of the snapshot that was just written."""
-        return int(one(self._db, f"SELECT count(*) FROM {self._table}")) - self._staged_rows
+        return int(one(self._db, f"SELECT count(*) FROM {self._quoted_table}")) - self._staged_rows

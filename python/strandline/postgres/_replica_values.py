@@ -70,18 +70,18 @@ class Values:
 
     def __init__(self) -> None:
         """Create the converter. DuckDB is opened on first use."""
-        self._opened: Converter | None = None
+        self._open_converter: Converter | None = None
 
     @property
     def _converter(self) -> Converter:
-        if self._opened is None:
-            self._opened = Converter()
-        return self._opened
+        if self._open_converter is None:
+            self._open_converter = Converter()
+        return self._open_converter
 
     def close(self) -> None:
         """Close DuckDB."""
-        if self._opened is not None:
-            self._opened.close()
+        if self._open_converter is not None:
+            self._open_converter.close()
 
     def types(self, db: Connection, version: TableVersion) -> dict[str, str]:
         """Return the PostgreSQL type that stores each target column exactly."""
@@ -100,16 +100,16 @@ class Values:
         read = table.rows if table.captured is None else table.captured.texts
         source_columns = list(dict.fromkeys(version.columns.values()))
         for batch in read(version.cursor.topic, records, source_columns):
-            yield self._texts(version, target, pa.Table.from_batches([batch]))
+            yield self._to_text_columns(version, target, pa.Table.from_batches([batch]))
 
     def keys(self, version: TableVersion, target: Target, deleted_keys: pa.Table) -> pa.Table | None:
         """Return `Changes.deleted_keys` as text, or `None` if a key was written with an earlier type."""
         if version.table.captured is not None:
-            return self._texts(version, target, deleted_keys)
+            return self._to_text_columns(version, target, deleted_keys)
         keys = self._converter.decode_keys(version.table, deleted_keys)
-        return None if keys is None else self._texts(version, target, keys)
+        return None if keys is None else self._to_text_columns(version, target, keys)
 
-    def _texts(self, version: TableVersion, target: Target, rows: pa.Table) -> pa.Table:
+    def _to_text_columns(self, version: TableVersion, target: Target, rows: pa.Table) -> pa.Table:
         table = version.table
         columns = {}
         expressions = {}

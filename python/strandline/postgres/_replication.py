@@ -43,7 +43,7 @@ def _error(result: Any) -> psycopg.Error:
 
 
 class Stream:
-    """Streams a slot's changes after an LSN. `confirmed` is the LSN up to which the server may discard them."""
+    """Streams a slot's changes after an LSN. `confirmed_lsn` is the LSN up to which the server may discard them."""
 
     def __init__(self, db: Connection, name: str, publication: str, lsn: int) -> None:
         """Start streaming on a replication connection."""
@@ -54,10 +54,10 @@ class Stream:
         command = f"START_REPLICATION SLOT {quoted(name)} LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} {options}"
 
         self._connection = db.pgconn
-        self.confirmed = lsn
+        self.confirmed_lsn = lsn
         self._replied_at = 0.0
         # The seconds spent waiting since data last arrived.
-        self.silence = 0.0
+        self.silent_seconds = 0.0
 
         result = self._connection.exec_(command.encode())
         if result.status != ExecStatus.COPY_BOTH:
@@ -74,12 +74,12 @@ class Stream:
             with selectors.DefaultSelector() as selector:
                 selector.register(self._connection.socket, selectors.EVENT_READ)
                 has_data = selector.select(wait)
-            self.silence = 0.0 if has_data else self.silence + wait
+            self.silent_seconds = 0.0 if has_data else self.silent_seconds + wait
             self._connection.consume_input()
             length, message = read(1)
 
         if length > 0:
-            self.silence = 0.0
+            self.silent_seconds = 0.0
         while length > 0:
             yield bytes(message)
             length, message = read(1)
@@ -90,7 +90,7 @@ class Stream:
         """Confirm the LSN and request a keepalive, which reports how far the server has decoded."""
         now = int(time.time() * 1000 - _EPOCH) * 1000
         requests_reply = True
-        self._connection.put_copy_data(struct.pack(">cQQQq?", b"r", *[self.confirmed] * 3, now, requests_reply))
+        self._connection.put_copy_data(struct.pack(">cQQQq?", b"r", *[self.confirmed_lsn] * 3, now, requests_reply))
         self._connection.flush()
         self._replied_at = monotonic()
 

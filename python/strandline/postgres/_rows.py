@@ -110,15 +110,17 @@ class Reader:
             name: source if source in RECORD_COLUMNS else f"value.{source.removeprefix('value.')}"
             for name, source in given.items()
         }
-        self.is_change = spec.value_format == "debezium"
+        self.has_change_events = spec.value_format == "debezium"
         # Set by `read`: the fields without a target column, and the fields in `columns` that are null in every row.
-        self.left_out: list[str] = []
+        self.unmapped_fields: list[str] = []
         self.empty_fields: set[str] = set()
 
     def read(self, ranges: Ranges) -> MicroBatch:
         """Read the records in `ranges`, up to the size limit."""
         result = self._scan_fields(ranges)
-        self.left_out = [name.removeprefix("after.") if self.is_change else name for name in result.undeclared_fields]
+        self.unmapped_fields = [
+            name.removeprefix("after.") if self.has_change_events else name for name in result.undeclared_fields
+        ]
         if not result.batches:
             return MicroBatch(pa.table({}), 0, result.next_offsets)
 
@@ -141,7 +143,7 @@ class Reader:
         if self.spec.columns is None:
             fields += [column.name for column in self.target.columns if column.is_generated]
 
-        change_columns = _CHANGE_COLUMNS if self.is_change else ()
+        change_columns = _CHANGE_COLUMNS if self.has_change_events else ()
         metadata_columns = {*change_columns, *(f"debezium.{name}" for name in change_columns)}
         declared = [name for name in dict.fromkeys(fields) if name not in metadata_columns]
         wanted_metadata = [name for name in change_columns if name in fields]
@@ -159,7 +161,7 @@ class Reader:
         """Scan the `declared` fields as strings, and convert each batch to the target's columns."""
         sources = dict(self.sources)
         operation = None
-        if self.is_change:
+        if self.has_change_events:
             metadata_sources = {
                 name: f"value.debezium.{name}" if name in declared else f"value.{name}" for name in _CHANGE_COLUMNS
             }
@@ -190,12 +192,14 @@ class Reader:
 
         read = LimitedRead(scan._native.continued(), MICRO_BATCH_BYTES)
         read.reader.keep_quiet()
-        batches = [self._converted(batch, sources, operation) for batch in read if batch.num_rows]
+        batches = [self._to_target_columns(batch, sources, operation) for batch in read if batch.num_rows]
 
         next_offsets = read.next_offsets({partition: end for partition, (_, end) in ranges.items()})
         return _ScanResult(batches, read.reader.left_out, next_offsets)
 
-    def _converted(self, batch: pa.RecordBatch, sources: dict[str, str], operation: str | None) -> pa.RecordBatch:
+    def _to_target_columns(
+        self, batch: pa.RecordBatch, sources: dict[str, str], operation: str | None
+    ) -> pa.RecordBatch:
         reasons = pc.struct_field(batch["error"], "reason").cast(pa.string())
         reasons = pc.binary_join_element_wise(text(UNDECODABLE), reasons, text(": "))
         texts = {name: _texts(batch[source]) for name, source in sources.items()}
@@ -209,7 +213,7 @@ class Reader:
                 deleted = pc.or_(deleted, is_delete_event)
 
         if self.spec.key and pc.any(deleted).as_py():
-            keys = [self._key_of(key) for key in batch["key"].filter(is_tombstone).to_pylist()]
+            keys = [self._tombstone_key_columns(key) for key in batch["key"].filter(is_tombstone).to_pylist()]
             for name, column in texts.items():
                 if name not in self.spec.key:
                     texts[name] = pc.if_else(deleted, _NO_TEXT, column)
@@ -238,7 +242,7 @@ class Reader:
         metadata = {"deleted": deleted, "partition": batch["partition"], "offset": batch["offset"], "reason": reasons}
         return pa.record_batch(columns | metadata)
 
-    def _key_of(self, key: Any) -> dict[str, str | None]:
+    def _tombstone_key_columns(self, key: Any) -> dict[str, str | None]:
         """Return a tombstone's key columns: the fields of its key, or else the whole key for a single key column."""
         fields = key
         if self.spec.key_format == "text" and isinstance(key, bytes):
@@ -270,7 +274,7 @@ class Reader:
         table = quoted(self.target.schema, self.target.name)
         actions = ", ".join(f"ADD COLUMN {quoted(name)} <type>" for name in fields[:10])
         advice = f"run ALTER TABLE {table} {actions}, or choose fields with columns="
-        if not self.is_change and {"before", "after"} <= {*fields}:
+        if not self.has_change_events and {"before", "after"} <= {*fields}:
             advice = 'the events of a capture need value_format="debezium". Otherwise ' + advice
 
         problem = f"records of {spec.topic} have fields that table {spec.table} lacks ({', '.join(fields[:10])})"

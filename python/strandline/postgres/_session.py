@@ -47,7 +47,7 @@ class Session:
         self.reads: dict[str, Read] = {}
         self._reconciled_at = monotonic()
         # Whether a table read can continue without waiting for the stream or the database.
-        self._has_work = False
+        self._has_runnable_read = False
 
     def close(self) -> None:
         """Delete the table reads' temporary files, and clear the session's obstacles."""
@@ -61,9 +61,9 @@ class Session:
 
     def _check_stream(self, stream: replication.Stream) -> None:
         """Report a stream that sends nothing, not even keepalives, and eventually reconnect."""
-        is_overdue = stream.silence > 4 * replication.REPLY_INTERVAL
+        is_overdue = stream.silent_seconds > 4 * replication.REPLY_INTERVAL
         self._set_obstacle("stream", "PostgreSQL's replication stream" if is_overdue else None)
-        if self.runner.has_default_timeouts and stream.silence > replication.SILENCE_LIMIT:
+        if self.runner.has_default_timeouts and stream.silent_seconds > replication.SILENCE_LIMIT:
             raise psycopg.OperationalError(f"the replication stream was silent for {replication.SILENCE_LIMIT:g} s")
 
     def run(self) -> None:
@@ -83,12 +83,12 @@ class Session:
 
         runner.publisher.note_change()
         runner.note_begun()
-        if runner.until is not None and runner.goal is None:
-            runner.goal = source.flushed_end(self.db)
+        if runner.until is not None and runner.stop_lsn is None:
+            runner.stop_lsn = source.flushed_end(self.db)
 
         while not self._has_ended():
             try:
-                self._follow()
+                self._stream_changes()
             except NeedsReread as error:
                 self._reread(error.tables)
 
@@ -106,7 +106,7 @@ class Session:
         self.writer.commit()
 
     def _has_ended(self) -> bool:
-        return self.runner.goal is not None and self.writer.lsn >= self.runner.goal and not self.reads
+        return self.runner.stop_lsn is not None and self.writer.lsn >= self.runner.stop_lsn and not self.reads
 
     def _create_slot(self) -> None:
         """Create the publication before the slot, because a slot fails on changes that predate its publication."""
@@ -114,20 +114,20 @@ class Session:
         if source.slot(self.db, self.name) is None:
             self.db.execute("SELECT pg_create_logical_replication_slot($1, 'pgoutput')", [self.name])
         if (slot := source.slot(self.db, self.name)) is not None:
-            self.writer.lsn = slot.confirmed or 0
+            self.writer.lsn = slot.confirmed_lsn or 0
         self.writer.commit()
 
     def _check_slot(self) -> None:
         slot = self.runner.measure(self.db)
-        if slot is None or not slot.is_here:
+        if slot is None or not slot.is_in_this_database:
             raise self.runner.lost(f"the database has no replication slot {self.name}")
         if slot.is_lost:
             raise self.runner.lost(f"the server has removed WAL that slot {self.name} needs (max_slot_wal_keep_size)")
-        if slot.confirmed is None or slot.confirmed > self.writer.lsn:
+        if slot.confirmed_lsn is None or slot.confirmed_lsn > self.writer.lsn:
             raise self.runner.lost(
                 f"slot {self.name} is ahead of the capture's checkpoint, so changes are missing from its topics"
             )
-        if slot.current < self.writer.lsn:
+        if slot.current_lsn < self.writer.lsn:
             raise self.runner.lost("the server's WAL ends before the saved LSN, as after a restore")
 
     def _handle_failover(self) -> None:
@@ -156,13 +156,13 @@ class Session:
                 saved["topic_id"] = lineage.saved_id
 
         slot = source.slot(self.db, self.name)
-        if failed_over is None or slot is None or slot.confirmed is None:
+        if failed_over is None or slot is None or slot.confirmed_lsn is None:
             return
 
         self.runner.warn_of_failover(failed_over)
-        writer.lsn = slot.confirmed
+        writer.lsn = slot.confirmed_lsn
         for saved in writer.tables.values():
-            saved["lsn"] = slot.confirmed
+            saved["lsn"] = slot.confirmed_lsn
             saved["reading"] = True
         for table in tables:
             saved = writer.tables[table.title]
@@ -206,9 +206,9 @@ class Session:
             self._warn_of_omissions(table)
             has_same_rows = title in writer.tables and writer.follow_shape(table)
             if not self._has_same_topic(table):
-                self._add(table)
+                self._add_table(table)
             elif title in self.reads:
-                self.reads[title].review(table)
+                self.reads[title].adopt_definition(table)
                 continue
             elif has_same_rows and not writer.tables[title]["reading"]:
                 continue
@@ -224,7 +224,7 @@ class Session:
         unsent = [
             column.name
             for column in columns_of(table.shape, "unsent")
-            if table.chosen is None or column.name in table.chosen
+            if table.selected_columns is None or column.name in table.selected_columns
         ]
         if unsent:
             message = f"omits {', '.join(unsent)} of {table.title}"
@@ -249,7 +249,7 @@ class Session:
         scan = topics.once_known(lambda: client.topic(table.topic).scan(columns=["offset"]), self.runner.pause)
         return saved["topic_id"] is None or saved["topic_id"].rpartition("/")[2] == topic_id(scan)
 
-    def _add(self, table: Table) -> None:
+    def _add_table(self, table: Table) -> None:
         """Add a table to the checkpoint, assuming nothing about the contents of its topic."""
         writer = self.writer
         client = self.runner.client
@@ -287,11 +287,11 @@ class Session:
         Topic loads come first, because the slot cannot advance until they finish.
         """
         deadline = monotonic() + MICRO_BATCH_SECONDS
-        self._has_work = False
+        self._has_runnable_read = False
         for title, read in sorted(self.reads.items(), key=lambda item: item[1].is_loaded):
-            while not self._has_work and read.advance():
+            while not self._has_runnable_read and read.advance():
                 self.runner.pause(0)
-                self._has_work = monotonic() >= deadline
+                self._has_runnable_read = monotonic() >= deadline
             if not self.writer.tables[title]["reading"]:
                 self._end_read(title)
 
@@ -299,7 +299,7 @@ class Session:
         self.runner.report(waits_for=waits_for)
         self._set_obstacle("read", self.runner.status.waits_for)
 
-    def _follow(self) -> None:
+    def _stream_changes(self) -> None:
         """Stream from the lowest LSN until the goal is reached or the stream must be restarted."""
         runner = self.runner
         writer = self.writer
@@ -315,7 +315,7 @@ class Session:
             stream = replication.Stream(db, self.name, runner.spec.publication_name, writer.lsn)
             # If another reader had just advanced the slot, the server would silently skip to the slot's LSN.
             self._check_slot()
-            decoder = Decoder(writer, self.db, stream, followed, self.reads, None if self.reads else runner.goal)
+            decoder = Decoder(writer, self.db, stream, followed, self.reads, None if self.reads else runner.stop_lsn)
             while not self._has_ended():
                 self._run_micro_batch(decoder, stream)
                 if not self.reads:
@@ -331,21 +331,23 @@ class Session:
         """Decode whole transactions until a commit or a table read is due, and then commit if necessary."""
         writer = self.writer
         runner = self.runner
-        awaited = [read.awaited for read in self.reads.values()] if self.reads else [runner.goal, *runner.awaited]
-        target_lsns = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed]
-        due_at = (monotonic() if self._has_work else writer.saved_at) + MICRO_BATCH_SECONDS
+        awaited = (
+            [read.awaited for read in self.reads.values()] if self.reads else [runner.stop_lsn, *runner.awaited_lsns]
+        )
+        target_lsns = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed_lsn]
+        due_at = (monotonic() if self._has_runnable_read else writer.saved_at) + MICRO_BATCH_SECONDS
 
         while True:
             runner.pause(0)
             is_due = monotonic() >= due_at
-            should_yield = self._has_work and decoder.origin is None
+            should_yield = self._has_runnable_read and decoder.origin is None
             has_messages = decoder.read(0 if should_yield else MICRO_BATCH_SECONDS / 2, stops_at_commit=is_due)
             self._check_stream(stream)
             if decoder.origin is None:
-                is_at_target = bool(target_lsns) and decoder.position >= min(target_lsns)
+                is_at_target = bool(target_lsns) and decoder.decoded_lsn >= min(target_lsns)
                 if is_due or is_at_target or (should_yield and not has_messages):
                     break
 
         needs_checkpoint = is_at_target or decoder.is_urgent or monotonic() >= self._reconciled_at + CHORES
-        if decoder.has_changes or (needs_checkpoint and decoder.position > decoder.committed):
+        if decoder.has_changes or (needs_checkpoint and decoder.decoded_lsn > decoder.committed_lsn):
             decoder.commit()

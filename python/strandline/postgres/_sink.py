@@ -51,10 +51,10 @@ class SinkRunner(DatabaseRunner):
         self.spec = spec
         self.claim = Claim(self)
         # The offsets at which a run with `until` ends.
-        self.goal: dict[int, int] | None = None
+        self.stop_offsets: dict[int, int] | None = None
         self._start = spec.start
         self._input_topic = spec.topic
-        self._table: TableSource | None = None
+        self._source_table: TableSource | None = None
         self._claim_checked_at = monotonic()
 
     def describe(self) -> Description:
@@ -63,13 +63,15 @@ class SinkRunner(DatabaseRunner):
 
     def missing_input(self) -> Obstacle | None:
         """Return an input that its upstream job does not provide, if there is one."""
-        return first_missing(self.client, [table_source.parse(self.spec.topic)], are_tables=self._table is not None)
+        return first_missing(
+            self.client, [table_source.parse(self.spec.topic)], are_tables=self._source_table is not None
+        )
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
         """Wait until the target has caught up with the source's current contents."""
         super().await_inputs(pause)
-        if self._table is not None:
-            self._table.await_written(pause)
+        if self._source_table is not None:
+            self._source_table.await_written(pause)
 
     def new_cursor(self, saved_id: str | None = None) -> InputCursor:
         """Return a cursor on the source topic."""
@@ -130,7 +132,7 @@ class SinkRunner(DatabaseRunner):
                 self._check_database(has_topic_source=True)
 
         if is_table:
-            self._table = self._table_source()
+            self._source_table = self._table_source()
 
     def _await_source(self) -> bool:
         """Wait for a source that does not exist yet, unless the run has `until`. Return whether it is a table."""
@@ -149,16 +151,16 @@ class SinkRunner(DatabaseRunner):
 
     def attempt(self) -> None:
         """Resume from the checkpoint on a new connection."""
-        if self._table is not None:
-            self._input_topic = self._table.await_current().table.topic
+        if self._source_table is not None:
+            self._input_topic = self._source_table.await_current().table.topic
         with self.connect() as db, closing(Arrivals(self.client, self.pause, on_idle=self.note_progress)) as arrivals:
-            if self._table is None:
+            if self._source_table is None:
                 TopicMicroBatchLoop(self, db).run(arrivals)
             else:
-                with closing(TableMicroBatchLoop(self, db, self._table)) as loop:
+                with closing(TableMicroBatchLoop(self, db, self._source_table)) as loop:
                     loop.run(arrivals)
 
-    def _schema(self, db: Connection) -> str:
+    def _state_schema(self, db: Connection) -> str:
         """Return the schema that contains the sink's bookkeeping tables, even if its own table is missing."""
         first_part, dot, _ = self.spec.table.partition(".")
         if dot:
@@ -169,7 +171,7 @@ class SinkRunner(DatabaseRunner):
         """Return the lag of the checkpoint in the database."""
         is_table = self._is_table()
         with self.explained(), self.connect() as db:
-            schema = describe_target(self, db).schema if is_table is False else self._schema(db)
+            schema = describe_target(self, db).schema if is_table is False else self._state_schema(db)
             saved = states.load(db, schema, self.name)
             layout = replicas.load_layout(db, schema, self.name)
         checkpoint = None if saved is None else saved.checkpoint
@@ -206,7 +208,7 @@ class SinkRunner(DatabaseRunner):
         restart = None if start is None else self.first_checkpoint(start)
 
         with self.explained(), self.connect() as db:
-            schema = self._schema(db)
+            schema = self._state_schema(db)
             end_other_backends(db)
             with db.transaction():
                 saved = states.load(db, schema, self.name, lock=True)
@@ -215,7 +217,7 @@ class SinkRunner(DatabaseRunner):
 
                 deleted_rows = 0
                 if clear and (target := targets.describe_all(db, self.spec)) is not None:
-                    deleted_rows = self._clear(db, target, saved)
+                    deleted_rows = self._clear_target(db, target, saved)
                 if restart is not None:
                     states.create_tables(db, schema)
                     states.insert(db, schema, self.name, Saved("", describe_target(self, db).oid, restart))
@@ -226,7 +228,7 @@ class SinkRunner(DatabaseRunner):
             self.log_once("cleared", f"{problem}. {advice}")
         self.note_reset()
 
-    def _clear(self, db: Connection, target: Target, saved: Saved | None) -> int:
+    def _clear_target(self, db: Connection, target: Target, saved: Saved | None) -> int:
         """Delete the rows that a replica wrote. A topic sink does not track its rows, so delete all of them.
 
         Return the number of deleted rows whose writer is unknown.

@@ -127,17 +127,17 @@ class Claim:
     def __init__(self, runner: BaseRunner[Any]) -> None:
         """Create the claim without sending a request."""
         self._runner = runner
-        self._run = runner.id
+        self._owner_id = runner.id
         # The previous attempt's backend, which keeps its locks if only the client saw the connection drop.
-        self._backend: int | None = None
-        self._pending: _PendingCommit | None = None
+        self._backend_pid: int | None = None
+        self._pending_commit: _PendingCommit | None = None
 
     def acquire(self, db: Connection, target: Target, resume: Callable[[Saved | None], Checkpoint]) -> Checkpoint:
         """Take ownership. `resume` verifies the locked row, and returns the checkpoint to continue from."""
         runner = self._runner
         create_tables(db, target.schema)
-        end_other_backends(db, self._backend if runner.has_loaded_state else None)
-        self._backend = db.info.backend_pid
+        end_other_backends(db, self._backend_pid if runner.has_loaded_state else None)
+        self._backend_pid = db.info.backend_pid
 
         with db.transaction():
             # If another process has taken the lock in the meantime, the next attempt terminates its backend too.
@@ -147,11 +147,11 @@ class Claim:
             runner.check_owner(owner or None)
 
             location = one(db, _STATE_LOCATION, _state_table(target.schema))
-            self._run = f"{runner.id}@{location}"
+            self._owner_id = f"{runner.id}@{location}"
             checkpoint = resume(saved)
             if saved is not None:
                 self._update(db, target, checkpoint, saved.run)
-            elif not insert(db, target.schema, runner.name, Saved(self._run, target.oid, checkpoint)):
+            elif not insert(db, target.schema, runner.name, Saved(self._owner_id, target.oid, checkpoint)):
                 raise runner.replaced()
 
         runner.note_id_saved()
@@ -166,7 +166,7 @@ class Claim:
         runner = self._runner
         state = _state_table(target.schema)
         saved_location = saved.run.partition("@")[2]
-        current_location = self._run.partition("@")[2]
+        current_location = self._owner_id.partition("@")[2]
         has_moved = saved_location not in ("", current_location)
         if not has_moved or not one(db, _IS_OLDER.format(state=state), target.oid, runner.name):
             statement = f"UPDATE {state} SET table_oid = {target.oid} WHERE name = '{runner.name}'"
@@ -176,28 +176,28 @@ class Claim:
 
     def _update(self, db: Connection, target: Target, checkpoint: Checkpoint, owner: str) -> None:
         statement = f"UPDATE {_state_table(target.schema)} SET ({_COLUMNS}) = ($3, $4, $5, $6, $7, $8)"
-        values = [self._runner.name, owner, *_values(Saved(self._run, target.oid, checkpoint))]
+        values = [self._runner.name, owner, *_values(Saved(self._owner_id, target.oid, checkpoint))]
         if not db.execute(f"{statement} WHERE name = $1 AND run = $2", values).rowcount:
             raise self._runner.replaced()
 
     def save(self, db: Connection, target: Target, checkpoint: Checkpoint) -> None:
         """Write the checkpoint, as the first statement of a micro-batch's transaction."""
-        self._update(db, target, checkpoint, self._run)
+        self._update(db, target, checkpoint, self._owner_id)
 
     def check(self, db: Connection, target: Target) -> None:
         """Stop if another run or a reset has replaced the checkpoint."""
         owner = one(db, f"SELECT run FROM {_state_table(target.schema)} WHERE name = $1", self._runner.name)
-        if owner != self._run:
+        if owner != self._owner_id:
             raise self._runner.replaced()
 
     def count_on_commit(self, checkpoint: Checkpoint, **counts: int) -> None:
         """Add these counts to the status once the checkpoint is known to be committed."""
-        self._pending = _PendingCommit(checkpoint.offsets, counts)
+        self._pending_commit = _PendingCommit(checkpoint.offsets, counts)
 
     def note_committed(self, checkpoint: Checkpoint) -> None:
         """Publish the checkpoint that is committed in the database."""
-        if self._pending is not None and self._pending.offsets == checkpoint.offsets:
-            self._runner.count(**self._pending.counts)
-        self._pending = None
+        if self._pending_commit is not None and self._pending_commit.offsets == checkpoint.offsets:
+            self._runner.count(**self._pending_commit.counts)
+        self._pending_commit = None
         positions = {(checkpoint.topic, partition): offset for partition, offset in checkpoint.offsets.items()}
         self._runner.note_external_commit(positions)

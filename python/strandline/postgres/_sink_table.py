@@ -160,7 +160,7 @@ class TableMicroBatchLoop:
             if lineage.has_failed_over(checkpoint.topic_id):
                 self._runner.warn_of_failover(version.table.topic)
 
-    def _retired(self, target: Target, types: dict[str, str]) -> list[str]:
+    def _retired_columns(self, target: Target, types: dict[str, str]) -> list[str]:
         """Return the columns that the sink has written, but that the source has dropped since."""
         if self._spec.columns is not None:
             return []
@@ -170,7 +170,7 @@ class TableMicroBatchLoop:
     def _check_columns(self, target: Target, types: dict[str, str]) -> None:
         existing = {column.name for column in target.columns}
         if missing := {name: source_type for name, source_type in types.items() if name not in existing}:
-            retired = self._retired(target, types)
+            retired = self._retired_columns(target, types)
             problem = f"the table lacks columns ({', '.join(missing)})"
             if len(missing) == len(retired) == 1:
                 problem += f". If this is a rename, use {ddl.rename_column(target, retired[0], *missing)}. Otherwise"
@@ -188,7 +188,10 @@ class TableMicroBatchLoop:
     def _check_type(self, target: Target, column: Column, source_type: str) -> None:
         """Compare a column with the source's type, if either has changed since the last micro-batch."""
         _, previous_staged, previous_source_type = self._layout["columns"].get(column.name, (None, None, None))
-        if column.type_name == source_type or (previous_staged, previous_source_type) == (column.staged, source_type):
+        if column.type_name == source_type or (previous_staged, previous_source_type) == (
+            column.staged_type,
+            source_type,
+        ):
             return
 
         is_lossy = ddl.is_lossy(column, source_type)
@@ -213,7 +216,7 @@ class TableMicroBatchLoop:
         layout = Layout(
             table_oid=target.oid,
             file=one(db, "SELECT pg_relation_filenode($1::oid)::bigint", target.oid),
-            columns={column.name: [column.number, column.staged, types[column.name]] for column in target.written},
+            columns={column.name: [column.number, column.staged_type, types[column.name]] for column in target.written},
             key=version.key,
             digest=self._layout["digest"],
         )
@@ -227,7 +230,7 @@ class TableMicroBatchLoop:
                 runner.claim.save(db, target, checkpoint)
                 replicas.save_layout(db, target.schema, runner.name, layout)
                 db.execute("SET CONSTRAINTS ALL DEFERRED")
-                read, written = self._write(version, target, changes, self._retired(target, types))
+                read, written = self._write(version, target, changes, self._retired_columns(target, types))
                 runner.claim.count_on_commit(checkpoint, read=read, written=written)
         except (psycopg.DataError, psycopg.IntegrityError) as error:
             problem = f"PostgreSQL rejected a row ({reason(error)})"

@@ -173,7 +173,7 @@ class TopicMicroBatchLoop:
                 milestone = _Milestone(now, ends)
 
             if runner.until is not None:
-                ends = runner.goal = runner.goal or ends
+                ends = runner.stop_offsets = runner.stop_offsets or ends
             if unread := cursor.unread(ends):
                 self._run_micro_batch(unread, milestone)
                 pace.note_micro_batch(started_at, monotonic())
@@ -248,12 +248,12 @@ class TopicMicroBatchLoop:
     def _check_fields(self, reader: Reader) -> None:
         """Fail before a micro-batch that would lose a field, or write nulls for a column that no longer exists."""
         if self._runner.spec.columns is None:
-            if lacking := self._without_dropped(reader.left_out):
+            if lacking := self._without_dropped(reader.unmapped_fields):
                 raise reader.lacks_columns(lacking)
-        elif not self._check_selected_columns() and reader.left_out:
+        elif not self._check_selected_columns() and reader.unmapped_fields:
             # In a topic that is not from a capture, the field may just be rare, so only warn.
             for field in sorted(reader.empty_fields):
-                others = ", ".join(reader.left_out[:10])
+                others = ", ".join(reader.unmapped_fields[:10])
                 message = f"found no value for the field {field!r} of columns=, but the records have {others}"
                 self._runner.log_once(f"field {field}", f"{message}. It writes null, so check the name")
 
@@ -289,7 +289,7 @@ class TopicMicroBatchLoop:
             rejected.append((partition, offset, problem))
 
         if rejected:
-            self._reject(db, target, rejected)
+            self._write_rejected(db, target, rejected)
         return rejected
 
     def _cannot_write(self, partition: int, offset: int, problem: str) -> PipelineError:
@@ -331,7 +331,7 @@ class TopicMicroBatchLoop:
                 size = first - after_invalid
                 suspect_end = after_invalid = first
 
-    def _reject(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
+    def _write_rejected(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
         runner = self._runner
         table = quoted(target.schema, "strandline_rejected")
 
@@ -341,13 +341,13 @@ class TopicMicroBatchLoop:
 
         with db.cursor().copy(f'COPY {table} (name, topic, partition, "offset", reason, value) FROM STDIN') as copy:
             for partition, problems in sorted(problems_by_partition.items()):
-                for offset, value in self._values(partition, sorted(problems)):
+                for offset, value in self._original_values(partition, sorted(problems)):
                     copy.write_row([runner.name, runner.spec.topic, partition, offset, problems[offset], value])
 
         _, _, first_problem = rejected[0]
         runner.log_once("rejected", f"wrote a rejected record to {table}: {first_problem}")
 
-    def _values(self, partition: int, offsets: list[int]) -> Iterator[tuple[int, bytes | None]]:
+    def _original_values(self, partition: int, offsets: list[int]) -> Iterator[tuple[int, bytes | None]]:
         """Yield these sorted offsets with their values, or `None` if compaction has removed a record.
 
         The values are read in batches, because they can be far larger than the micro-batch's selected columns.

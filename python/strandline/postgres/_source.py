@@ -30,14 +30,14 @@ WHERE mode = 'RowExclusiveLock' AND granted AND relation::bigint = ANY ($1::bigi
 class Slot(NamedTuple):
     """A replication slot.
 
-    `current` is the server's current LSN, and `held` is the bytes of WAL that the slot retains.
+    `current_lsn` is the server's current LSN, and `retained_wal_bytes` is the bytes of WAL that the slot retains.
     """
 
-    confirmed: int | None
+    confirmed_lsn: int | None
     is_lost: bool | None
-    is_here: bool
-    current: int
-    held: int
+    is_in_this_database: bool
+    current_lsn: int
+    retained_wal_bytes: int
 
 
 def check_server(db: Connection, spec: CaptureSpec) -> None:
@@ -97,8 +97,8 @@ def check_published(db: Connection, spec: CaptureSpec, tables: Sequence[Table]) 
         raise cannot_capture(spec, f"publication {name} does not publish all operations: run {statement}")
 
     for table in tables:
-        if table.unpublished is not None:
-            raise cannot_capture(spec, f"publication {name} {table.unpublished}")
+        if table.publication_problem is not None:
+            raise cannot_capture(spec, f"publication {name} {table.publication_problem}")
 
 
 def statements_to_publish(db: Connection, name: str, tables: Sequence[Table]) -> list[str]:
@@ -118,7 +118,7 @@ def statements_to_publish(db: Connection, name: str, tables: Sequence[Table]) ->
         statements.append(f"{alter} SET (publish_via_partition_root = true)")
 
     published: dict[int, str] = dict(db.execute(_PUBLISHED, [name]).fetchall())
-    kept = {table.oid for table in tables if table.oid in published and table.unpublished is None}
+    kept = {table.oid for table in tables if table.oid in published and table.publication_problem is None}
     statements += [f"{alter} DROP TABLE ONLY {sql}" for oid, sql in published.items() if oid not in kept]
     statements += [f"{alter} ADD TABLE {table.sql}" for table in tables if table.oid not in kept]
     return statements

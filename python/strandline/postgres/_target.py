@@ -48,11 +48,11 @@ WHERE indrelid = $1::oid AND indisunique AND indisvalid AND indimmediate AND ind
 
 
 class Column(NamedTuple):
-    """A column of the table. `staged` is its type in the temporary table."""
+    """A column of the table. `staged_type` is its type in the temporary table."""
 
     name: str
     type: int
-    staged: str
+    staged_type: str
     is_array: bool
     is_generated: bool
     is_always_identity: bool
@@ -135,7 +135,7 @@ def missing_index(db: Connection, target: Target) -> str | None:
 def create_stage(db: Connection, target: Target) -> None:
     """Create the temporary staging table, if the target needs one."""
     if target.is_staged:
-        columns = ", ".join(f"c{index} {column.staged}" for index, column in enumerate(target.written))
+        columns = ", ".join(f"c{index} {column.staged_type}" for index, column in enumerate(target.written))
         db.execute(f"DROP TABLE IF EXISTS {STAGE}")
         db.execute(f"CREATE TABLE {STAGE} ({columns}, deleted boolean, turn bigint) ON COMMIT DELETE ROWS")
 

@@ -287,7 +287,7 @@ def test_commit_with_a_lost_response_is_counted_once(case: Case, monkeypatch: py
     count = Claim.note_committed
 
     def losing(claim: Claim, _checkpoint: Checkpoint) -> None:
-        if claim._pending is not None:
+        if claim._pending_commit is not None:
             monkeypatch.setattr(Claim, "note_committed", count)
             raise psycopg.OperationalError("the connection is lost")
 
