@@ -10,7 +10,7 @@ from __future__ import annotations
 import warnings
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -32,6 +32,22 @@ if TYPE_CHECKING:
 Tables = dict[str, pa.Table]
 
 
+class _ExpiryGap(NamedTuple):
+    """The times of two consecutive rows between which their key expires. Gaps sort by their end."""
+
+    end: int
+    start: int
+
+
+class _CallState(NamedTuple):
+    """What one call uses of a `state` input."""
+
+    rows: pa.Table
+    # The call's keys, which are null if the inputs lack the key columns. With a `ttl`, the table also has each key's
+    # `first` and `last` ordering time.
+    key_spans: pa.Table
+
+
 class StateStore:
     """The current rows of a pipeline's `state` inputs."""
 
@@ -42,7 +58,7 @@ class StateStore:
 
     def pieces(self, call: Call, empty: Tables) -> list[Call]:
         """Split a call so that no key expires within a piece."""
-        gaps: list[tuple[int, int]] = []
+        gaps: list[_ExpiryGap] = []
         for name, rows in self.rows.items():
             if rows.ttl is not None and self._is_keyed(name, empty) and call.count:
                 gaps += self._expiry_gaps(name, call)
@@ -56,8 +72,8 @@ class StateStore:
         cuts.append(-NEVER if self.spec.grid is None else call.end)
         return [call.part(self.spec, start, end) for start, end in pairwise(cuts)]
 
-    def _expiry_gaps(self, name: str, call: Call) -> list[tuple[int, int]]:
-        """Return the later and the earlier time of each two consecutive rows between which their key expires."""
+    def _expiry_gaps(self, name: str, call: Call) -> list[_ExpiryGap]:
+        """Return the gaps between a call's rows in which a key of the state `name` expires."""
         seen = self._keys_and_times(name, call).sort_by([(KEY, "ascending"), (TIME, "ascending")])
         earlier = seen[:-1]
         later = seen[1:]
@@ -65,7 +81,7 @@ class StateStore:
 
         ends = later[TIME].filter(is_gap).to_pylist()
         starts = earlier[TIME].filter(is_gap).to_pylist()
-        return list(zip(ends, starts, strict=True))
+        return [_ExpiryGap(end, start) for end, start in zip(ends, starts, strict=True)]
 
     def call(self, call: Call, empty: Tables, run: Callable[[Tables], Tables]) -> Tables:
         """Call `run` with the state rows for one piece, apply its state updates, and return its topic outputs."""
@@ -73,7 +89,7 @@ class StateStore:
         results = run({name: rows for name, (rows, _) in given.items()})
         for name, (rows, spans) in given.items():
             result = results.get(name) if name == self.spec.output else results.pop(name, None)
-            self._apply(name, call, rows, spans, result)
+            self._apply_result(name, call, rows, spans, result)
         return results
 
     def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> tuple[Tables, Tables]:
@@ -81,11 +97,11 @@ class StateStore:
         given = {}
         with_hidden = {}
         for name, state in self.rows.items():
-            given[name] = self._rows_for_call(name, call, empty)[0]
+            given[name] = self._rows_for_call(name, call, empty).rows
             with_hidden[name] = given[name]
             if self._is_keyed(name, empty):
                 seen = self._keys_and_times(name, call)
-                others = state.some(limit)
+                others = state.sample(limit)
                 is_in_call = pc.is_in(others[KEY], seen[KEY].combine_chunks())
                 is_expired = state.is_expired(others, pc.max(seen[TIME]))
                 with_hidden[name] = pa.concat_tables(
@@ -105,7 +121,7 @@ class StateStore:
         """Return whether every `rows` input contains the key columns of the state `name`."""
         return all({*self.spec.states[name].key} <= {*rows.column_names} for rows in empty.values())
 
-    def _typed(self, name: str, table: pa.Table, column: str, what: str) -> Any:
+    def _cast_column(self, name: str, table: pa.Table, column: str, what: str) -> Any:
         kind = self.spec.states[name].schema.field(column).type
         if column not in table.column_names or table[column].null_count == table.num_rows:
             return pa.chunked_array([pa.nulls(table.num_rows, kind)])
@@ -132,19 +148,15 @@ class StateStore:
 
                 if has_keys:
                     keys = identities(
-                        self._typed(name, rows, column, f"input {input_name!r}") for column in key_columns
+                        self._cast_column(name, rows, column, f"input {input_name!r}") for column in key_columns
                     )
                 else:
                     keys = pa.nulls(rows.num_rows, pa.large_binary())
                 parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(state.clock))}))
         return pa.concat_tables(parts)
 
-    def _rows_for_call(self, name: str, call: Call, empty: Tables) -> tuple[pa.Table, pa.Table]:
-        """Return the state rows that a call receives, and a table of the call's keys.
-
-        The keys are null if the inputs lack the key columns. With a `ttl`, the table also has each key's `first` and
-        `last` ordering time.
-        """
+    def _rows_for_call(self, name: str, call: Call, empty: Tables) -> _CallState:
+        """Return the state rows that a call receives, and the call's keys."""
         state = self.rows[name]
         is_keyed = self._is_keyed(name, empty)
         seen = self._keys_and_times(name, call, is_keyed)
@@ -159,12 +171,12 @@ class StateStore:
                 spans = spans.append_column(side, ordered[TIME].take(indices))
             first_times = _key_times(spans, "first", rows[KEY], state.clock)
             rows = rows.filter(pc.invert(state.is_expired(rows, first_times)))
-        return rows, spans
+        return _CallState(rows, spans)
 
-    def _apply(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
+    def _apply_result(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
         state = self.rows[name]
         is_keyed = not spans[KEY].null_count
-        changes = [] if result is None or not result.num_rows else [self._changes(name, result)]
+        changes = [] if result is None or not result.num_rows else [self._result_to_changes(name, result)]
         if changes and is_keyed and call.count:
             self._warn_of_unseen(name, changes[0], spans)
 
@@ -181,7 +193,7 @@ class StateStore:
         if state.ttl is not None and spans.num_rows:
             state.advance(pc.max(spans["last"]).as_py())
 
-    def _changes(self, name: str, result: pa.Table) -> pa.Table:
+    def _result_to_changes(self, name: str, result: pa.Table) -> pa.Table:
         """Cast a result to the state's schema, and add the `KEY`, `TIME` and `TOMBSTONE` columns."""
         state = self.spec.states[name]
         what = f"the result for {name}"
@@ -195,7 +207,7 @@ class StateStore:
                 f"{what} is missing the state column {missing[0]!r}: its columns are {result.column_names}"
             )
 
-        columns = {column: self._typed(name, result, column, what) for column in state.schema.names}
+        columns = {column: self._cast_column(name, result, column, what) for column in state.schema.names}
         internal = {
             KEY: identities(map(columns.get, state.key)),
             TIME: pa.nulls(count, pa.int64()),

@@ -133,13 +133,21 @@ class Change(NamedTuple):
     origin: Origin
 
 
+class _Event(NamedTuple):
+    key: bytes
+    before: bytes
+    after: bytes
+    operation: str
+    origin_text: str
+
+
 class Events:
     """Builds change events relative to the rows that are already in the topic."""
 
     def __init__(self, table: Table) -> None:
         """Start with no events."""
         self._table = table
-        self._events: list[tuple[bytes, bytes, bytes, str, str]] = []
+        self._events: list[_Event] = []
 
     def add(self, before: bytes | None, change: Change) -> None:
         """Add the events for a change.
@@ -149,13 +157,13 @@ class Events:
         cause, key, after, (_, origin_text) = change
         if after is None:
             if before is not None and before != NO_ROW:
-                self._events.append((key, before, NO_ROW, "d", origin_text))
+                self._events.append(_Event(key, before, NO_ROW, "d", origin_text))
             if before is not None:
-                self._events.append((key, NO_ROW, NO_ROW, _TOMBSTONE, origin_text))
+                self._events.append(_Event(key, NO_ROW, NO_ROW, _TOMBSTONE, origin_text))
         elif before is None or before == NO_ROW:
-            self._events.append((key, NO_ROW, after, "c" if cause == "c" else "r", origin_text))
+            self._events.append(_Event(key, NO_ROW, after, "c" if cause == "c" else "r", origin_text))
         elif cause == "u" or not is_same_row(before, after):
-            self._events.append((key, before, after, "u", origin_text))
+            self._events.append(_Event(key, before, after, "u", origin_text))
 
     def take(self) -> pa.Table | None:
         """Return the events as a table of keys and values, or `None` if there are none."""
@@ -202,21 +210,36 @@ def snapshot_events(table: Table, rows: pa.Table, event_origin: Origin) -> pa.Ta
     return pa.table({"key": rows["key"], "value": values})
 
 
+class _CapturedColumn(NamedTuple):
+    # The column's position in the Relation message.
+    position: int
+    type_oid: int
+
+
+class _EncodedChanges(NamedTuple):
+    """Parallel arrays with one element per event. The keys and rows are JSON."""
+
+    operations: pa.Array
+    keys: pa.Array
+    before: pa.Array
+    after: pa.Array
+    origins: list[Origin]
+
+
 class Changes:
     """Buffers the changes to a table that share the column layout of one Relation message."""
 
     def __init__(self, table: Table, columns: Mapping[str, list[int]]) -> None:
         """Create an empty buffer. `columns` holds the type OID and modifier of each column in the Relation."""
         self.table = table
-        self._width = len(columns)
-        # The position and type OID of each captured column.
-        self._captured: dict[str, tuple[int, int]] = {}
+        self._column_count = len(columns)
+        self._captured_columns: dict[str, _CapturedColumn] = {}
         for index, (name, (type_oid, _)) in enumerate(columns.items()):
-            if not table.chosen or name in table.chosen:
-                self._captured[name] = (index, type_oid)
+            if not table.selected_columns or name in table.selected_columns:
+                self._captured_columns[name] = _CapturedColumn(index, type_oid)
 
-        self._key = [self._captured[name][0] for name in table.key]
-        self._nothing: Row = [None] * self._width
+        self._key_positions = [self._captured_columns[name].position for name in table.key]
+        self._null_row: Row = [None] * self._column_count
         self._operations: list[str] = []
         self._origins: list[Origin] = []
         # A flat list of values: each event's old row followed by its new row.
@@ -224,17 +247,21 @@ class Changes:
 
     def add(self, old: Row | None, new: Row | None, event_origin: Origin) -> None:
         """Add an insert, update or delete. An update that changes the key becomes a delete and an insert."""
-        if old and new and [old[index] for index in self._key] == [new[index] for index in self._key]:
-            self._add("u", old, new, event_origin)
+        if (
+            old
+            and new
+            and [old[index] for index in self._key_positions] == [new[index] for index in self._key_positions]
+        ):
+            self._add_event("u", old, new, event_origin)
             return
 
         if old:
-            self._add("d", old, self._nothing, event_origin)
-            self._add(_TOMBSTONE, old, self._nothing, event_origin)
+            self._add_event("d", old, self._null_row, event_origin)
+            self._add_event(_TOMBSTONE, old, self._null_row, event_origin)
         if new:
-            self._add("c", self._nothing, new, event_origin)
+            self._add_event("c", self._null_row, new, event_origin)
 
-    def _add(self, operation: str, old: Row, new: Row, event_origin: Origin) -> None:
+    def _add_event(self, operation: str, old: Row, new: Row, event_origin: Origin) -> None:
         self._operations.append(operation)
         self._origins.append(event_origin)
         self._values += old
@@ -242,19 +269,19 @@ class Changes:
 
     def _json_columns(self, row_start: int) -> dict[str, pa.Array]:
         """Encode the captured columns of the rows that start at `row_start` within each event's values."""
-        event_width = 2 * self._width
+        event_width = 2 * self._column_count
         columns = {}
-        for name, (index, type_oid) in self._captured.items():
+        for name, (index, type_oid) in self._captured_columns.items():
             texts = pa.array(self._values[row_start + index :: event_width], pa.string())
             columns[name] = _json(texts, type_oid)
         return columns
 
-    def _take(self) -> tuple[pa.Array, pa.Array, pa.Array, pa.Array, list[Origin]]:
-        """Drain the buffer, and return its operations, keys, old rows, new rows and origins."""
+    def _take_encoded(self) -> _EncodedChanges:
+        """Drain the buffer, and encode its keys and rows as JSON."""
         operations = pa.array(self._operations, pa.string())
         origins = self._origins
         old = self._json_columns(0)
-        new = self._json_columns(self._width)
+        new = self._json_columns(self._column_count)
 
         self._operations = []
         self._origins = []
@@ -264,14 +291,14 @@ class Changes:
         keys = _object({name: pc.if_else(is_insert, new[name], old[name]) for name in self.table.key})
         before = pc.if_else(is_insert, "null", _object(old))
         after = pc.if_else(pc.equal(operations, "d"), "null", _object(new))
-        return operations, keys, before, after, origins
+        return _EncodedChanges(operations, keys, before, after, origins)
 
     def take_events(self) -> pa.Table | None:
         """Drain the buffer into event keys and values, assuming that the topic contains the old rows."""
         if not self._operations:
             return None
 
-        operations, keys, before, after, origins = self._take()
+        operations, keys, before, after, origins = self._take_encoded()
         origin_texts = pa.array([event_origin.text for event_origin in origins], pa.string())
         return pa.table({"key": keys, "value": _values(self.table, before, after, operations, origin_texts)})
 
@@ -280,7 +307,7 @@ class Changes:
         if not self._operations:
             return []
 
-        operations, keys, _, after, origins = self._take()
+        operations, keys, _, after, origins = self._take_encoded()
         key_bytes = keys.cast(pa.binary()).to_pylist()
         rows = after.cast(pa.binary()).to_pylist()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -16,6 +16,7 @@ from strandline._sql.capture_state import BYTEA, TIMESTAMP, TIMESTAMPTZ
 from strandline.errors import PipelineError
 from strandline.postgres._database import quoted
 from strandline.scan import _formats as formats
+from strandline.scan._limited_read import LimitedRead
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,6 +36,20 @@ _NO_TEXT = null(pa.string())
 UNDECODABLE = "it cannot be decoded"
 NULL_KEY = "it has no value for the key column"
 UNREADABLE_TOMBSTONE = "it is a tombstone whose key has no value for the key column"
+
+
+class MicroBatch(NamedTuple):
+    """The result of reading one micro-batch."""
+
+    rows: pa.Table
+    record_count: int
+    next_offsets: dict[int, int]
+
+
+class _ScanResult(NamedTuple):
+    batches: list[pa.RecordBatch]
+    undeclared_fields: list[str]
+    next_offsets: dict[int, int]
 
 
 def _text(value: object) -> str | None:
@@ -95,19 +110,21 @@ class Reader:
             name: source if source in RECORD_COLUMNS else f"value.{source.removeprefix('value.')}"
             for name, source in given.items()
         }
-        self.is_change = spec.value_format == "debezium"
+        self.has_change_events = spec.value_format == "debezium"
         # Set by `read`: the fields without a target column, and the fields in `columns` that are null in every row.
-        self.left_out: list[str] = []
+        self.unmapped_fields: list[str] = []
         self.empty_fields: set[str] = set()
 
-    def read(self, ranges: Ranges) -> tuple[pa.Table, int, dict[int, int]]:
-        """Return the rows in `ranges` up to the size limit, the number of records read, and the next offsets."""
-        batches, left_out, ends = self._scan_fields(ranges)
-        self.left_out = [name.removeprefix("after.") if self.is_change else name for name in left_out]
-        if not batches:
-            return pa.table({}), 0, ends
+    def read(self, ranges: Ranges) -> MicroBatch:
+        """Read the records in `ranges`, up to the size limit."""
+        result = self._scan_fields(ranges)
+        self.unmapped_fields = [
+            name.removeprefix("after.") if self.has_change_events else name for name in result.undeclared_fields
+        ]
+        if not result.batches:
+            return MicroBatch(pa.table({}), 0, result.next_offsets)
 
-        rows = pa.Table.from_batches(batches)
+        rows = pa.Table.from_batches(result.batches)
         count = rows.num_rows
         chosen = chosen_fields(self.spec)
         for index, column in enumerate(self.target.written):
@@ -118,32 +135,33 @@ class Reader:
         if not self.spec.key:
             rows = rows.filter(pc.invert(rows["deleted"]))
         turns = pc.cumulative_sum(pa.repeat(integer(1), rows.num_rows))
-        return rows.append_column("turn", turns), count, ends
+        return MicroBatch(rows.append_column("turn", turns), count, result.next_offsets)
 
-    def _scan_fields(self, ranges: Ranges) -> tuple[list[pa.RecordBatch], list[str], dict[int, int]]:
-        """Call `_batches` with the fields that the target needs, and again if one shadows a metadata column."""
+    def _scan_fields(self, ranges: Ranges) -> _ScanResult:
+        """Call `_read_batches` with the fields that the target needs, and again if one shadows a metadata column."""
         fields = [source.removeprefix("value.") for source in self.sources.values() if source not in RECORD_COLUMNS]
         if self.spec.columns is None:
             fields += [column.name for column in self.target.columns if column.is_generated]
 
-        change_columns = _CHANGE_COLUMNS if self.is_change else ()
+        change_columns = _CHANGE_COLUMNS if self.has_change_events else ()
         metadata_columns = {*change_columns, *(f"debezium.{name}" for name in change_columns)}
         declared = [name for name in dict.fromkeys(fields) if name not in metadata_columns]
         wanted_metadata = [name for name in change_columns if name in fields]
 
         while True:
-            batches, left_out, ends = self._batches(ranges, declared)
+            result = self._read_batches(ranges, declared)
+            undeclared = result.undeclared_fields
             # If the changed row has its own `op` field, a column with that name receives the field.
-            shadowed = [name for name in wanted_metadata if name in left_out or f"after.{name}" in left_out]
+            shadowed = [name for name in wanted_metadata if name in undeclared or f"after.{name}" in undeclared]
             if set(shadowed) <= set(declared):
-                return batches, left_out, ends
+                return result
             declared += shadowed
 
-    def _batches(self, ranges: Ranges, declared: list[str]) -> tuple[list[pa.RecordBatch], list[str], dict[int, int]]:
-        """Return the converted batches, the undeclared fields, and the next offsets."""
+    def _read_batches(self, ranges: Ranges, declared: list[str]) -> _ScanResult:
+        """Scan the `declared` fields as strings, and convert each batch to the target's columns."""
         sources = dict(self.sources)
         operation = None
-        if self.is_change:
+        if self.has_change_events:
             metadata_sources = {
                 name: f"value.debezium.{name}" if name in declared else f"value.{name}" for name in _CHANGE_COLUMNS
             }
@@ -172,23 +190,16 @@ class Reader:
             batch_rows=_SCANNED_ROWS,
         )
 
-        reader = scan._native.continued().batches(False)
-        reader.keep_quiet()
-        batches = []
-        size = 0
-        ends = {partition: end for partition, (_, end) in ranges.items()}
-        for batch in map(pa.record_batch, reader):
-            if batch.num_rows:
-                batches.append(self._converted(batch, sources, operation))
-            size += batch.nbytes
-            if size > MICRO_BATCH_BYTES:
-                last_partition = batch["partition"][-1].as_py()
-                ends = {partition: end for partition, end in ends.items() if partition < last_partition}
-                ends[last_partition] = batch["offset"][-1].as_py() + 1
-                break
-        return batches, reader.left_out, ends
+        read = LimitedRead(scan._native.continued(), MICRO_BATCH_BYTES)
+        read.reader.keep_quiet()
+        batches = [self._to_target_columns(batch, sources, operation) for batch in read if batch.num_rows]
 
-    def _converted(self, batch: pa.RecordBatch, sources: dict[str, str], operation: str | None) -> pa.RecordBatch:
+        next_offsets = read.next_offsets({partition: end for partition, (_, end) in ranges.items()})
+        return _ScanResult(batches, read.reader.left_out, next_offsets)
+
+    def _to_target_columns(
+        self, batch: pa.RecordBatch, sources: dict[str, str], operation: str | None
+    ) -> pa.RecordBatch:
         reasons = pc.struct_field(batch["error"], "reason").cast(pa.string())
         reasons = pc.binary_join_element_wise(text(UNDECODABLE), reasons, text(": "))
         texts = {name: _texts(batch[source]) for name, source in sources.items()}
@@ -202,7 +213,7 @@ class Reader:
                 deleted = pc.or_(deleted, is_delete_event)
 
         if self.spec.key and pc.any(deleted).as_py():
-            keys = [self._key_of(key) for key in batch["key"].filter(is_tombstone).to_pylist()]
+            keys = [self._tombstone_key_columns(key) for key in batch["key"].filter(is_tombstone).to_pylist()]
             for name, column in texts.items():
                 if name not in self.spec.key:
                     texts[name] = pc.if_else(deleted, _NO_TEXT, column)
@@ -231,7 +242,7 @@ class Reader:
         metadata = {"deleted": deleted, "partition": batch["partition"], "offset": batch["offset"], "reason": reasons}
         return pa.record_batch(columns | metadata)
 
-    def _key_of(self, key: Any) -> dict[str, str | None]:
+    def _tombstone_key_columns(self, key: Any) -> dict[str, str | None]:
         """Return a tombstone's key columns: the fields of its key, or else the whole key for a single key column."""
         fields = key
         if self.spec.key_format == "text" and isinstance(key, bytes):
@@ -263,7 +274,7 @@ class Reader:
         table = quoted(self.target.schema, self.target.name)
         actions = ", ".join(f"ADD COLUMN {quoted(name)} <type>" for name in fields[:10])
         advice = f"run ALTER TABLE {table} {actions}, or choose fields with columns="
-        if not self.is_change and {"before", "after"} <= {*fields}:
+        if not self.has_change_events and {"before", "after"} <= {*fields}:
             advice = 'the events of a capture need value_format="debezium". Otherwise ' + advice
 
         problem = f"records of {spec.topic} have fields that table {spec.table} lacks ({', '.join(fields[:10])})"
