@@ -175,6 +175,7 @@ nav:
           - Capture: reference/python/capture.md
           - Sink: reference/python/sink.md
           - Message: reference/python/message.md
+          - ProtobufSchema: reference/python/protobuf-schema.md
           - Metrics: reference/python/metrics.md
           - Mirror: reference/python/mirror.md
           - MirrorStatus: reference/python/mirror-status.md

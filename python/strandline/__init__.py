@@ -83,6 +83,7 @@ if TYPE_CHECKING:
     from strandline._directory.sharing import open_cluster
     from strandline._jobs.run import Run
     from strandline._jobs.status import JobStatus
+    from strandline._schemas.protobuf_source import ProtobufSchema
     from strandline.export import Export, day, hour
     from strandline.mapping import AsyncTopicMapping, TopicMapping
     from strandline.mirror import Mirror, MirrorStatus
@@ -95,6 +96,7 @@ else:
         "_directory.sharing": ("open_cluster",),
         "_jobs.run": ("Run",),
         "_jobs.status": ("JobStatus",),
+        "_schemas.protobuf_source": ("ProtobufSchema",),
         "export": ("Export", "day", "hour"),
         "mapping": ("AsyncTopicMapping", "TopicMapping"),
         "mirror": ("Mirror", "MirrorStatus"),
@@ -162,6 +164,7 @@ __all__ = [
     "PipelineStatus",
     "ProcessResult",
     "Producer",
+    "ProtobufSchema",
     "Queue",
     "QueueMessage",
     "RecordMetadata",

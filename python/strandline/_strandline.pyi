@@ -3841,7 +3841,7 @@ class Message:
         ----------
         part : {"value", "key"}, default "value"
             Part of the message to decode.
-        schema : generated Protobuf class, str or dict, optional
+        schema : generated Protobuf class, ProtobufSchema, str or dict, optional
             The Protobuf or Avro definition of data that has no schema ID. By default, the data's schema ID is
             looked up in the schema registry.
         format : {"plain-avro", "plain-protobuf"}, optional
@@ -3871,6 +3871,53 @@ class Message:
         ...     (message,) = cluster.consumer("flights", start="earliest", stop_at_end=True)
         ...     print(message.decode())
         {'carrier': 'UA', 'delay': 11}
+        """
+    def record_name(
+        self,
+        part: Literal["value", "key"] = "value",
+        *,
+        schema: ReadSchema | None = None,
+        format: Literal["plain-avro", "plain-protobuf"] | None = None,
+    ) -> str | None:
+        """Return the full name of the value's or key's record type, such as `"shop.OrderPlaced"`.
+
+        Use it to choose a handler in a topic with several event types. The name is that of the Avro record
+        or Protobuf message, or the `title` of the JSON Schema. If the schema is a union of event types, it
+        is the name of the message's branch.
+
+        Parameters
+        ----------
+        part : {"value", "key"}, default "value"
+            Part of the message to name.
+        schema : generated Protobuf class, ProtobufSchema, str or dict, optional
+            The Protobuf or Avro definition of data that has no schema ID. By default, the data's schema ID is
+            looked up in the schema registry.
+        format : {"plain-avro", "plain-protobuf"}, optional
+            The format of the data. Required only if `schema` is a model or an Arrow schema.
+
+        Returns
+        -------
+        str or None
+            The name, or `None` if that part is null or its type has no name, like an Avro string.
+
+        Raises
+        ------
+        ValueError
+            If the data has no schema ID, or does not identify one type of its schema.
+        SchemaRegistryError
+            If the schema is not in the registry.
+        InvalidRequestError
+            If `schema` is omitted and the client has no schema registry configured.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> placed = 'syntax = "proto3"; package shop; message OrderPlaced { int64 id = 1; }'
+        >>> with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+        ...     _ = producer.send("orders", {"id": 7}, schema=placed).result()
+        ...     (message,) = cluster.consumer("orders", start="earliest", stop_at_end=True)
+        ...     print(message.record_name())
+        shop.OrderPlaced
         """
     @property
     def headers(self) -> list[tuple[str, bytes | None]]:

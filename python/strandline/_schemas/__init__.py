@@ -2,7 +2,7 @@
 
 `models` lists a model's fields, and `kinds` converts model or Arrow types to a common representation. `texts` renders
 that representation as Avro, Protobuf or JSON Schema, and `columns` converts it to Arrow types for a scan.
-`plain` interprets the schema of records that have no schema ID.
+`plain` interprets the schema of records that have no schema ID, and `protobuf_source` selects a message in a file.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from strandline._base.optional import needs
 from strandline._schemas import columns, dtypes, kinds, texts
+from strandline._schemas.protobuf_source import ProtobufSchema
 
 if TYPE_CHECKING:
     import pyarrow
@@ -91,6 +92,8 @@ def for_scan(schema: object) -> object:
 
 def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Declaration:
     """Render a schema in the given format. With no format, a model or Arrow schema is declared as plain JSON."""
+    if isinstance(schema, ProtobufSchema):
+        return str(schema), form, schema.message, [], None, None
     if isinstance(schema, str):
         return schema, form, None, [], None, None
     if is_parsed_text(schema):

@@ -12,8 +12,10 @@ use strandline_codecs::declared::{Declaration, DeclaredSchema, FieldWarnings, Ty
 use strandline_codecs::plain;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
+use strandline_python_scan::plain::CHOOSE_MESSAGE;
 use strandline_python_source::{self as source, ClusterSource};
 use strandline_registry::SchemaType;
+use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
 use crate::producer_state::ProducerState;
 use crate::{objects, send_table};
@@ -42,6 +44,13 @@ impl<'a, 'py> Encoding<'a, 'py> {
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.schema.is_none() && matches!(self.format, None | Some("json"))
+    }
+
+    /// Returns whether `header_name` is a schema ID header for this part that the new encoding makes stale. Readers
+    /// would prefer such a header, copied from a source record, to the ID in the payload.
+    pub(crate) fn supersedes_header(&self, header_name: &[u8]) -> bool {
+        let id_header = if self.is_key { KEY_HEADER } else { VALUE_HEADER };
+        header_name == id_header && !self.is_plain() && self.format != Some("json")
     }
 
     /// Returns the schema type that the format implies, or `None` if it implies none.
@@ -165,6 +174,9 @@ impl Schemas {
             && let format @ Some(_) = self.format(schema.py(), cluster, topic, encoding.is_key)?
         {
             declared = Encoding { format, ..encoding }.compile(schema, topic)?;
+        }
+        if let Some(warning) = declared.ambiguity_warning(CHOOSE_MESSAGE) {
+            source::warn(schema.py(), &[warning])?;
         }
         self.keep(topic, encoding, &declared);
         Ok(Some(declared))

@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 use strandline_client::consumer::FetchedBatch;
 use strandline_codecs::alone::{json_type, single};
-use strandline_codecs::plain::PLAIN_ADVICE;
+use strandline_codecs::plain::{PLAIN_ADVICE, PlainSchema};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::offsets::CommittedOffset;
 use strandline_python_names as names;
@@ -22,8 +22,9 @@ use strandline_python_runtime::convert::header_pairs;
 use strandline_python_runtime::{convert, errors, objects};
 use strandline_python_source as source;
 use strandline_record::{Header, OwnedHeaders, RecordView};
+use strandline_registry::ParsedSchema;
 use strandline_registry::client::RegistryClient;
-use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
+use strandline_registry::framing::{self, FramedPayload, KEY_HEADER, VALUE_HEADER};
 
 use crate::plain_schemas;
 
@@ -163,6 +164,57 @@ impl Message {
     fn value_bytes(&self, py: Python<'_>) -> Option<&[u8]> {
         self.value.as_ref().map(|value| value.as_bytes(py))
     }
+
+    /// Returns the key or the value with its schema, which is the `schema` argument or comes from the registry.
+    fn encoded_part<'py>(
+        &self,
+        py: Python<'py>,
+        part: &str,
+        schema: Option<&Bound<'py, PyAny>>,
+        format: Option<&Bound<'py, PyString>>,
+    ) -> PyResult<EncodedPart<'_>> {
+        let (data, header_name) = match part {
+            "value" => (self.value_bytes(py), VALUE_HEADER),
+            "key" => (self.key_bytes(py), KEY_HEADER),
+            other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
+        };
+
+        if let Some(schema) = schema {
+            let schema = plain_schemas::parsed(schema, format)?;
+            return Ok(data.map_or(EncodedPart::Null, |data| EncodedPart::Plain(schema, data)));
+        }
+        if format.is_some() {
+            return Err(PyValueError::new_err(
+                "format works only with schema, for plain Avro and Protobuf: omit it to use the schema registry, and \
+                 use a scan for other formats",
+            ));
+        }
+
+        let unpickled = || source::registries::find(self.origin.registry_location.get()?);
+        let registry = self.origin.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
+        let Some(data) = data else { return Ok(EncodedPart::Null) };
+        let (key, framed) = framing::split(data, framing::id_header(self.headers.iter(), header_name))
+            .map_err(|reason| self.decode_error(part, &format!("{reason}. {PLAIN_ADVICE}")))?;
+
+        let subject = format!("{}-{part}", self.origin.partition.topic);
+        let lookup = async move { registry.schema_of(&key, &subject).await };
+        let schema = runtime::wait(py, lookup)?.map_err(errors::registry)?;
+        Ok(EncodedPart::Registered(schema.parsed, framed))
+    }
+
+    fn decode_error(&self, part: &str, reason: &str) -> PyErr {
+        let (topic, partition, offset) = self.parts();
+        PyValueError::new_err(format!(
+            "the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}"
+        ))
+    }
+}
+
+/// A message's key or value, with the schema that it was written with.
+enum EncodedPart<'a> {
+    Null,
+    Plain(Arc<PlainSchema>, &'a [u8]),
+    Registered(Arc<ParsedSchema>, FramedPayload<'a>),
 }
 
 #[pymethods]
@@ -326,7 +378,7 @@ impl Message {
     /// ----------
     /// part : {"value", "key"}, default "value"
     ///     Part of the message to decode.
-    /// schema : generated Protobuf class, str or dict, optional
+    /// schema : generated Protobuf class, ProtobufSchema, str or dict, optional
     ///     The Protobuf or Avro definition of data that has no schema ID. By default, the data's schema ID is
     ///     looked up in the schema registry.
     /// format : {"plain-avro", "plain-protobuf"}, optional
@@ -364,42 +416,19 @@ impl Message {
         schema: Option<&Bound<'py, PyAny>>,
         format: Option<&Bound<'py, PyString>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let (data, name) = match part {
-            "value" => (self.value_bytes(py), VALUE_HEADER),
-            "key" => (self.key_bytes(py), KEY_HEADER),
-            other => return Err(PyValueError::new_err(format!("part is {other:?}: it must be 'value' or 'key'"))),
-        };
-        let (topic, partition, offset) = self.parts();
-        let decode_error = |reason: &str| {
-            let message = format!("the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}");
-            PyValueError::new_err(message)
+        let decode_error = |reason: &str| self.decode_error(part, reason);
+        let (schema, framed) = match self.encoded_part(py, part, schema, format)? {
+            EncodedPart::Null => return Ok(py.None().into_bound(py)),
+            EncodedPart::Plain(schema, data) => {
+                let row = schema.decode(data, part == "key").map_err(|error| decode_error(&error.to_string()))?;
+                return row.map_or_else(|| Ok(py.None().into_bound(py)), |row| objects::object(py, &row, 0));
+            }
+            EncodedPart::Registered(schema, framed) => (schema, framed),
         };
 
-        if let Some(schema) = schema {
-            let schema = plain_schemas::parsed(schema, format)?;
-            let row = data.map(|data| schema.decode(data, part == "key")).transpose();
-            let row = row.map_err(|error| decode_error(&error.to_string()))?.flatten();
-            return row.map_or_else(|| Ok(py.None().into_bound(py)), |row| objects::object(py, &row, 0));
-        }
-        if format.is_some() {
-            return Err(PyValueError::new_err(
-                "format works only with schema, for plain Avro and Protobuf: omit it to use the schema registry, and \
-                 use a scan for other formats",
-            ));
-        }
-
-        let unpickled = || source::registries::find(self.origin.registry_location.get()?);
-        let registry = self.origin.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
-        let Some(value) = data else { return Ok(py.None().into_bound(py)) };
-        let header = self.headers.iter().find(|header| header.key == name);
-        let (key, framed) = framing::split(value, header.and_then(|header| header.value))
-            .map_err(|reason| decode_error(&format!("{reason}. {PLAIN_ADVICE}")))?;
-        let subject = format!("{topic}-{part}");
-        let schema =
-            runtime::wait(py, async move { registry.schema_of(&key, &subject).await })?.map_err(errors::registry)?;
-        match single(&schema.parsed, framed).map_err(|error| decode_error(&error.0))? {
+        match single(&schema, framed).map_err(|error| decode_error(&error.0))? {
             Some(row) => objects::object(py, &row, 0),
-            None => objects::json(py, framed.data, &json_type(&schema.parsed)).map_err(|error| {
+            None => objects::json(py, framed.data, &json_type(&schema)).map_err(|error| {
                 if error.is_instance_of::<PyArithmeticError>(py) {
                     decode_error("the exponent of a number is too large for a Decimal: a scan returns it as text")
                 } else {
@@ -407,6 +436,64 @@ impl Message {
                 }
             }),
         }
+    }
+
+    /// Return the full name of the value's or key's record type, such as `"shop.OrderPlaced"`.
+    ///
+    /// Use it to choose a handler in a topic with several event types. The name is that of the Avro record
+    /// or Protobuf message, or the `title` of the JSON Schema. If the schema is a union of event types, it
+    /// is the name of the message's branch.
+    ///
+    /// Parameters
+    /// ----------
+    /// part : {"value", "key"}, default "value"
+    ///     Part of the message to name.
+    /// schema : generated Protobuf class, ProtobufSchema, str or dict, optional
+    ///     The Protobuf or Avro definition of data that has no schema ID. By default, the data's schema ID is
+    ///     looked up in the schema registry.
+    /// format : {"plain-avro", "plain-protobuf"}, optional
+    ///     The format of the data. Required only if `schema` is a model or an Arrow schema.
+    ///
+    /// Returns
+    /// -------
+    /// str or None
+    ///     The name, or `None` if that part is null or its type has no name, like an Avro string.
+    ///
+    /// Raises
+    /// ------
+    /// ValueError
+    ///     If the data has no schema ID, or does not identify one type of its schema.
+    /// SchemaRegistryError
+    ///     If the schema is not in the registry.
+    /// InvalidRequestError
+    ///     If `schema` is omitted and the client has no schema registry configured.
+    ///
+    /// Examples
+    /// --------
+    /// >>> import strandline as sl
+    /// >>> placed = 'syntax = "proto3"; package shop; message OrderPlaced { int64 id = 1; }'
+    /// >>> with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+    /// ...     _ = producer.send("orders", {"id": 7}, schema=placed).result()
+    /// ...     (message,) = cluster.consumer("orders", start="earliest", stop_at_end=True)
+    /// ...     print(message.record_name())
+    /// shop.OrderPlaced
+    #[pyo3(signature = (part="value", *, schema=None, format=None))]
+    fn record_name<'py>(
+        &self,
+        py: Python<'py>,
+        part: &str,
+        schema: Option<&Bound<'py, PyAny>>,
+        format: Option<&Bound<'py, PyString>>,
+    ) -> PyResult<Option<String>> {
+        let name = match self.encoded_part(py, part, schema, format)? {
+            EncodedPart::Null => Ok(None),
+            EncodedPart::Plain(schema, data) => schema.record_name(data),
+            EncodedPart::Registered(schema, framed) if matches!(*schema, ParsedSchema::Protobuf(_)) => {
+                framed.message().and_then(|(indexes, data)| schema.record_name(indexes, data))
+            }
+            EncodedPart::Registered(schema, framed) => schema.record_name(&[], framed.data),
+        };
+        name.map_err(|reason| self.decode_error(part, reason))
     }
 
     /// The headers as an ordered list of `(name, value)` pairs. Names can repeat, and values can be `None`.

@@ -413,8 +413,11 @@ faces! {
         ) -> PyResult<Delivery> {
             let inner = self.0.inner()?;
             let topic = &*kinds::borrowed_topic("topic", topic)?;
-            let value = self.0.schemas.payload(inner, topic, value, Encoding::value(value_format, schema))?;
-            let key = self.0.schemas.payload(inner, topic, key, Encoding::key(key_format, key_schema))?;
+            let value_encoding = Encoding::value(value_format, schema);
+            let key_encoding = Encoding::key(key_format, key_schema);
+            let value = self.0.schemas.payload(inner, topic, value, value_encoding)?;
+            let key = self.0.schemas.payload(inner, topic, key, key_encoding)?;
+            let headers = headers.map(|object| HeadersArgument { object, encodings: [key_encoding, value_encoding] });
 
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 let sent = match inner.sender().try_send(record) {
@@ -590,8 +593,12 @@ faces! {
             let event_loop = running_loop(py)?.unbind();
             let topic = &*kinds::borrowed_topic("topic", topic)?;
 
-            let value = self.0.encode_or_defer(inner, topic, value, Encoding::value(value_format, schema))?;
-            let key = self.0.encode_or_defer(inner, topic, key, Encoding::key(key_format, key_schema))?;
+            let value_encoding = Encoding::value(value_format, schema);
+            let key_encoding = Encoding::key(key_format, key_schema);
+            let value = self.0.encode_or_defer(inner, topic, value, value_encoding)?;
+            let key = self.0.encode_or_defer(inner, topic, key, key_encoding)?;
+            let headers = headers.map(|object| HeadersArgument { object, encodings: [key_encoding, value_encoding] });
+
             let (RecordPart::Encoded(value), RecordPart::Encoded(key)) = (&value, &key) else {
                 return with_record(topic, None, None, partition, timestamp, headers, |record| {
                     self.0.send_deferred(py, event_loop, record, key, value)
@@ -657,6 +664,12 @@ faces! {
     }
 }
 
+/// The `headers` argument of a send call, and the encodings of the record's key and value.
+struct HeadersArgument<'a, 'py> {
+    object: &'a Bound<'py, PyAny>,
+    encodings: [Encoding<'a, 'py>; 2],
+}
+
 /// Builds a `ProducerRecord` from the Python arguments and passes it to `send`.
 #[inline]
 fn with_record<T>(
@@ -665,13 +678,14 @@ fn with_record<T>(
     key: Option<&[u8]>,
     partition: Option<i32>,
     timestamp: Option<&Bound<'_, PyAny>>,
-    headers: Option<&Bound<'_, PyAny>>,
+    headers: Option<HeadersArgument<'_, '_>>,
     send: impl FnOnce(&ProducerRecord<'_>) -> PyResult<T>,
 ) -> PyResult<T> {
     let timestamp = timestamp.map(convert::timestamp).transpose()?;
     let record = ProducerRecord { topic, partition, timestamp, key, value, headers: &[] };
     let Some(headers) = headers else { return send(&record) };
-    let pairs = header_pairs(headers)?;
+    let mut pairs = header_pairs(headers.object)?;
+    pairs.retain(|(name, _)| !headers.encodings.iter().any(|encoding| encoding.supersedes_header(name.as_bytes())));
     let headers: Vec<_> =
         pairs.iter().map(|(key, value)| Header { key: key.as_bytes(), value: value.as_deref() }).collect();
     send(&ProducerRecord { headers: &headers, ..record })

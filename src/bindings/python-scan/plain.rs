@@ -7,6 +7,9 @@ use strandline_codecs::declared::Declaration;
 use strandline_codecs::plain::{self, PlainSchema};
 use strandline_python_names as names;
 
+/// How Python code selects a message in `.proto` source.
+pub const CHOOSE_MESSAGE: &str = "sl.ProtobufSchema(source, message=...)";
+
 /// A [`Declaration`] as Python values. Mirrors `Declaration` in `python/strandline/_schemas/__init__.py`.
 pub(crate) type DeclarationTuple =
     (String, Option<String>, Option<String>, Vec<(String, String)>, Option<String>, Option<String>);
@@ -49,6 +52,11 @@ impl<'py> SchemaArgument<'py> {
 
         let (declaration, columns): (Option<DeclarationTuple>, _) =
             names::plain::for_reader.call(py, (format, schema, is_key))?.extract()?;
-        Ok(SchemaArgument { plain: declaration.map(from_tuple).transpose()?, columns })
+        let plain = declaration.map(from_tuple).transpose()?;
+
+        if let Some(warning) = plain.as_ref().and_then(|plain| plain.ambiguity_warning(CHOOSE_MESSAGE)) {
+            strandline_python_source::warn(py, &[warning])?;
+        }
+        Ok(SchemaArgument { plain, columns })
     }
 }

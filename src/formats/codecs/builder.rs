@@ -139,7 +139,7 @@ impl SchemaBuilder {
         let name = self.schemas.form().header();
         let header = match headers.len() {
             0 => None,
-            _ => headers.into_iter().find(|header| header.key == name).and_then(|header| header.value),
+            _ => framing::id_header(headers, name),
         };
         self.push_with(value, header);
     }

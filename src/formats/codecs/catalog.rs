@@ -70,7 +70,7 @@ pub struct ValueSchemas {
     form: ColumnForm,
     /// The topic's subject, which determines the registry context in which schema IDs are resolved.
     subject: OnceLock<String>,
-    /// Cached errors for IDs whose schema is missing from the registry or is unusable.
+    /// The errors of the current read, for IDs whose schema is missing from the registry or is unusable.
     missing: Mutex<HashMap<SchemaKey, RegistryError>>,
     /// The number of schemas downloaded since the last [`ValueSchemas::take_download_count`].
     downloads: AtomicUsize,
@@ -160,6 +160,12 @@ impl ValueSchemas {
         self.subject.get_or_init(|| self.form.subject(topic));
     }
 
+    /// Makes the next lookup of each failed ID query the registry again. Called before each scan and each micro-batch,
+    /// because a missing schema may have been registered or restored since.
+    pub fn forget_failed_lookups(&self) {
+        self.missing.lock().clear();
+    }
+
     /// Returns whether there is no registry.
     pub(crate) fn has_no_registry(&self) -> bool {
         matches!(self.catalog, Catalog::Nowhere)
@@ -229,6 +235,7 @@ impl ValueSchemas {
     /// # Errors
     /// Fails if the registry is unavailable. An unknown ID is not reported until its record is decoded.
     pub async fn load<'a>(&self, records: impl Iterator<Item = RecordView<'a>>) -> Result<(), RegistryError> {
+        self.forget_failed_lookups();
         let keys = self.unknown(self.keys_of(records));
         for keys in keys.chunks(concurrency(keys.len())) {
             self.request(keys).await?;
@@ -303,8 +310,7 @@ impl ValueSchemas {
     /// Returns a record's key or value, and the header that may contain its schema ID.
     pub fn data<'a>(&self, record: &RecordView<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
         let data = if self.form == ColumnForm::Key { record.key } else { record.value };
-        let header = record.headers.into_iter().find(|header| header.key == self.form.header());
-        Some((data?, header.and_then(|header| header.value)))
+        Some((data?, framing::id_header(record.headers, self.form.header())))
     }
 
     fn record_lookup(

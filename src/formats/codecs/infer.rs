@@ -312,7 +312,7 @@ impl Sample<'_> {
     }
 }
 
-/// Returns the value of the header `name` in `row`.
+/// Returns the value of the last header `name` in `row`, like [`strandline_registry::framing::id_header`].
 pub fn header<'a>(headers: &'a ListArray, row: usize, name: &[u8]) -> Option<&'a [u8]> {
     if headers.value_length(row) == 0 {
         return None;
@@ -321,6 +321,6 @@ pub fn header<'a>(headers: &'a ListArray, row: usize, name: &[u8]) -> Option<&'a
     let ends = headers.value_offsets();
     let keys = pairs.column(0).as_string::<i32>();
     let values = pairs.column(1).as_binary::<i32>();
-    let at = (ends[row] as usize..ends[row + 1] as usize).find(|at| keys.value(*at).as_bytes() == name)?;
+    let at = (ends[row] as usize..ends[row + 1] as usize).rfind(|at| keys.value(*at).as_bytes() == name)?;
     values.is_valid(at).then(|| values.value(at))
 }

@@ -7,7 +7,7 @@ use strandline_registry::avro::Kind;
 use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{ParsedSchema, SchemaType};
 
-use crate::declared::{Declaration, DeclaredSchema, language_of};
+use crate::declared::{Declaration, DeclaredSchema, ambiguity_warning, language_of};
 use crate::decoded::Decoded;
 use crate::{Error, alone, avro};
 
@@ -74,6 +74,19 @@ impl PlainSchema {
     /// Returns the name of the format.
     pub fn format(&self) -> &'static str {
         if matches!(*self.parsed, ParsedSchema::Avro(_)) { PLAIN_AVRO } else { PLAIN_PROTOBUF }
+    }
+
+    /// See [`DeclaredSchema::ambiguity_warning`].
+    pub fn ambiguity_warning(&self, how_to_choose: &str) -> Option<String> {
+        ambiguity_warning(&self.parsed, &self.declaration, how_to_choose)
+    }
+
+    /// Returns the full name of a payload's type, or `None` if the type has no name.
+    ///
+    /// # Errors
+    /// Returns the reason if the payload selects no type of the schema.
+    pub fn record_name(&self, payload: &[u8]) -> Result<Option<String>, &'static str> {
+        self.parsed.record_name(&self.indexes, payload)
     }
 
     /// Decodes one key or value into a one-row array.

@@ -13,6 +13,8 @@
 
 use std::fmt;
 
+use strandline_record::Headers;
+
 use crate::SchemaType;
 use crate::definition::guid;
 use crate::protobuf::wire::{Reader, Value, fields, put_varint, unzigzag, zigzag};
@@ -40,6 +42,13 @@ impl fmt::Display for SchemaKey {
             SchemaKey::Guid(hash) => write!(f, "schema {}", guid(hash)),
         }
     }
+}
+
+/// Returns the value of the schema ID header `name`. The last such header applies, as in Confluent's Java deserializer,
+/// because a serializer appends its header to those that the application forwarded from another record.
+#[inline]
+pub fn id_header<'a>(headers: Headers<'a>, name: &[u8]) -> Option<&'a [u8]> {
+    headers.filter(|header| header.key == name).last()?.value
 }
 
 /// Splits a value into its schema ID and payload. `header` is the value of the record's schema ID header, if any.

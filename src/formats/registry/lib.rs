@@ -8,6 +8,7 @@
 //! | `sizes` | limits on the length of names in a schema |
 //! | `difference` | incompatibilities between a reader and a writer schema |
 //! | `framing` | the schema ID in a record, as a payload prefix or a header |
+//! | `record_name` | the name of a value's record type |
 //! | `subject`, `levels` | subject names; compatibility levels and modes |
 //! | `records` | the records in the `_schemas` topic |
 //! | `image` | the registry's in-memory state, built from those records |
@@ -34,6 +35,7 @@ pub mod percent;
 mod problem;
 pub mod protobuf;
 mod read;
+pub mod record_name;
 mod records;
 pub mod routes;
 mod sizes;

@@ -142,6 +142,23 @@ impl RegistryImage {
         })
     }
 
+    /// Returns whether an operation only fetches a schema that this image already contains, and that later writes
+    /// cannot replace: a schema by its ID or GUID, or a version that another schema references.
+    pub fn is_known_lookup(&self, operation: &Operation) -> bool {
+        match operation {
+            Operation::ById(id, hint) | Operation::TextById(id, hint) => {
+                // An ID from another context is only a fallback, until the requested context gets that ID.
+                let is_final = |context: &str| [context, DEFAULT_CONTEXT].contains(&hint.subject.context.as_str());
+                !hint.with_max_id && self.context_of(*id, &hint.subject).is_some_and(is_final)
+            }
+            Operation::ByGuid(hash, _) => self.by_hash(hash).next().is_some(),
+            Operation::Version(subject, Some(number), shown) | Operation::VersionText(subject, Some(number), shown) => {
+                self.is_referenced(subject, *number) && self.version(subject, Some(*number), shown.deleted).is_ok()
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the response to a request for the schema with ID `id`.
     fn schema_response(&self, id: i32, hint: &LookupHint) -> Result<RegistryResponse, RegistryApiError> {
         let (context, definition) = self.find(id, hint)?;

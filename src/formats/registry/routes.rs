@@ -80,6 +80,28 @@ pub enum Operation {
     DeleteMode(Subject),
 }
 
+impl Operation {
+    /// Returns whether the operation may modify the registry.
+    pub fn is_write(&self) -> bool {
+        matches!(
+            self,
+            Operation::DeleteContext(_)
+                | Operation::Register(..)
+                | Operation::DeleteSubject(..)
+                | Operation::DeleteVersion(..)
+                | Operation::PutConfig(..)
+                | Operation::DeleteConfig(_)
+                | Operation::PutMode(..)
+                | Operation::DeleteMode(_)
+        )
+    }
+
+    /// Returns whether the response is independent of the registry's contents.
+    pub fn is_static(&self) -> bool {
+        matches!(self, Operation::Hello | Operation::Types | Operation::ClusterId | Operation::ServerVersion)
+    }
+}
+
 /// A version number, or `None` for the latest version.
 pub type Number = Option<i32>;
 

@@ -6,11 +6,9 @@
 use serde_json::{Value, json};
 
 use super::client::settings::SubjectNames;
-use super::definition::{ParsedSchema, guid, guid_bytes};
+use super::definition::{guid, guid_bytes};
 use super::framing::SchemaKey;
 use super::image::RegistryImage;
-use super::protobuf::Message;
-use super::protobuf::names::full;
 use super::subject::Subject;
 
 /// The use of a schema for the keys or the values of a topic.
@@ -107,33 +105,12 @@ impl RegistryImage {
             return vec![schema_use.subject("")];
         }
         let parsed = self.by_id(context, id).and_then(|schema| self.parsed(schema, &Subject::all_of(context)).ok());
-        let names = parsed.map(|parsed| record_names(&parsed)).unwrap_or_default();
+        let names = parsed.map(|parsed| parsed.record_names()).unwrap_or_default();
         names.iter().map(|name| schema_use.subject(name)).collect()
     }
 
     fn has_live_version(&self, context: &str, name: &str, id: i32) -> bool {
         let subject = self.aliased(&Subject { context: context.to_owned(), name: name.to_owned() });
         self.live(&subject).rev().any(|(_, version)| version.id == id)
-    }
-}
-
-/// Returns the names that a serializer can use as the record name of a schema.
-fn record_names(schema: &ParsedSchema) -> Vec<String> {
-    match schema {
-        ParsedSchema::Avro(schema) => Vec::from_iter(schema.name()),
-        ParsedSchema::Json(schema) => Vec::from_iter(schema.root().value["title"].as_str().map(str::to_owned)),
-        ParsedSchema::Protobuf(schema) => {
-            let mut names = Vec::new();
-            add_message_names(&schema.file().package, &schema.file().messages, &mut names);
-            names
-        }
-    }
-}
-
-fn add_message_names(scope: &str, messages: &[Message], names: &mut Vec<String>) {
-    for message in messages {
-        let name = full(scope, &message.name);
-        names.push(name.clone());
-        add_message_names(&name, &message.messages, names);
     }
 }

@@ -208,12 +208,19 @@ impl RegistryImage {
             return Ok(());
         }
 
-        let message = format!(
+        let mut message = format!(
             "Schema being registered is incompatible with an earlier schema for subject \"{subject}\", details: [{}] \
              (compatibility level: {})",
             found.join("; "),
             self.level_name(subject)
         );
+        if let Ok(new) = self.parsed(definition, subject)
+            && let Some((_, latest)) = versions.first()
+            && let Ok(latest) = self.parsed(&latest.definition, subject)
+            && let Some(advice) = new.strategy_advice(&latest, &subject.name)
+        {
+            message = format!("{message}. {advice}");
+        }
         Err(RegistryApiError::new(40901, message))
     }
 

@@ -205,6 +205,7 @@ impl TopicScan {
     pub fn infer_schemas(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<Schema, ScanError> {
         let form = schemas.form();
         schemas.set_topic(self.topic());
+        schemas.forget_failed_lookups();
         let mut seen = Sample::new(schemas);
         let mut sample = Vec::new();
         match rows {

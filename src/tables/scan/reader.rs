@@ -98,7 +98,10 @@ impl TopicScan {
 
     fn read_as(&self, schema: SchemaRef, scan_schema: ScanSchema) -> ScanReader {
         let key_schemas = scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
-        scan_schema.schemas.iter().chain(key_schemas).for_each(|schemas| schemas.set_topic(self.topic()));
+        for schemas in scan_schema.schemas.iter().chain(key_schemas) {
+            schemas.set_topic(self.topic());
+            schemas.forget_failed_lookups();
+        }
 
         ScanReader {
             chunks: ChunkReader::new(self),

@@ -39,7 +39,12 @@ impl SchemaFile {
         let Some(path) = &self.schema else { return Ok(None) };
         let declaration = read_declaration(path, self.value_format.clone(), self.message.clone());
         let declared = declaration.and_then(|declaration| DeclaredSchema::new(declaration).map_err(|error| error.0));
-        Ok(Some(Arc::new(declared.map_err(|problem| format!("{}: {problem}", path.display()))?)))
+        let declared = declared.map_err(|problem| format!("{}: {problem}", path.display()))?;
+
+        if let Some(warning) = declared.ambiguity_warning("--message NAME") {
+            eprintln!("strandline: {}: {warning}", path.display());
+        }
+        Ok(Some(Arc::new(declared)))
     }
 
     /// Registers the schema for a topic's values, unless their format has no schema ID.
@@ -82,22 +87,27 @@ pub(super) struct PlainSchemaFiles {
 impl PlainSchemaFiles {
     /// Reads the schema of the values, given the value of `--value-format`.
     pub(super) fn for_values(&self, format: Option<&str>) -> Result<Option<PlainSchema>, Failure> {
-        read_plain(["--value-format", "--schema"], format, self.schema.as_deref(), self.message.clone())
+        read_plain(["--value-format", "--schema", "--message"], format, self.schema.as_deref(), self.message.clone())
     }
 
     /// Reads the schema of the keys, given the value of `--key-format`.
     pub(super) fn for_keys(&self, format: Option<&str>) -> Result<Option<PlainSchema>, Failure> {
-        read_plain(["--key-format", "--key-schema"], format, self.key_schema.as_deref(), self.key_message.clone())
+        read_plain(
+            ["--key-format", "--key-schema", "--key-message"],
+            format,
+            self.key_schema.as_deref(),
+            self.key_message.clone(),
+        )
     }
 }
 
 fn read_plain(
-    option_names: [&str; 2],
+    option_names: [&str; 3],
     format: Option<&str>,
     path: Option<&Path>,
     message: Option<String>,
 ) -> Result<Option<PlainSchema>, Failure> {
-    let [format_option, schema_option] = option_names;
+    let [format_option, schema_option, message_option] = option_names;
     let Some(path) = path else {
         return match format.filter(|format| plain::language(format).is_some()) {
             Some(format) => Err(format!("{format_option} {format} requires {schema_option} FILE").into()),
@@ -115,7 +125,12 @@ fn read_plain(
     };
     let declaration = read_declaration(path, Some(plain_format.to_owned()), message);
     let schema = declaration.and_then(|declaration| PlainSchema::new(declaration).map_err(|error| error.to_string()));
-    Ok(Some(schema.map_err(|problem| format!("{}: {problem}", path.display()))?))
+    let schema = schema.map_err(|problem| format!("{}: {problem}", path.display()))?;
+
+    if let Some(warning) = schema.ambiguity_warning(&format!("{message_option} NAME")) {
+        eprintln!("strandline: {}: {warning}", path.display());
+    }
+    Ok(Some(schema))
 }
 
 fn plain_format_of(text: &str) -> &'static str {

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use arrow_array::RecordBatchReader;
 use clap::Args;
 use serde_json::{Map, Value};
-use strandline_codecs::plain::PlainSchema;
+use strandline_codecs::plain::{PLAIN_PROTOBUF, PlainSchema};
 use strandline_common::clock::SystemClock;
 use strandline_scan::scan::ScanBound;
 use strandline_scan::schema::DecodeErrorPolicy;
@@ -172,7 +172,9 @@ impl Sql {
 /// Converts a schema to the JSON form of `Declaration` in `python/strandline/_schemas/__init__.py`.
 fn declaration(schema: &PlainSchema) -> Value {
     let declaration = schema.declaration();
-    serde_json::json!([declaration.text, schema.format(), declaration.message, declaration.imports, null, null])
+    // Name the default message too, so that Python does not repeat this command's warning about it.
+    let message = if schema.format() == PLAIN_PROTOBUF { schema.record_name(&[]).ok().flatten() } else { None };
+    serde_json::json!([declaration.text, schema.format(), message, declaration.imports, null, null])
 }
 
 /// Parses the value of `--param`.

@@ -238,3 +238,20 @@ def test_async_send_rejects_mismatch_before_the_format_is_resolved(cluster: sl.C
 
     with sl.connect(cluster.bootstrap_servers, schema_registry=serve(lambda _: (403, {}))) as client:
         asyncio.run(main())
+
+
+def test_another_registrys_compatibility_error_names_the_subject_name_strategy(
+    cluster: sl.Cluster, serve: Serve
+) -> None:
+    def answer(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
+        if request.command == "POST":
+            return 409, {"error_code": 409, "message": "Schema being registered is incompatible"}
+        return 200, {**ROW, "id": 1}
+
+    advice = r"incompatible\. If Refund and my-shop\.Row .* key\.subject\.name\.strategy"
+    with (
+        sl.connect(cluster.bootstrap_servers, schema_registry=serve(answer)) as client,
+        client.producer() as producer,
+        pytest.raises(sl.KafkaError, match=advice),
+    ):
+        producer.send("rows", key={"n": 1}, key_schema=record("Refund", n="long"))

@@ -73,8 +73,7 @@ impl ValidatedPart {
     fn schema_of(self, record: &RecordView<'_>) -> Option<Result<SchemaKey, &'static str>> {
         let payload = if self.is_key { record.key } else { record.value }?;
         let header_name = if self.is_key { KEY_HEADER } else { VALUE_HEADER };
-        let header = record.headers.into_iter().find(|header| header.key == header_name);
-        Some(framing::split(payload, header.and_then(|header| header.value)).map(|(schema, _)| schema))
+        Some(framing::split(payload, framing::id_header(record.headers, header_name)).map(|(schema, _)| schema))
     }
 
     fn rejection(self, topic: &str, index: i32, cause: String) -> SchemaValidationError {

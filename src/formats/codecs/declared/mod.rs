@@ -26,9 +26,10 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use serde_json::Value;
-use strandline_registry::client::RegistryClient;
+use strandline_registry::client::{RegistryClient, RegistryError};
 use strandline_registry::framing::put_prefix;
 use strandline_registry::json::validate::Validator;
+use strandline_registry::record_name::STRATEGY_SETTING;
 use strandline_registry::{Definition, ParsedSchema, Reference, SchemaType};
 
 pub use self::datum::{CompositeDatum, Datum, EntryVisitor, FieldLookup, short_float};
@@ -61,7 +62,7 @@ pub struct Declaration {
     pub text: String,
     /// The record format. Defaults to the schema language detected in `text`.
     pub format: Option<String>,
-    /// The full name of the Protobuf message. Defaults to the first message in the file.
+    /// The name of the Protobuf message, with or without its package. Defaults to the first message in the file.
     pub message: Option<String>,
     /// The path and text of each imported file, with dependencies first.
     pub imports: Vec<(String, String)>,
@@ -108,6 +109,36 @@ pub fn language_of(text: &str) -> SchemaType {
         return SchemaType::Json;
     }
     if text.trim_start().starts_with(['{', '[', '"']) { SchemaType::Avro } else { SchemaType::Protobuf }
+}
+
+/// Implements [`DeclaredSchema::ambiguity_warning`].
+pub(crate) fn ambiguity_warning(
+    parsed: &ParsedSchema,
+    declaration: &Declaration,
+    how_to_choose: &str,
+) -> Option<String> {
+    let ParsedSchema::Protobuf(schema) = parsed else { return None };
+    let is_generated = declaration.defaults.is_some();
+    if declaration.message.is_some() || is_generated {
+        return None;
+    }
+
+    let candidates = schema.record_candidates();
+    let (first, others) = candidates.split_first().filter(|(_, others)| !others.is_empty())?;
+    Some(format!(
+        "using {first}, the first message in the .proto source, which also declares {}: choose a message with \
+         {how_to_choose}",
+        listed(others)
+    ))
+}
+
+/// Joins the first few names of a list.
+fn listed(names: &[String]) -> String {
+    const MAX_LISTED: usize = 10;
+    if names.len() <= MAX_LISTED {
+        return names.join(", ");
+    }
+    format!("{} and {} more", names[..MAX_LISTED].join(", "), names.len() - MAX_LISTED)
 }
 
 /// Returns the subject for a topic's keys or values. `name` is the record name, which some naming strategies use.
@@ -271,7 +302,10 @@ impl DeclaredSchema {
                 definition.references = imported.cloned().collect();
 
                 if registry.settings().registers {
-                    id = registry.register(name, &definition).await?;
+                    id = match registry.register(name, &definition).await {
+                        Ok(id) => id,
+                        Err(error) => return Err(self.with_strategy_advice(error, registry, name).await.into()),
+                    };
                 }
                 if !registry.settings().registers || *name != subject {
                     let version;
@@ -283,6 +317,29 @@ impl DeclaredSchema {
             self.set_id(id);
             Ok(())
         })
+    }
+
+    /// Adds the advice of the built-in registry to another registry's compatibility error.
+    async fn with_strategy_advice(
+        &self,
+        mut error: RegistryError,
+        registry: &RegistryClient,
+        subject: &str,
+    ) -> RegistryError {
+        if let RegistryError::Refused { code: 409 | 40901, message, .. } = &mut error
+            && !message.contains(STRATEGY_SETTING)
+            && let Ok(Some(latest)) = registry.latest(subject).await
+            && let Some(advice) = self.parsed.strategy_advice(&latest.parsed, subject)
+        {
+            *message = format!("{message}. {advice}");
+        }
+        error
+    }
+
+    /// Returns a warning if the schema is `.proto` source whose first message is used by default, although another
+    /// message may be the intended one. `how_to_choose` is the argument that selects a message.
+    pub fn ambiguity_warning(&self, how_to_choose: &str) -> Option<String> {
+        ambiguity_warning(&self.parsed, &self.declaration, how_to_choose)
     }
 
     pub(crate) fn set_id(&self, id: i32) {

@@ -139,14 +139,12 @@ impl CompiledTypes {
                 (compiler.json(schema, schema.root())?, title, None)
             }
             ParsedSchema::Protobuf(schema) => {
-                let file = schema.file();
-                let path = declaration
-                    .message
-                    .as_ref()
-                    .map_or(Some(vec![0]), |full_name| path(&file.messages, &file.package, full_name));
-                let found = path.as_ref().and_then(|path| schema.message_at(path));
-                let (name, message) = found.ok_or("the schema has no message")?;
-                (compiler.message(schema, &name, message)?, Some(name), path)
+                let path = match &declaration.message {
+                    Some(name) => message_path(schema, name)?,
+                    None => vec![0],
+                };
+                let (name, message) = schema.message_at(&path).ok_or("the schema has no message")?;
+                (compiler.message(schema, &name, message)?, Some(name), Some(path))
             }
         };
 
@@ -174,6 +172,17 @@ impl CompiledTypes {
         };
         &self.nodes[if let Type::Choice(plain, _) = self.nodes[inner].kind { plain } else { inner }]
     }
+}
+
+/// Returns the message indexes for the Protobuf message `name`, which may omit the package.
+fn message_path(schema: &ProtoSchema, name: &str) -> Result<Vec<usize>, String> {
+    let file = schema.file();
+    let full_names = [name.trim_start_matches('.').to_owned(), full(&file.package, name)];
+    let found = full_names.iter().find_map(|full_name| path(&file.messages, &file.package, full_name));
+    found.ok_or_else(|| match schema.message_names().as_slice() {
+        [] => "the schema has no message".to_owned(),
+        names => format!("the schema has no message {name:?}: it declares {}", super::listed(names)),
+    })
 }
 
 /// Returns the message indexes for the Protobuf message named `full_name`.

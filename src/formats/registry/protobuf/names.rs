@@ -1,6 +1,6 @@
 //! A schema together with its imports, and the resolution of its type names.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::descriptor::entry_name;
 use super::file::{Enum, Extension, Field, FieldType, Label, Message, ProtoFile, ProtoOption, Syntax};
@@ -312,6 +312,74 @@ impl ProtoSchema {
             name = full(&name, &message.name);
         }
         Some((name, message))
+    }
+
+    /// Returns the full names of the root file's messages, including nested ones, in declaration order.
+    pub fn message_names(&self) -> Vec<String> {
+        fn add_names(scope: &str, messages: &[Message], names: &mut Vec<String>) {
+            for message in messages {
+                let name = full(scope, &message.name);
+                names.push(name.clone());
+                add_names(&name, &message.messages, names);
+            }
+        }
+
+        let mut names = Vec::new();
+        add_names(&self.file().package, &self.file().messages, &mut names);
+        names
+    }
+
+    /// Returns the full names of the root file's top-level messages that may be its record type: the first message,
+    /// every message that it does not contain, and every message that has a field of its type.
+    pub fn record_candidates(&self) -> Vec<String> {
+        let file = self.file();
+        let mut names = file.messages.iter().map(|message| full(&file.package, &message.name));
+        let Some(first) = names.next() else { return Vec::new() };
+
+        let contained = self.contained_types(&first);
+        let mut candidates = vec![first.clone()];
+        for name in names {
+            if !contained.contains(name.as_str()) || self.refers_to(&name, &first) {
+                candidates.push(name);
+            }
+        }
+        candidates
+    }
+
+    /// Returns the message and enum types of a message's fields.
+    fn field_types<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
+        let Some(ResolvedType::Message(message)) = self.get(name) else { return Vec::new() };
+        let mut types = Vec::new();
+        for field in self.fields(name, message) {
+            let kind = match &field.kind {
+                FieldType::Map(_, value) => value,
+                kind => kind,
+            };
+            types.extend(self.type_of(kind, name).map(|(type_name, _)| type_name));
+        }
+        types
+    }
+
+    fn refers_to(&self, name: &str, target: &str) -> bool {
+        self.field_types(name).contains(&target)
+    }
+
+    /// Returns the types that a message contains, directly or transitively, and the messages that enclose them.
+    fn contained_types<'a>(&'a self, root: &'a str) -> HashSet<&'a str> {
+        let mut visited = HashSet::new();
+        let mut pending = vec![root];
+        while let Some(name) = pending.pop() {
+            if visited.insert(name) {
+                pending.extend(self.field_types(name));
+            }
+        }
+
+        // A message that only groups nested types is not a record type.
+        let mut types = visited.clone();
+        for name in visited {
+            types.extend(name.match_indices('.').map(|(end, _)| &name[..end]));
+        }
+        types
     }
 
     /// Checks that every field type in the root file resolves.

@@ -21,7 +21,7 @@ impl ProtoFile {
     /// Returns a message that includes the line number.
     pub fn parse(text: &str) -> Result<ProtoFile, SchemaParseError> {
         let tokens = tokens(text)?;
-        let mut parser = Parser { tokens, at: 0, is_proto3: false };
+        let mut parser = Parser { tokens, at: 0, is_proto3: false, is_edition: false };
         let file = parser.file();
         file.map_err(|problem| SchemaParseError(format!("line {}: {problem}", parser.line())))
     }
@@ -31,6 +31,7 @@ struct Parser {
     tokens: Vec<Token>,
     at: usize,
     is_proto3: bool,
+    is_edition: bool,
 }
 
 impl Parser {
@@ -139,12 +140,14 @@ impl Parser {
             self.sign(';')?;
         }
         self.is_proto3 = file.syntax == Syntax::Proto3;
+        self.is_edition = matches!(file.syntax, Syntax::Edition(_));
 
         while self.peek().is_some() {
             let doc = self.doc();
             if self.eat_sign(';') {
                 continue;
             }
+            self.skip_visibility();
             match self.word()?.as_str() {
                 "package" => {
                     file.package = self.word()?;
@@ -171,13 +174,23 @@ impl Parser {
                     let extension = self.extension(&mut file.messages, 0)?;
                     file.extensions.push(extension);
                 }
-                // Ignore the visibility modifiers that editions allow.
-                "export" | "local" if matches!(file.syntax, Syntax::Edition(_)) => {}
                 other => return Err(format!("{other} is not a valid top-level statement")),
             }
         }
 
         Ok(file)
+    }
+
+    /// Skips Edition 2024's `export` or `local` before a message or an enum. Visibility does not affect the encoding.
+    fn skip_visibility(&mut self) {
+        let word = |offset: usize| match self.tokens.get(self.at + offset).map(|token| &token.kind) {
+            Some(TokenKind::Word(word)) => Some(word.as_str()),
+            _ => None,
+        };
+        // Without a third word, this is a field whose type is named `local` or `export`.
+        let is_modifier =
+            matches!((word(0), word(1), word(2)), (Some("export" | "local"), Some("message" | "enum"), Some(_)));
+        self.at += usize::from(is_modifier && self.is_edition);
     }
 
     fn option_line(&mut self) -> Result<ProtoOption, String> {
@@ -269,6 +282,8 @@ impl Parser {
             if self.eat_sign(';') {
                 continue;
             }
+
+            self.skip_visibility();
 
             // A field's type may be named like a keyword, so look ahead to tell them apart.
             let keyword = match self.peek() {

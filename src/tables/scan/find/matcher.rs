@@ -142,8 +142,7 @@ impl SchemaToJsonDecoder {
     }
 
     fn decode(&self, record: &RecordView<'_>, form: ColumnForm, data: &[u8]) -> Option<String> {
-        let header = record.headers.into_iter().find(|header| header.key == form.header());
-        let (id, framed) = framing::split(data, header.and_then(|header| header.value)).ok()?;
+        let (id, framed) = framing::split(data, framing::id_header(record.headers, form.header())).ok()?;
         let schema = self.schema(id, form)?;
         json_text(&schema, framed)
             .map_err(|reason| self.note(form, || format!("{id} does not match the data: {reason}")))

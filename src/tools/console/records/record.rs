@@ -101,7 +101,7 @@ impl Record {
             }
         };
         let encoded = |bytes: Option<&[u8]>, name| {
-            let header = record.headers.into_iter().find(|header| header.key == name).and_then(|header| header.value);
+            let header = framing::id_header(record.headers, name);
             let bytes = bytes.filter(|bytes| header.is_some() || bytes.first() == Some(&0))?;
             let header = header.map(<[u8]>::to_vec);
             (bytes.len() <= MAX_DECODED).then(|| Encoded { bytes: bytes.to_vec(), header })
