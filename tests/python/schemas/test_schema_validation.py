@@ -176,6 +176,24 @@ def test_error_names_the_record_and_the_cause(cluster: sl.Cluster) -> None:
     assert cluster.topic(topic).to_polars()["value"].to_list() == [valid, valid]
 
 
+def test_one_response_names_every_invalid_record(cluster: sl.Cluster) -> None:
+    topic = new_topic(cluster, VALIDATES_VALUES)
+    valid = serialized(registry(cluster), value_of(topic))
+    causes = {b"text": "does not begin with a schema id", b"\0\x7f\0\0\0": "is not in the schema registry"}
+    values = [valid, *causes] * 50
+
+    with cluster.producer(linger_ms=60_000) as producer:
+        deliveries = [producer.send(topic, value, partition=0) for value in values]
+        producer.flush()
+        for value, delivery in zip(values, deliveries, strict=True):
+            if value != valid:
+                with pytest.raises(sl.errors.InvalidRecordError, match=causes[value]):
+                    delivery.result()
+        assert producer.metrics()["record-send-total"] == len(values) + 50
+
+    assert cluster.topic(topic).to_polars()["value"].to_list() == [valid] * 50
+
+
 def test_validation_can_be_switched_on_and_off(cluster: sl.Cluster, producer: Producer) -> None:
     topic = new_topic(cluster, {})
 

@@ -22,7 +22,7 @@ mod share_states;
 mod stale_leader;
 mod throttled;
 
-pub(crate) use stale_leader::find_unless_fenced;
+pub(crate) use stale_leader::{doubt as leadership_doubt, find_unless_fenced};
 
 use std::sync::Arc;
 use std::time::Duration;

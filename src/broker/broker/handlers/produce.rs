@@ -496,9 +496,12 @@ async fn validate_schemas(
         traffic.add(TopicCounterKind::FailedProduces, 1);
     }
     let mut response = error_response(index, error.code(), Some(error.to_string()));
-    if let SchemaValidationError::InvalidRecord { index: batch_index, .. } = error {
-        let batch_index_error_message = response.error_message.clone();
-        response.record_errors = vec![BatchIndexAndErrorMessage { batch_index, batch_index_error_message }];
+    if let SchemaValidationError::InvalidRecords(records) = error {
+        let errors = records.into_iter().map(|record| BatchIndexAndErrorMessage {
+            batch_index: record.index,
+            batch_index_error_message: Some(Str::from(record.message)),
+        });
+        response.record_errors = errors.collect();
         response.log_start_offset = partition.log_start_offset();
     }
     Err(Box::new(response))

@@ -4,7 +4,7 @@
 //!
 //! Rules
 //!   the forwarding broker has already authorized the client
-//!   only the leader of `_schemas` handles writes: other brokers return status 0
+//!   the status is 0 if the sender is wrong about which broker leads `_schemas`
 
 use strandline_protocol::messages::schema_registry::{SchemaRegistryRequest, SchemaRegistryResponse};
 

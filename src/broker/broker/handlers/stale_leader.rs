@@ -29,7 +29,7 @@ use crate::partitions::LocalPartitions;
 const END_OF_PARTITION_GRACE: Duration = Duration::from_millis(1500);
 
 /// Returns the topic id of a partition whose leadership is in doubt, and the reason.
-pub(super) fn doubt(
+pub(crate) fn doubt(
     metadata: &ClusterMetadata,
     topic: TopicRef<'_>,
     index: i32,

@@ -1,108 +1,135 @@
-//! The registry's in-memory state, replayed from `_schemas` up to this broker's high watermark.
+//! The registry's in-memory state: a committed prefix of `_schemas`, from the local replica or from the leader.
 
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-use strandline_common::ids::{Offset, Uuid};
+use parking_lot::{Mutex, RwLock};
+use strandline_common::ids::Offset;
 use strandline_protocol::ErrorCode;
-use strandline_record::{BatchError, batches};
+use strandline_record::{Batch, BatchError, batches};
 use strandline_registry::{Record, RegistryImage};
-use strandline_replica::{FetchError, Partition};
+use strandline_replica::Partition;
 
 use super::SchemaRegistry;
+use super::changes::{LogPosition, SchemaChanges, SchemaTopicReplayError};
 
-/// How many bytes of the topic are read at a time.
-const READ_CHUNK_BYTES: usize = 4 << 20;
 /// The maximum decompressed size of a batch.
 const MAX_BATCH: usize = 64 << 20;
 
 /// The registry image, and the log position that it reflects.
 #[derive(Debug, Default)]
-pub(super) struct SchemaRegistryState(RwLock<AppliedSchemaRegistryImage>);
+pub(super) struct SchemaRegistryState {
+    applied: RwLock<AppliedSchemaRegistryImage>,
+    /// The last replay error that was logged. Every request retries the replay.
+    logged_error: Mutex<Option<String>>,
+}
 
 #[derive(Debug, Default)]
 struct AppliedSchemaRegistryImage {
-    topic_id: Uuid,
-    /// The offset of the next record.
-    next: Offset,
+    position: LogPosition,
     image: RegistryImage,
-    /// The last replay error that was logged. Every request retries the replay.
-    logged_error: Option<String>,
+    /// Whether the image has reached a high watermark since it was last reset. Until then, it must not be read.
+    is_loaded: bool,
 }
 
-/// Why the topic cannot be read.
-#[derive(Debug, thiserror::Error)]
-enum SchemaTopicReplayError {
-    #[error(transparent)]
-    Read(#[from] FetchError),
-    #[error(transparent)]
-    Batch(#[from] BatchError),
+impl AppliedSchemaRegistryImage {
+    /// Applies the changes that follow the current position. Returns whether the image has reached the high watermark.
+    fn apply(&mut self, changes: &SchemaChanges) -> Result<bool, BatchError> {
+        if changes.is_reset {
+            *self = AppliedSchemaRegistryImage::default();
+        }
+        if self.is_loaded && has_gaps(self.position.next, changes)? {
+            // Compaction has removed records that this image never saw, which may include tombstones.
+            *self = AppliedSchemaRegistryImage::default();
+            return Ok(false);
+        }
+
+        for batch in batches(&changes.records) {
+            let batch = batch?;
+            let first_unread = std::mem::replace(&mut self.position.next, batch.next_offset());
+            if !batch.is_control() {
+                self.replay(&batch, first_unread)?;
+            }
+        }
+
+        self.position = changes.end;
+        self.is_loaded |= changes.is_last;
+        Ok(changes.is_last)
+    }
+
+    fn replay(&mut self, batch: &Batch<'_>, first_unread: Offset) -> Result<(), BatchError> {
+        for record in batch.body(MAX_BATCH)?.iter() {
+            let record = record?;
+            let Some(key) = record.key.filter(|_| record.offset >= first_unread) else { continue };
+            match Record::decode(key, record.value) {
+                Ok(Some(record)) => self.image.replay(record),
+                Ok(None) => {}
+                // The other records still apply.
+                Err(problem) => {
+                    tracing::warn!(
+                        offset = record.offset,
+                        problem = problem.0,
+                        "skipped an unreadable record in _schemas"
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether any offset from `start` to the end of the changes has no record.
+fn has_gaps(start: Offset, changes: &SchemaChanges) -> Result<bool, BatchError> {
+    let mut record_count = 0;
+    for batch in batches(&changes.records) {
+        record_count += i64::from(batch?.record_count());
+    }
+    Ok(record_count < changes.end.next.saturating_sub(start))
 }
 
 impl SchemaRegistryState {
-    /// Calls `read` with the current image.
-    pub(super) fn read<T>(&self, read: impl FnOnce(&RegistryImage) -> T) -> T {
-        read(&self.0.read().image)
+    /// Calls `read` with the current image and its position. Returns `None` while the image is being loaded.
+    pub(super) fn read<T>(&self, read: impl FnOnce(&RegistryImage, LogPosition) -> T) -> Option<T> {
+        let state = self.applied.read();
+        state.is_loaded.then(|| read(&state.image, state.position))
     }
 
-    /// Resets the state. Called when the topic does not exist.
+    pub(super) fn position(&self) -> LogPosition {
+        self.applied.read().position
+    }
+
+    /// Empties the registry. Called when the topic does not exist.
     pub(super) fn clear(&self) {
-        if !self.0.read().topic_id.is_zero() {
-            *self.0.write() = AppliedSchemaRegistryImage::default();
+        *self.applied.write() = AppliedSchemaRegistryImage { is_loaded: true, ..Default::default() };
+    }
+
+    /// Applies the leader's changes after `start`, unless the image has moved since they were requested. Returns
+    /// whether the image has reached the leader's high watermark.
+    pub(super) fn apply(&self, start: LogPosition, changes: &SchemaChanges) -> Result<bool, SchemaTopicReplayError> {
+        let mut state = self.applied.write();
+        if state.position == start {
+            return Ok(state.apply(changes)?);
         }
+
+        let has_passed = state.position.topic_id == changes.end.topic_id && state.position.next >= changes.end.next;
+        Ok(has_passed && state.is_loaded && changes.is_last && !changes.is_reset)
     }
 
-    fn is_behind(&self, partition: &Partition) -> bool {
-        let state = self.0.read();
-        let is_same = state.topic_id == partition.topic_id() && state.next <= partition.log_end_offset();
-        !is_same || state.next < partition.high_watermark()
-    }
-
-    /// Applies newly committed records.
+    /// Applies the committed records of a local replica.
     fn replay(&self, partition: &Partition) -> Result<(), SchemaTopicReplayError> {
-        let state = &mut *self.0.write();
-        let start = partition.local_log_start_offset();
-        let end = partition.high_watermark();
-
-        // The topic was recreated, or an unclean election truncated the log.
-        let is_replaced = state.topic_id != partition.topic_id() || state.next > partition.log_end_offset();
-        if is_replaced || state.next < start {
-            *state = AppliedSchemaRegistryImage { topic_id: partition.topic_id(), next: start, ..Default::default() };
-        }
-
-        let reader = partition.log_reader();
-        while state.next < end {
-            let records = reader.read(state.next, READ_CHUNK_BYTES, end, true).map_err(FetchError::from)?.records;
-            if records.is_empty() {
-                break;
+        loop {
+            let mut state = self.applied.write();
+            // A follower may lag behind the image, or have a tail that it is about to truncate. Only the leader can
+            // tell that the image is wrong.
+            let is_same_topic = state.position.topic_id == partition.topic_id();
+            if is_same_topic && !partition.is_leader() && !state.position.is_in(partition) {
+                return Ok(());
             }
-            for batch in batches(&records) {
-                let batch = batch?;
-                let first_unread = std::mem::replace(&mut state.next, batch.next_offset());
-                if batch.is_control() {
-                    continue;
-                }
 
-                for record in batch.body(MAX_BATCH)?.iter() {
-                    let record = record?;
-                    let Some(key) = record.key.filter(|_| record.offset >= first_unread) else { continue };
-                    match Record::decode(key, record.value) {
-                        Ok(Some(record)) => state.image.replay(record),
-                        Ok(None) => {}
-                        // The other records still apply.
-                        Err(problem) => {
-                            tracing::warn!(
-                                offset = record.offset,
-                                problem = problem.0,
-                                "skipped an unreadable record in _schemas"
-                            );
-                        }
-                    }
-                }
+            let changes = SchemaChanges::read(partition, state.position)?;
+            if state.apply(&changes)? {
+                return Ok(());
             }
         }
-
-        Ok(())
     }
 }
 
@@ -112,23 +139,27 @@ impl SchemaRegistry {
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the log cannot be read.
     pub(super) async fn catch_up(&self, partition: &Arc<Partition>) -> Result<(), ErrorCode> {
-        if !self.content.is_behind(partition) {
-            return Ok(());
-        }
-
         let content = self.content.clone();
         let replica = partition.clone();
-        match self.node.shutdown.blocking(move || content.replay(&replica)).await {
-            Some(Ok(())) => Ok(()),
-            Some(Err(error)) => {
-                let message = error.to_string();
-                let previous = self.content.0.write().logged_error.replace(message.clone());
-                if previous != Some(message) {
-                    tracing::error!(%error, partition = %partition.id(), "could not read the schemas");
-                }
-                Err(ErrorCode::KAFKA_STORAGE_ERROR)
+        self.run_replay(move || content.replay(&replica)).await
+    }
+
+    /// Reads or applies records on a blocking thread, and logs each new error.
+    ///
+    /// # Errors
+    /// KAFKA_STORAGE_ERROR if the records cannot be read.
+    pub(super) async fn run_replay<T: Send + 'static>(
+        &self,
+        replay: impl FnOnce() -> Result<T, SchemaTopicReplayError> + Send + 'static,
+    ) -> Result<T, ErrorCode> {
+        let result = self.node.shutdown.blocking(replay).await.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
+        result.map_err(|error| {
+            let message = error.to_string();
+            let previous = self.content.logged_error.lock().replace(message.clone());
+            if previous != Some(message) {
+                tracing::error!(%error, partition = %"_schemas-0", "could not read the schemas");
             }
-            None => Err(ErrorCode::KAFKA_STORAGE_ERROR),
-        }
+            ErrorCode::KAFKA_STORAGE_ERROR
+        })
     }
 }

@@ -67,15 +67,20 @@ impl SchemaRegistry {
             if partition.high_watermark() < end && refusal.is_none() {
                 self.append(&partition, vec![(NOOP_KEY.to_vec(), None)]).await?;
             }
+            let committed = partition.high_watermark();
             self.catch_up(&partition).await?;
 
             let content = self.content.clone();
             let operation = operation.clone();
             let end = partition.log_end_offset();
-            let deciding = self.node.shutdown.blocking(move || content.read(|image| image.decide(&operation)));
+            let deciding = self.node.shutdown.blocking(move || {
+                content.read(|image, position| (position.next >= committed).then(|| image.decide(&operation))).flatten()
+            });
             let decision = match deciding.await {
-                Some(Ok(decision)) => decision,
-                Some(Err(problem)) => return Ok(Err(problem)),
+                Some(Some(Ok(decision))) => decision,
+                Some(Some(Err(problem))) => return Ok(Err(problem)),
+                // A late response from the previous leader has reset the image.
+                Some(None) => continue,
                 None if self.node.shutdown.has_begun() => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 // Another attempt would panic too.
                 None => {
@@ -105,21 +110,9 @@ impl SchemaRegistry {
     /// Applies every write that this leader or an earlier one has acknowledged.
     ///
     /// # Errors
-    /// NOT_LEADER_OR_FOLLOWER if another broker leads the topic, or any error from committing the log.
+    /// Those of [`SchemaRegistry::confirmed_leader_replica`], or KAFKA_STORAGE_ERROR if the log cannot be read.
     pub(super) async fn catch_up_as_leader(&self) -> Result<(), ErrorCode> {
-        let partition = self.partitions.find(SCHEMAS.name, 0).await?;
-        if !partition.is_leader() {
-            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-        }
-
-        // A new leader's high watermark may trail the records that its predecessor acknowledged.
-        let has_uncommitted = || partition.high_watermark() < partition.log_end_offset();
-        if has_uncommitted() && partition.mirror_refusal().is_none() {
-            let _turn = self.turn.lock().await;
-            if has_uncommitted() {
-                self.append(&partition, vec![(NOOP_KEY.to_vec(), None)]).await?;
-            }
-        }
+        let partition = self.confirmed_leader_replica(None).await?;
         self.catch_up(&partition).await
     }
 

@@ -2,20 +2,26 @@
 //!
 //! | file | responsibility |
 //! |---|---|
-//! | `content` | the in-memory state, replayed from this broker's replica of the topic |
+//! | `content`, `changes` | the in-memory state, and the records that advance it |
+//! | `sync`, `sync_schedule` | bringing that state up to date with the topic's leader before a read |
+//! | `confirmation` | checking that the leader has not been replaced |
 //! | `leader` | writes, on the topic's leader |
 //! | `permissions` | authorization by subject |
 //! | `validation` | rejecting produced records without a registered schema ID |
 //! | `schema_uses` | looking up whether a schema ID is registered for a topic |
 //!
-//! A broker with a replica serves reads from it, up to the high watermark. All other requests go to the partition's
-//! leader, which serializes writes. The registry therefore needs no election of its own. The topic can be taken over
-//! from Confluent Schema Registry, and vice versa.
+//! Every broker serves reads from its own state, which it first synchronizes with the partition's leader unless the
+//! read is a lookup of a known schema. Writes go to the leader, which serializes them. The registry therefore needs no
+//! election of its own. The topic can be taken over from Confluent Schema Registry, and vice versa.
 
+mod changes;
+mod confirmation;
 mod content;
 mod leader;
 mod permissions;
 mod schema_uses;
+mod sync;
+mod sync_schedule;
 mod validation;
 
 use std::net::IpAddr;
@@ -27,7 +33,7 @@ use strandline_common::ids::NodeId;
 use strandline_common::principal::Principal;
 use strandline_protocol::messages::schema_registry::SchemaRegistryRequest;
 use strandline_protocol::{ErrorCode, Str};
-use strandline_registry::{Operation, RegistryApiError, RegistryEnvironment, RegistryResponse, routes};
+use strandline_registry::{Operation, RegistryApiError, RegistryEnvironment, RegistryImage, RegistryResponse, routes};
 
 use super::access::AccessControl;
 use super::node::LocalNode;
@@ -35,7 +41,7 @@ use super::partitions::LocalPartitions;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::controller_channel::ControllerChannel;
 use content::SchemaRegistryState;
-use schema_uses::ConfirmedUses;
+use sync::SyncRounds;
 
 pub(super) use leader::SCHEMAS;
 pub(super) use validation::SchemaValidationError;
@@ -74,6 +80,17 @@ impl From<Result<RegistryResponse, RegistryApiError>> for SchemaRegistryHttpResp
     }
 }
 
+/// Where a request is evaluated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ResponseSource {
+    /// The local image, which contains the requested schema but may lack recent writes.
+    CachedImage,
+    /// The local image, which reflects every write that was acknowledged before the request arrived.
+    CurrentImage,
+    /// The topic's leader: for writes, and for reads if the leader runs a release that cannot synchronize.
+    Leader,
+}
+
 /// The schema registry service of one broker.
 #[derive(Debug)]
 pub struct SchemaRegistry {
@@ -85,7 +102,7 @@ pub struct SchemaRegistry {
     content: Arc<SchemaRegistryState>,
     /// Serializes writes.
     turn: tokio::sync::Mutex<()>,
-    confirmed_uses: ConfirmedUses,
+    sync_rounds: SyncRounds,
 }
 
 impl SchemaRegistry {
@@ -103,7 +120,7 @@ impl SchemaRegistry {
             access: access.clone(),
             content: Arc::default(),
             turn: tokio::sync::Mutex::default(),
-            confirmed_uses: ConfirmedUses::default(),
+            sync_rounds: SyncRounds::default(),
         }
     }
 
@@ -116,8 +133,21 @@ impl SchemaRegistry {
         Box::pin(async move {
             let answering = async {
                 let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
-                self.authorize(&operation, client).await?;
-                let response = self.execute(request, &operation).await?;
+                if operation.is_static() {
+                    return Ok(read_image(&RegistryImage::default(), &operation, &self.environment()).into());
+                }
+
+                let mut source = self.source_for(&operation).await?;
+                if let Err(denial) = self.authorize(&operation, client, source).await {
+                    if source != ResponseSource::CachedImage {
+                        return Err(denial);
+                    }
+                    // The schema may just have been registered under a subject that the client may describe.
+                    source = self.synchronize().await?;
+                    self.authorize(&operation, client, source).await?;
+                }
+
+                let response = self.execute(request, &operation, source).await?;
                 Ok(self.visible(&operation, client, response))
             };
             match answering.await {
@@ -127,26 +157,33 @@ impl SchemaRegistry {
         })
     }
 
-    /// Handles a request forwarded by another broker. Returns `None` if it needs the topic's leader and this broker is
-    /// not the leader.
+    /// Handles another broker's request. Returns `None` if the sender is wrong about who leads the topic.
     pub(super) async fn answer_here(&self, request: &SchemaRegistryHttpRequest) -> Option<SchemaRegistryHttpResponse> {
-        if request.method == schema_uses::CHECK_METHOD {
-            return self.answer_check(&request.body).await;
-        }
-        let operation = match routes::operation(&request.method, &request.path, &request.query, &request.body) {
-            Ok(operation) => operation,
-            Err(problem) => return Some(Err(problem).into()),
+        let result = match request.method.as_str() {
+            schema_uses::CHECK_METHOD => return self.answer_check(&request.body).await,
+            confirmation::CONFIRM_METHOD => return self.answer_confirm(request.body.clone()),
+            sync::SYNC_METHOD => self.answer_sync(request.body.clone()).await,
+            method => match routes::operation(method, &request.path, &request.query, &request.body) {
+                Ok(operation) => self.execute_as_leader(&operation).await,
+                Err(problem) => Ok(Err(problem).into()),
+            },
         };
-        match self.read(&operation).await {
-            Ok(Some(answer)) => return Some(answer.into()),
-            Ok(None) => {}
-            Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => return None,
-            Err(code) => return Some(Err(unavailable(code)).into()),
-        }
-        match self.lead(&operation).await {
-            Ok(answer) => Some(answer.into()),
+
+        match result {
+            Ok(response) => Some(response),
             Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => None,
             Err(code) => Some(Err(unavailable(code)).into()),
+        }
+    }
+
+    /// Returns where to evaluate an operation, after synchronizing with the leader if that is necessary.
+    async fn source_for(&self, operation: &Operation) -> Result<ResponseSource, RegistryApiError> {
+        if operation.is_write() {
+            Ok(ResponseSource::Leader)
+        } else if self.is_cached(|image| image.is_known_lookup(operation)).await {
+            Ok(ResponseSource::CachedImage)
+        } else {
+            self.synchronize().await
         }
     }
 
@@ -155,13 +192,12 @@ impl SchemaRegistry {
         &self,
         request: &SchemaRegistryHttpRequest,
         operation: &Operation,
+        source: ResponseSource,
     ) -> Result<SchemaRegistryHttpResponse, RegistryApiError> {
-        match self.read(operation).await {
-            Ok(Some(answer)) => return Ok(answer.into()),
-            // Writes go to the leader, and so do reads if there is no usable local replica.
-            Ok(None) | Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => {}
-            Err(code) => return Err(unavailable(code)),
+        if source != ResponseSource::Leader {
+            return self.read(operation).await.map_err(unavailable);
         }
+
         let timeout = self.node.request_timeout();
         tokio::select! {
             response = self.on_leader(request, operation) => response,
@@ -181,8 +217,8 @@ impl SchemaRegistry {
             let created = self.to_controller.ensure_internal_topic(&SCHEMAS).await;
             match self.leader().filter(|_| created.is_ok()) {
                 None => {}
-                Some(id) if id == self.node.id => match self.lead(operation).await {
-                    Ok(answer) => return Ok(answer.into()),
+                Some(id) if id == self.node.id => match self.execute_as_leader(operation).await {
+                    Ok(response) => return Ok(response),
                     Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) => {}
                     Err(code) => return Err(unavailable(code)),
                 },
@@ -213,33 +249,31 @@ impl SchemaRegistry {
         }
     }
 
-    /// Executes a read-only operation. Returns `None` for writes.
+    async fn execute_as_leader(&self, operation: &Operation) -> Result<SchemaRegistryHttpResponse, ErrorCode> {
+        if operation.is_write() {
+            return Ok(self.lead(operation).await?.into());
+        }
+        self.catch_up_as_leader().await?;
+        self.read(operation).await
+    }
+
+    /// Executes a read-only operation on the local image.
     ///
     /// # Errors
-    /// NOT_LEADER_OR_FOLLOWER if this broker has no usable replica, or KAFKA_STORAGE_ERROR if it is the leader and
-    /// cannot read its log.
-    async fn read(
-        &self,
-        operation: &Operation,
-    ) -> Result<Option<Result<RegistryResponse, RegistryApiError>>, ErrorCode> {
-        if self.partitions.metadata.read(|image| image.topic(SCHEMAS.name).is_some()) {
-            let partition = self.partitions.find(SCHEMAS.name, 0).await?;
-            let caught_up = self.catch_up(&partition).await;
-            let is_incomplete = caught_up.is_err() || self.partitions.replicas.repairing().contains(partition.id());
-            if is_incomplete && !partition.is_leader() {
-                return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-            }
-            caught_up?;
-        } else {
-            self.content.clear();
-        }
-
-        let environment = RegistryEnvironment { cluster_id: self.node.cluster_id.to_string() };
+    /// COORDINATOR_LOAD_IN_PROGRESS if the image has just been reset.
+    async fn read(&self, operation: &Operation) -> Result<SchemaRegistryHttpResponse, ErrorCode> {
+        let environment = self.environment();
         let content = self.content.clone();
         let operation = operation.clone();
+
         // Comparing schemas can be slow, so use a blocking thread.
-        let reading = self.node.shutdown.blocking(move || content.read(|image| image.read(&operation, &environment)));
-        reading.await.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)
+        let read = move || content.read(|image, _| read_image(image, &operation, &environment));
+        let response = self.node.shutdown.blocking(read).await.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
+        Ok(response.ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)?.into())
+    }
+
+    fn environment(&self) -> RegistryEnvironment {
+        RegistryEnvironment { cluster_id: self.node.cluster_id.to_string() }
     }
 
     /// Returns the leader of the topic.
@@ -247,6 +281,15 @@ impl SchemaRegistry {
         let leader = self.partitions.metadata.read(|image| Some(image.partition(SCHEMAS.name, 0)?.leader));
         leader.filter(|leader| *leader >= 0)
     }
+}
+
+fn read_image(
+    image: &RegistryImage,
+    operation: &Operation,
+    environment: &RegistryEnvironment,
+) -> Result<RegistryResponse, RegistryApiError> {
+    debug_assert!(!operation.is_write(), "only the leader evaluates writes");
+    image.read(operation, environment).unwrap_or_else(|| Err(RegistryApiError::new(500, "this request is not a read")))
 }
 
 fn is_deletion(operation: &Operation) -> bool {

@@ -21,7 +21,7 @@ use strandline_common::principal::Principal;
 use strandline_protocol::acl::Operation as Permission;
 use strandline_registry::{Operation, RegistryApiError, Subject, definition, percent, routes};
 
-use super::{SchemaRegistry, SchemaRegistryHttpRequest, SchemaRegistryHttpResponse};
+use super::{ResponseSource, SchemaRegistry, SchemaRegistryHttpRequest, SchemaRegistryHttpResponse};
 use crate::access::authorizer::AuthorizerResource;
 
 /// The permission that an operation needs.
@@ -113,13 +113,14 @@ impl SchemaRegistry {
         &self,
         operation: &Operation,
         client: (&Principal, IpAddr),
+        source: ResponseSource,
     ) -> Result<(), RegistryApiError> {
         if self.access.authorizer.is_none() {
             return Ok(());
         }
 
-        self.authorize_operation(operation, client).await?;
-        let targets = self.indirect_targets(operation).await?;
+        self.authorize_operation(operation, client, source).await?;
+        let targets = self.indirect_targets(operation, source).await?;
         match targets.iter().find(|target| !self.may(client, Permission::Describe, target)) {
             Some(target) => Err(denial(client.0, Permission::Describe, &protected_by(target))),
             None => Ok(()),
@@ -127,7 +128,11 @@ impl SchemaRegistry {
     }
 
     /// Returns the subjects that an operation reaches through references or an alias.
-    async fn indirect_targets(&self, operation: &Operation) -> Result<Vec<Subject>, RegistryApiError> {
+    async fn indirect_targets(
+        &self,
+        operation: &Operation,
+        source: ResponseSource,
+    ) -> Result<Vec<Subject>, RegistryApiError> {
         Ok(match operation {
             Operation::Register(subject, posted)
             | Operation::Lookup(subject, posted)
@@ -141,7 +146,7 @@ impl SchemaRegistry {
             | Operation::Version(subject, ..)
             | Operation::VersionText(subject, ..) => {
                 let path = format!("/config/{}", percent::encode(&subject.to_string()));
-                let config = self.get(path, String::new()).await?;
+                let config = self.get(path, String::new(), source).await?;
                 Vec::from_iter(config.as_object().and_then(|config| alias_in(config, subject)))
             }
             _ => Vec::new(),
@@ -152,6 +157,7 @@ impl SchemaRegistry {
         &self,
         operation: &Operation,
         client: (&Principal, IpAddr),
+        source: ResponseSource,
     ) -> Result<(), RegistryApiError> {
         let (permission, name) = match required_permission(operation) {
             SchemaRegistryPermission::Nothing => return Ok(()),
@@ -166,19 +172,19 @@ impl SchemaRegistry {
             }
             SchemaRegistryPermission::OfSchema(hint, id) => {
                 let query = format!("deleted=true&subject={}", percent::encode(&hint.to_string()));
-                let subjects = self.get_list_with_query(format!("/schemas/ids/{id}/subjects"), query).await?;
+                let subjects = self.get_list_with_query(format!("/schemas/ids/{id}/subjects"), query, source).await?;
                 let first_subject = subjects.first().and_then(Value::as_str).map(|name| Subject::parse(name, "."));
-                if self.may_see(client, &first_subject.as_ref().unwrap_or(hint).context, id).await? {
+                if self.may_see(client, &first_subject.as_ref().unwrap_or(hint).context, id, source).await? {
                     return Ok(());
                 }
                 (Permission::Describe, format!("the subjects of schema {id}"))
             }
             SchemaRegistryPermission::OfGuid(guid) => {
-                let ids = self.get_list(format!("/schemas/guids/{guid}/ids")).await?;
+                let ids = self.get_list(format!("/schemas/guids/{guid}/ids"), source).await?;
                 for entry in &ids {
                     let context = entry.get("context").and_then(Value::as_str).unwrap_or_default();
                     let id = entry.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
-                    if self.may_see(client, context, id.unwrap_or_default()).await? {
+                    if self.may_see(client, context, id.unwrap_or_default(), source).await? {
                         return Ok(());
                     }
                 }
@@ -193,28 +199,39 @@ impl SchemaRegistry {
     }
 
     /// Returns whether the client may see a schema. Also returns `true` if the schema does not exist.
-    async fn may_see(&self, client: (&Principal, IpAddr), context: &str, id: i32) -> Result<bool, RegistryApiError> {
+    async fn may_see(
+        &self,
+        client: (&Principal, IpAddr),
+        context: &str,
+        id: i32,
+        source: ResponseSource,
+    ) -> Result<bool, RegistryApiError> {
         let context = percent::encode(context);
-        let subjects = self.get_list(format!("/contexts/{context}/schemas/ids/{id}/subjects")).await?;
+        let subjects = self.get_list(format!("/contexts/{context}/schemas/ids/{id}/subjects"), source).await?;
         let mut known = subjects.iter().filter_map(Value::as_str).map(|name| Subject::parse(name, "."));
         Ok(subjects.is_empty() || known.any(|subject| self.may(client, Permission::Describe, &subject)))
     }
 
     /// Reads a list from the registry, including deleted subjects. Returns an empty list if the resource does not
     /// exist.
-    async fn get_list(&self, path: String) -> Result<Vec<Value>, RegistryApiError> {
-        self.get_list_with_query(path, "deleted=true".to_owned()).await
+    async fn get_list(&self, path: String, source: ResponseSource) -> Result<Vec<Value>, RegistryApiError> {
+        self.get_list_with_query(path, "deleted=true".to_owned(), source).await
     }
 
-    async fn get_list_with_query(&self, path: String, query: String) -> Result<Vec<Value>, RegistryApiError> {
-        Ok(serde_json::from_value(self.get(path, query).await?).unwrap_or_default())
+    async fn get_list_with_query(
+        &self,
+        path: String,
+        query: String,
+        source: ResponseSource,
+    ) -> Result<Vec<Value>, RegistryApiError> {
+        Ok(serde_json::from_value(self.get(path, query, source).await?).unwrap_or_default())
     }
 
     /// Reads from the registry without authorization. Returns null if the resource does not exist.
-    async fn get(&self, path: String, query: String) -> Result<Value, RegistryApiError> {
+    async fn get(&self, path: String, query: String, source: ResponseSource) -> Result<Value, RegistryApiError> {
         let request = SchemaRegistryHttpRequest { method: "GET".to_owned(), path, query, body: Bytes::new() };
         let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
-        let response = self.execute(&request, &operation).await?;
+        let response = self.execute(&request, &operation, source).await?;
         match response.status {
             200 => Ok(serde_json::from_slice(&response.body).unwrap_or_default()),
             404 => Ok(Value::Null),

@@ -4,7 +4,7 @@
 //! As in Confluent Server, the payload itself is not decoded. Only the Produce handler validates records, so followers,
 //! mirrors and restores are never affected.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use futures_util::future::BoxFuture;
 use strandline_config::topic as topic_key;
@@ -14,29 +14,35 @@ use strandline_protocol::ErrorCode;
 use strandline_record::{Batch, BatchError, RecordView};
 use strandline_registry::client::settings::SubjectNames;
 use strandline_registry::framing::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
-use strandline_registry::validation::SchemaUse;
+use strandline_registry::validation::{SchemaUse, UnregisteredSchema};
 
 use super::SchemaRegistry;
 
 /// Why schema validation did not accept a batch.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SchemaValidationError {
-    /// The batch's first record without a registered schema ID.
-    #[error(
-        "the {part} of record {index} in the batch was rejected, because topic {topic:?} sets \
-         confluent.{part}.schema.validation: {cause}"
-    )]
-    InvalidRecord { topic: String, index: i32, part: &'static str, cause: String },
+    /// Every record of the batch that has no registered schema ID, in order, so that the producer can resend the others
+    /// in one request (KIP-467).
+    #[error("{}", .0.first().map_or("", |record| record.message.as_str()))]
+    InvalidRecords(Vec<InvalidRecord>),
     #[error(transparent)]
     Batch(#[from] BatchError),
     #[error("schema IDs cannot be validated, because the leader of _schemas is unavailable")]
     RegistryUnavailable,
 }
 
+/// A record that schema validation rejects.
+#[derive(Debug)]
+pub(crate) struct InvalidRecord {
+    /// The record's index in its batch.
+    pub(crate) index: i32,
+    pub(crate) message: String,
+}
+
 impl SchemaValidationError {
     pub(crate) fn code(&self) -> ErrorCode {
         match self {
-            SchemaValidationError::InvalidRecord { .. } => ErrorCode::INVALID_RECORD,
+            SchemaValidationError::InvalidRecords(_) => ErrorCode::INVALID_RECORD,
             SchemaValidationError::Batch(_) => ErrorCode::CORRUPT_MESSAGE,
             SchemaValidationError::RegistryUnavailable => ErrorCode::REQUEST_TIMED_OUT,
         }
@@ -76,48 +82,72 @@ impl ValidatedPart {
         Some(framing::split(payload, framing::id_header(record.headers, header_name)).map(|(schema, _)| schema))
     }
 
-    fn rejection(self, topic: &str, index: i32, cause: String) -> SchemaValidationError {
+    fn rejection(self, topic: &str, index: i32, cause: &str) -> InvalidRecord {
         let part = if self.is_key { "key" } else { "value" };
-        SchemaValidationError::InvalidRecord { topic: topic.to_owned(), index, part, cause }
+        let message = format!(
+            "the {part} of record {index} in the batch was rejected, because topic {topic:?} sets \
+             confluent.{part}.schema.validation: {cause}"
+        );
+        InvalidRecord { index, message }
     }
 }
 
-/// The first record of a batch that uses a schema ID, or that has none.
-struct FirstUse {
-    index: i32,
-    part: ValidatedPart,
-    schema: Result<SchemaKey, &'static str>,
+/// The schema IDs in a batch.
+struct BatchSchemas {
+    /// The distinct IDs of each part, in order of first use.
+    used: Vec<(ValidatedPart, SchemaKey)>,
+    /// Whether every record has an ID, and `used` contains them all.
+    is_complete: bool,
 }
 
 /// The maximum number of distinct schema IDs in a batch, which bounds the memory and the lookups for one request.
 const MAX_SCHEMAS_PER_BATCH: usize = 10_000;
 const TOO_MANY_SCHEMAS: &str = "its batch has more than 10000 different schema IDs: send smaller batches";
+/// The maximum number of records that one response names, which bounds its size for a highly compressed batch.
+const MAX_REPORTED_RECORDS: usize = 50_000;
 
-/// Returns the first use of each schema ID in record order, up to the first record without an ID.
-fn first_uses(batch: &Batch<'_>, parts: &[ValidatedPart]) -> Result<Vec<FirstUse>, BatchError> {
-    let body = batch.body(DECOMPRESSED_LIMIT)?;
-    let mut uses = Vec::new();
+fn batch_schemas<'a>(
+    records: impl Iterator<Item = Result<RecordView<'a>, BatchError>>,
+    parts: &[ValidatedPart],
+) -> Result<BatchSchemas, BatchError> {
+    let mut schemas = BatchSchemas { used: Vec::new(), is_complete: true };
     let mut seen = HashSet::new();
     // Consecutive records almost always share a schema, which avoids hashing it.
     let mut previous = [None; 2];
 
-    for (index, record) in (0..).zip(body.iter()) {
+    for record in records {
         let record = record?;
         for (&part, previous) in parts.iter().zip(&mut previous) {
-            let Some(mut schema) = part.schema_of(&record) else { continue };
-            if schema.is_ok_and(|schema| previous.replace(schema) == Some(schema) || !seen.insert((part, schema))) {
-                continue;
-            }
-            if uses.len() == MAX_SCHEMAS_PER_BATCH {
-                schema = Err(TOO_MANY_SCHEMAS);
-            }
-            uses.push(FirstUse { index, part, schema });
-            if schema.is_err() {
-                return Ok(uses);
+            match part.schema_of(&record) {
+                None => {}
+                Some(Ok(schema)) if previous.replace(schema) == Some(schema) || seen.contains(&(part, schema)) => {}
+                Some(Ok(schema)) if seen.len() < MAX_SCHEMAS_PER_BATCH => {
+                    seen.insert((part, schema));
+                    schemas.used.push((part, schema));
+                }
+                Some(_) => schemas.is_complete = false,
             }
         }
     }
-    Ok(uses)
+    Ok(schemas)
+}
+
+type Verdicts = HashMap<(ValidatedPart, SchemaKey), Result<(), UnregisteredSchema>>;
+
+/// Returns the first rejected part of a record, and the cause.
+fn rejected_part<'a>(
+    record: &RecordView<'_>,
+    parts: &[ValidatedPart],
+    verdicts: &'a Verdicts,
+) -> Option<(ValidatedPart, &'a str)> {
+    parts.iter().find_map(|&part| {
+        let cause = match part.schema_of(record)?.map(|schema| verdicts.get(&(part, schema))) {
+            Ok(Some(verdict)) => verdict.as_ref().err()?.0.as_str(),
+            Ok(None) => TOO_MANY_SCHEMAS,
+            Err(cause) => cause,
+        };
+        Some((part, cause))
+    })
 }
 
 impl SchemaRegistry {
@@ -141,17 +171,31 @@ impl SchemaRegistry {
     async fn check_records(&self, topic: &str, batch: &Batch<'_>) -> Result<(), SchemaValidationError> {
         let parts = self.partitions.metadata.read(|image| ValidatedPart::all_of(image, topic));
 
-        for FirstUse { index, part, schema } in first_uses(batch, &parts)? {
-            let schema = schema.map_err(|cause| part.rejection(topic, index, cause.to_owned()))?;
-            let schema_use =
-                SchemaUse { topic: topic.to_owned(), is_key: part.is_key, strategy: part.strategy, schema };
+        let body = batch.body(DECOMPRESSED_LIMIT)?;
+        let schemas = batch_schemas(body.iter(), &parts)?;
 
-            let Some(verdict) = self.check_use(&schema_use).await else {
-                tracing::warn!(topic, "could not validate schema IDs: the leader of _schemas is unavailable");
-                return Err(SchemaValidationError::RegistryUnavailable);
-            };
-            verdict.map_err(|cause| part.rejection(topic, index, cause.to_string()))?;
+        let mut uses = Vec::with_capacity(schemas.used.len());
+        for &(part, schema) in &schemas.used {
+            uses.push(SchemaUse { topic: topic.to_owned(), is_key: part.is_key, strategy: part.strategy, schema });
         }
-        Ok(())
+        let Some(verdicts) = self.check_uses(&uses).await else {
+            tracing::warn!(topic, "could not validate schema IDs: the leader of _schemas is unavailable");
+            return Err(SchemaValidationError::RegistryUnavailable);
+        };
+        if schemas.is_complete && verdicts.iter().all(Result::is_ok) {
+            return Ok(());
+        }
+
+        let verdicts: Verdicts = schemas.used.into_iter().zip(verdicts).collect();
+        let mut invalid_records = Vec::new();
+        for (index, record) in (0..).zip(body.iter()) {
+            if let Some((part, cause)) = rejected_part(&record?, &parts, &verdicts) {
+                invalid_records.push(part.rejection(topic, index, cause));
+            }
+            if invalid_records.len() == MAX_REPORTED_RECORDS {
+                break;
+            }
+        }
+        Err(SchemaValidationError::InvalidRecords(invalid_records))
     }
 }
