@@ -153,14 +153,14 @@ impl Log {
                 return Ok(removed);
             }
 
-            let has_expired = !self.is_removable_at_any_age(&segment, end, excess);
-            if has_expired && !self.is_expired(&segment, now)? {
+            let requires_expiry = !self.is_removable_at_any_age(&segment, end, excess);
+            if requires_expiry && !self.is_expired(&segment, now)? {
                 return Ok(removed);
             }
 
             let is_kept = match self.config.tiered {
                 Some(_) => end > self.copied_to.max(self.log_start.min(saved_start)),
-                None => has_expired && end > expirable_to,
+                None => requires_expiry && end > expirable_to,
             };
             if is_kept {
                 if self.segments.len() == 1 {
@@ -169,7 +169,7 @@ impl Log {
                 return Ok(removed);
             }
 
-            removed.expired += usize::from(has_expired);
+            removed.expired += usize::from(requires_expiry);
             excess = excess.saturating_sub(segment.size());
             if self.segments.len() == 1 {
                 self.roll(now)?;
