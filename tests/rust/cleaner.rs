@@ -262,11 +262,11 @@ fn min_and_max_compaction_lag_delay_and_force_compaction() {
     fixture.fill(&mut wire, "young");
     fixture.send(&mut wire, "old", &[("a", "1"), ("a", "2")]);
     fixture.advance(15_000);
-    fixture.advance(15_000);
     assert_eq!((fixture.cleaned_to("young"), fixture.cleaned_to("old")), (None, None));
-    // The maximum lag first forces the active segment to roll, and then forces its compaction.
-    fixture.send(&mut wire, "old", &[("a", "3")]);
+    // Without any append, the maximum lag forces the active segment to roll, and then forces its compaction.
     fixture.clean("old", 2);
+    fixture.send(&mut wire, "old", &[("a", "3")]);
+    fixture.advance(15_000);
     assert_eq!(rows(&mut wire, "old"), [row("a", "2", 1), row("a", "3", 2)]);
     assert_eq!(fixture.cleaned_to("young"), None);
     fixture.advance(30_000);

@@ -8,7 +8,7 @@
 //! Scheduling follows Kafka's rules. The dirty range starts where the previous run ended. It ends at the active
 //! segment, the last stable offset, or the first segment newer than `min.compaction.lag.ms`. Compaction is due when the
 //! dirty fraction exceeds `min.cleanable.dirty.ratio`, or when the first batch of a dirty segment is older than
-//! `max.compaction.lag.ms`.
+//! `max.compaction.lag.ms`. Unlike Kafka, the cleaner also rolls an active segment whose first batch is that old.
 //!
 //! Crash: each step below is listed with what recovery does after a crash at that point.
 //! ```text
@@ -42,6 +42,7 @@ use super::log::Log;
 use super::producer_snapshot;
 use super::producer_state::ProducerStateEntry;
 use super::retention::RemovedSegments;
+use super::roll::SegmentRollJob;
 use super::segment::{self, LOG, Segment};
 use super::transaction_index::{self, AbortedTxn};
 use markers::SegmentCompactionOutcome;
@@ -133,7 +134,7 @@ impl Log {
     /// # Errors
     /// File system errors.
     pub fn compaction(&self, now: Timestamp, high_watermark: Offset) -> Result<Option<CompactionJob>, StorageError> {
-        if !self.config.compact || self.failed || self.closed || self.damage().is_some() {
+        if !self.is_compactable() {
             return Ok(None);
         }
 
@@ -207,12 +208,46 @@ impl Log {
 
     /// Returns whether a segment's first batch is older than `max.compaction.lag.ms`.
     fn is_overdue(&self, segment: &Segment, now: Timestamp) -> Result<bool, StorageError> {
-        if self.config.max_compaction_lag_ms == i64::MAX {
+        if !self.config.has_compaction_deadline() {
             return Ok(false);
         }
         let first = segment.first_timestamp().map_err(StorageError::io("reading", &segment.path()))?;
-        let limit = now.saturating_sub(self.config.max_compaction_lag_ms);
-        Ok(first.is_some_and(|first| first > 0 && first < limit))
+        self.is_overdue_since(segment, first, now)
+    }
+
+    /// Like [`Log::is_overdue`], given the first batch's timestamp. Without one, the file's modification time applies.
+    fn is_overdue_since(
+        &self,
+        segment: &Segment,
+        first_timestamp: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Result<bool, StorageError> {
+        let timestamp = match first_timestamp {
+            Some(..0) => segment.modified().map_err(StorageError::io("reading", &segment.path()))?,
+            timestamp => timestamp,
+        };
+        Ok(timestamp.is_some_and(|timestamp| self.config.is_compaction_overdue(timestamp, now)))
+    }
+
+    /// Returns the job that must run before [`Log::roll_prepared`] if the active segment's first batch is older than
+    /// `max.compaction.lag.ms`. Only closed segments are compacted, and a quiet log has no append that would roll it.
+    ///
+    /// # Errors
+    /// The segment cannot be read.
+    pub fn prepare_overdue_roll(&mut self, now: Timestamp) -> Result<Option<SegmentRollJob>, StorageError> {
+        if !self.config.has_compaction_deadline() || self.active_segment().size() == 0 || !self.is_compactable() {
+            return Ok(None);
+        }
+
+        let first_timestamp = self.active_first_timestamp()?;
+        if !self.is_overdue_since(self.active_segment(), first_timestamp, now)? {
+            return Ok(None);
+        }
+        self.prepare_roll(0)
+    }
+
+    fn is_compactable(&self) -> bool {
+        self.config.compact && !self.failed && !self.closed && self.damage().is_none()
     }
 
     /// Replaces a group of segments with its compacted segment. Returns `None` and leaves the log unchanged if the old

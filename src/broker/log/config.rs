@@ -127,6 +127,16 @@ impl LogConfig {
         if self.compact { self.segment_ms.min(self.max_compaction_lag_ms) } else { self.segment_ms }
     }
 
+    /// Returns whether the log is compacted and `max.compaction.lag.ms` is set.
+    pub fn has_compaction_deadline(&self) -> bool {
+        self.compact && self.max_compaction_lag_ms < i64::MAX
+    }
+
+    /// Returns whether a record with this timestamp has waited for compaction for longer than `max.compaction.lag.ms`.
+    pub fn is_compaction_overdue(&self, timestamp: i64, now: i64) -> bool {
+        self.has_compaction_deadline() && timestamp < now.saturating_sub(self.max_compaction_lag_ms)
+    }
+
     /// Returns the size and age limits for local segments.
     pub(crate) fn local_retention(&self) -> (Option<u64>, Option<i64>) {
         match &self.tiered {

@@ -30,14 +30,14 @@ use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
 use super::fs::names::{FileNameRules, check_partition_dir};
 use super::fs::{
-    DirEntry, FileLock, FileSystem, FsyncMode, read_file, read_lock_holder, remove_if_exists, replace_file,
+    DirEntry, FileLock, FileSystem, FsyncMode, OpenMode, read_file, read_lock_holder, remove_if_exists, replace_file,
 };
 use super::log::{Log, LogOptions};
 use super::manifest::LogManifest;
 use super::meta_properties::MetaProperties;
 use super::ownership::{self, LogDirContents, LogDirSuffix, segment_base, split_suffix};
 use super::partition_metadata;
-use super::segment::{self, LOG, Segment, SegmentConfig};
+use super::segment::{self, LOG, Segment, SegmentConfig, first_batch_timestamp};
 use super::segment_checkpoint::SegmentCheckpoint;
 
 /// The clean-shutdown file's name.
@@ -287,6 +287,21 @@ impl LogDir {
         let path = self.path_of(partition);
         let entries = self.fs().list(&path).map_err(StorageError::io("listing", &path))?;
         Ok(entries.iter().filter_map(|entry| segment_base(&entry.name)).nth(1).is_some())
+    }
+
+    /// Returns the timestamp of a partition's first batch without opening its log, or `None` if it has no batch.
+    ///
+    /// # Errors
+    /// File system errors, or a batch that cannot be parsed.
+    pub fn first_timestamp(&self, partition: &TopicPartition) -> Result<Option<Timestamp>, StorageError> {
+        let path = self.path_of(partition);
+        let entries = self.fs().list(&path).map_err(StorageError::io("listing", &path))?;
+        let segments = entries.iter().filter_map(|entry| Some((segment_base(&entry.name)?, &entry.name)));
+        let Some((_, name)) = segments.min() else { return Ok(None) };
+
+        let segment = path.join(name);
+        let timestamp = self.fs().open(&segment, OpenMode::Read).and_then(|file| first_batch_timestamp(file.as_ref()));
+        timestamp.map_err(StorageError::io("reading", &segment))
     }
 
     /// Returns whether a partition's directory contains a non-empty segment.

@@ -204,15 +204,21 @@ impl Log {
     /// Returns whether the active segment is old enough to roll. Its age is the time from its first batch's timestamp
     /// to the newest one, or, without timestamps, the time since its creation.
     fn is_old(&mut self, segment: &Segment, newest: Timestamp, now: Timestamp) -> Result<bool, StorageError> {
-        if self.active.first_timestamp.is_none() {
-            let first = segment.first_timestamp();
-            self.active.first_timestamp = first.map_err(StorageError::io("reading", &segment.path()))?;
-        }
-        let age_ms = match self.active.first_timestamp.filter(|first| *first >= 0) {
+        let age_ms = match self.active_first_timestamp()?.filter(|first| *first >= 0) {
             Some(first) => newest.saturating_sub(first),
             None => now.saturating_sub(self.active.created),
         };
         Ok(age_ms > self.config.max_segment_ms().saturating_sub(self.jitter(segment.base_offset())))
+    }
+
+    /// Returns the timestamp of the active segment's first batch, which is read from the file at most once.
+    pub(super) fn active_first_timestamp(&mut self) -> Result<Option<Timestamp>, StorageError> {
+        if self.active.first_timestamp.is_none() {
+            let segment = self.active_segment();
+            let first = segment.first_timestamp().map_err(StorageError::io("reading", &segment.path()))?;
+            self.active.first_timestamp = first;
+        }
+        Ok(self.active.first_timestamp)
     }
 
     /// Returns a segment's deterministic jitter, which is less than `segment.jitter.ms`.

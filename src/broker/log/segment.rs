@@ -494,6 +494,30 @@ impl Segment {
     }
 }
 
+/// Returns the largest timestamp of the first batch in a segment's file, or `None` if the file is empty.
+pub(crate) fn first_batch_timestamp(file: &dyn crate::fs::File) -> io::Result<Option<Timestamp>> {
+    let file_len = file.len()?;
+    if file_len == 0 {
+        return Ok(None);
+    }
+
+    let mut bytes = Vec::new();
+    loop {
+        let needed = match Batch::parse(&bytes) {
+            Ok(batch) => return Ok(Some(batch.max_timestamp())),
+            Err(strandline_record::BatchError::Incomplete { needed, .. }) if needed as u64 <= file_len => needed,
+            Err(error) => return Err(io::Error::new(io::ErrorKind::InvalidData, error)),
+        };
+
+        let start = bytes.len();
+        bytes.resize(needed, 0);
+        match file.read_at(start as u64, &mut bytes[start..])? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => bytes.truncate(start + count),
+        }
+    }
+}
+
 /// A batch's header fields and its position in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchInfo {

@@ -11,15 +11,16 @@
 //! records that they delete or abort, and would otherwise keep those records forever. Followers retain them too,
 //! because any follower may become the leader.
 //!
-//! An unopened log is opened for compaction only if it has closed segments.
+//! Each round starts by rolling the active segments that are older than `max.compaction.lag.ms`. An unopened log is
+//! opened for compaction only if it has closed segments, or once its active segment is that old.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use strandline_common::ids::{Offset, TopicPartition, Uuid};
-use strandline_log::{CompactionJob, CompactionReport, StorageError, checkpoint};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_log::{CompactionJob, CompactionReport, LogConfig, StorageError, checkpoint};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
 
@@ -28,9 +29,20 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 pub(super) struct LogCleaner {
     /// Logs that cannot be compacted, by topic id and partition.
     set_aside: Mutex<HashSet<(Uuid, i32)>>,
-    /// Unopened logs that the cleaner does not try to open again: they have no closed segments, or failed to open.
-    at_rest: Mutex<HashSet<TopicPartition>>,
+    /// What the cleaner has found out about unopened logs, so that it reads their files only once.
+    unopened: Mutex<HashMap<TopicPartition, UnopenedLog>>,
     limit: OnceLock<CompactionOffsetLimit>,
+}
+
+/// An unopened log that does not need compaction yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum UnopenedLog {
+    /// The log has only an active segment, which has not been read.
+    ActiveOnly,
+    /// The log has only an active segment, whose first batch has this timestamp.
+    ActiveSince(Timestamp),
+    /// The log is empty, or failed to open.
+    Skipped,
 }
 
 impl LogCleaner {
@@ -64,6 +76,7 @@ impl ReplicaManager {
         spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>,
     ) {
         self.open_compacted(spec);
+        self.roll_overdue_segments(stop);
 
         let mut tried = HashSet::new();
         while let Some((partition, compaction)) = self.dirtiest(&tried).filter(|_| !stop()) {
@@ -118,6 +131,22 @@ impl ReplicaManager {
     /// Returns the number of logs that are skipped because they are corrupt or their compaction could not be planned.
     pub fn uncleanable(&self) -> usize {
         self.cleaner.set_aside.lock().len()
+    }
+
+    /// Rolls each active segment that is older than `max.compaction.lag.ms`, so that it can be compacted.
+    fn roll_overdue_segments(&self, stop: CleanerCancelCheck<'_>) {
+        if !self.trusts_clock() {
+            return;
+        }
+
+        let now = self.clock.now();
+        for partition in self.all_open().into_iter().take_while(|_| !stop()) {
+            if let Err(error) = roll_if_overdue(&partition, now)
+                && !partition.is_closed()
+            {
+                tracing::warn!(partition = %partition.id(), %error, "could not roll a segment for compaction");
+            }
+        }
     }
 
     /// Returns the compactable log with the highest dirty ratio, excluding those in `tried`.
@@ -190,27 +219,51 @@ impl ReplicaManager {
     /// Opens the compacted logs that are not open and may have something to compact.
     fn open_compacted(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
         let closed: Vec<TopicPartition> = {
-            let at_rest = self.cleaner.at_rest.lock();
-            self.closed.lock().iter().filter(|id| !at_rest.contains(*id)).cloned().collect()
+            let unopened = self.cleaner.unopened.lock();
+            self.closed.lock().iter().filter(|id| unopened.get(*id) != Some(&UnopenedLog::Skipped)).cloned().collect()
         };
 
         // The list is sorted, so the partitions of a topic are adjacent.
         for topic in closed.chunk_by(|a, b| a.topic == b.topic) {
-            if !spec(&topic[0]).is_some_and(|spec| spec.config.compact) {
-                continue;
-            }
+            let Some(topic_spec) = spec(&topic[0]).filter(|spec| spec.config.compact) else { continue };
             for id in topic {
-                if self.dir.closed_segments(id).is_ok_and(|closed| !closed) {
-                    self.cleaner.at_rest.lock().insert(id.clone());
+                if let Some(state) = self.reason_to_stay_unopened(id, &topic_spec.config) {
+                    self.cleaner.unopened.lock().insert(id.clone(), state);
                     continue;
                 }
                 if let Some(Err(error)) = self.open_in_background(id, &spec) {
                     tracing::error!(partition = %id, %error, "could not open the log of a partition");
-                    self.cleaner.at_rest.lock().insert(id.clone());
+                    self.cleaner.unopened.lock().insert(id.clone(), UnopenedLog::Skipped);
                 }
             }
         }
     }
+
+    /// Returns the state of an unopened log, or `None` if it must be opened. That includes a log whose files cannot be
+    /// read, because opening it repairs or reports the problem.
+    fn reason_to_stay_unopened(&self, id: &TopicPartition, config: &LogConfig) -> Option<UnopenedLog> {
+        let known = self.cleaner.unopened.lock().get(id).copied();
+        if known.is_none() && self.dir.closed_segments(id).ok()? {
+            return None;
+        }
+
+        let mut state = known.unwrap_or(UnopenedLog::ActiveOnly);
+        if state == UnopenedLog::ActiveOnly && config.has_compaction_deadline() {
+            state = self.dir.first_timestamp(id).ok()?.map_or(UnopenedLog::Skipped, UnopenedLog::ActiveSince);
+        }
+        match state {
+            UnopenedLog::ActiveSince(timestamp) if config.is_compaction_overdue(timestamp, self.clock.now()) => None,
+            state => Some(state),
+        }
+    }
+}
+
+/// Rolls an overdue active segment without blocking appends on disk I/O. If records are appended meanwhile, one of
+/// those appends or the next round rolls it.
+fn roll_if_overdue(partition: &Partition, now: Timestamp) -> Result<(), StorageError> {
+    let Some(job) = partition.with_log(|log| log.prepare_overdue_roll(now))? else { return Ok(()) };
+    let job_result = job.run();
+    partition.with_log(|log| log.roll_prepared(job_result, now)).map(drop)
 }
 
 fn key_of(partition: &Partition) -> (Uuid, i32) {

@@ -63,6 +63,27 @@ fn compact(manager: &ReplicaManager) {
     manager.clean(1 << 16, &|| false, |_| None);
 }
 
+#[test]
+fn the_cleaner_opens_a_quiet_log_only_once_its_compaction_is_overdue() {
+    let config = LogConfig { compact: true, max_compaction_lag_ms: 1000, ..LogConfig::default() };
+    let spec = PartitionSpec { config, replicas: vec![1], ..leading() };
+    let fs = MemoryFs::new();
+    let manager = start(&fs);
+    fill(&manager, spec.clone());
+    manager.close(NOW).unwrap();
+    drop(manager);
+
+    let clock = ManualClock::new(NOW + 1000);
+    let dir = LogDir::open(FileCache::new(Arc::new(fs), 64), Path::new("/data"), "test").unwrap();
+    let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
+    manager.clean(1 << 16, &|| false, |_| Some(spec.clone()));
+    assert!(manager.get(TOPIC, 0).is_none());
+
+    clock.advance(Duration::from_millis(1));
+    manager.clean(1 << 16, &|| false, |_| Some(spec.clone()));
+    assert_eq!(manager.get(TOPIC, 0).unwrap().with_log(|log| log.cleaned_to()), 5);
+}
+
 fn truncate(manager: &ReplicaManager, to: Offset) {
     manager.apply(vec![following()]);
     let partition = manager.get(TOPIC, 0).unwrap();
