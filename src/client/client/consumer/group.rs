@@ -17,7 +17,10 @@ use strandline_network::config::ConsumerConfig;
 use strandline_network::metadata::MetadataSnapshot;
 use strandline_network::offsets::{self, CommittedOffset, ConsumerGroupMetadata};
 use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
-use strandline_protocol::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMember};
+use strandline_protocol::embedded::read_assignment;
+use strandline_protocol::messages::describe_groups::{
+    DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroupMember,
+};
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::Notify;
@@ -307,19 +310,36 @@ impl SharedGroupState {
     async fn assign(&self, plan: &GroupAssignmentInput) -> Result<GroupAssignmentResult> {
         let topics: Vec<Arc<str>> = plan.topics().into_iter().map(Arc::from).collect();
         let view = self.network.refresh(MetadataRequestScope::Topics(&topics), self.config.allow_auto_create).await?;
+        if plan.is_settled() {
+            return Ok(plan.keep(&self.assigned_partitions().await));
+        }
+
         let count = |name: &Arc<str>| Some((name.to_string(), view.topics.get(name)?.partitions.len()));
         Ok(plan.assign(topics.iter().filter_map(count).collect()))
     }
 
+    /// Returns the partitions that are assigned to any member. If they are unknown, returns none, so that the leader
+    /// rebalances instead of leaving partitions unread.
+    async fn assigned_partitions(&self) -> BTreeSet<TopicPartition> {
+        let described = self.describe().await.unwrap_or_else(|error| {
+            tracing::info!(%error, "could not read the assignment of group {}: rebalancing", self.group);
+            DescribeGroupsResponse::default()
+        });
+
+        let members = described.groups.into_iter().flat_map(|group| group.members);
+        members.flat_map(|member| read_assignment(member.member_assignment).unwrap_or_default()).collect()
+    }
+
+    async fn describe(&self) -> Result<DescribeGroupsResponse> {
+        let coordinator = self.network.coordinator(&self.group).await?;
+        let connection = self.network.connection(coordinator).await?;
+        let request = DescribeGroupsRequest { groups: vec![Str::from(&*self.group)], ..Default::default() };
+        Ok(connection.call(&request).await?)
+    }
+
     /// Logs the group's other members, to explain a slow join.
     async fn log_awaited_members(&self, own_id: &str) {
-        let describe = async {
-            let coordinator = self.network.coordinator(&self.group).await?;
-            let connection = self.network.connection(coordinator).await?;
-            let request = DescribeGroupsRequest { groups: vec![Str::from(&*self.group)], ..Default::default() };
-            connection.call(&request).await
-        };
-        let Ok(described) = describe.await else { return };
+        let Ok(described) = self.describe().await else { return };
 
         let display_name = |member: &DescribedGroupMember| match &*member.client_id {
             "" => member.member_id.to_string(),

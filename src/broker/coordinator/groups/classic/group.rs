@@ -345,6 +345,15 @@ impl ClassicGroup {
         votes.into_iter().find(|(_, count)| *count == max_votes).map(|(name, _)| name.to_owned())
     }
 
+    /// Returns the topics that a member subscribes to, or `None` if they cannot be determined.
+    pub(super) fn topics_of(&self, member: &ClassicGroupMember) -> Option<BTreeSet<String>> {
+        if !self.has_consumers() {
+            return None;
+        }
+        let protocol = self.protocol_name.as_deref()?;
+        subscription_topics(member.metadata(protocol)).map(BTreeSet::from_iter)
+    }
+
     /// Returns the union of the members' subscribed topics, or `None` if they cannot be determined.
     pub(super) fn compute_subscribed_topics(&self) -> Option<BTreeSet<String>> {
         if !self.has_consumers() {
@@ -354,10 +363,9 @@ impl ClassicGroup {
             return Some(BTreeSet::new());
         }
 
-        let protocol = self.protocol_name.as_deref()?;
         let mut topics = BTreeSet::new();
         for member in self.members.values() {
-            topics.extend(subscription_topics(member.metadata(protocol))?);
+            topics.extend(self.topics_of(member)?);
         }
         Some(topics)
     }

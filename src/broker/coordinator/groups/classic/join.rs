@@ -4,6 +4,8 @@
 //! - No member ID: a static member is assigned an ID and joins, replacing and fencing any predecessor. A dynamic member
 //!   is assigned an ID and must retry with it (MEMBER_ID_REQUIRED, KIP-394), or joins immediately if its request
 //!   version predates that error.
+//! - A static member that replaces its predecessor keeps the assignment, unless its subscribed topics or the group's
+//!   protocol change.
 //! - First member: the group waits `group.initial.rebalance.delay.ms` for more members. The wait repeats while new
 //!   members arrive, up to the rebalance timeout in total.
 //! - Known member ID: the member joins the rebalance in progress. If there is none, the member starts a rebalance if it
@@ -346,8 +348,13 @@ fn replace_static(
     update_member(group, cx, token, &new_id, request);
     cx.expect_heartbeat(group, &new_id);
 
+    // Kafka ignores a changed subscription here, so the new topics are never assigned (KAFKA-12759).
+    let has_same_topics =
+        group.members.get(&new_id).is_some_and(|successor| group.topics_of(successor) == group.topics_of(&predecessor));
+    let keeps_assignment = has_same_topics && group.protocol_name == group.select_protocol();
+
     match group.state {
-        ClassicGroupState::Stable if group.protocol_name == group.select_protocol() => {
+        ClassicGroupState::Stable if keeps_assignment => {
             let record = GroupRecord::group(&group.group_id, group.snapshot(None));
             if let Some(member) = group.members.get_mut(&new_id) {
                 member.awaiting_join = None;

@@ -61,6 +61,22 @@ fn restarted_static_leader_skips_assignment_or_acts_as_follower() {
 }
 
 #[test]
+fn restarted_static_member_rebalances_only_if_its_topics_changed() {
+    for (topic, state) in [("t", ClassicGroupState::Stable), ("u", ClassicGroupState::PreparingRebalance)] {
+        let mut world = World::new();
+        world.stable_static("g", &["a", "b"]);
+
+        // The rest of the metadata, such as the owned partitions, differs after every restart.
+        let mut range = protocol("range", topic);
+        range.metadata = [&range.metadata[..], b"owned"].concat().into();
+        let request = ClassicJoinRequest { protocols: vec![range], ..world.static_request("g", "b") };
+        world.send_join(request);
+
+        assert_eq!(world.state("g"), state);
+    }
+}
+
+#[test]
 fn replaced_static_member_is_fenced() {
     let mut world = World::new();
     let ids = world.stable_static("g", &["a"]);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strandline_common::ids::TopicPartition;
 use strandline_protocol::messages::join_group::JoinGroupResponse;
 use strandline_protocol::messages::sync_group::SyncGroupRequestAssignment;
 
@@ -55,6 +56,23 @@ impl GroupAssignmentInput {
     /// Returns the topics to which the members subscribe.
     pub(crate) fn topics(&self) -> BTreeSet<&str> {
         self.members.iter().flat_map(|member| &member.topics).map(String::as_str).collect()
+    }
+
+    /// Returns whether the group keeps its current assignment, so that [`GroupAssignmentInput::keep`] applies.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.is_settled
+    }
+
+    /// Keeps the group's assignment, which contains the partitions `assigned`. The leader compares their counts with
+    /// the metadata, and so rebalances if topics or partitions were added while it was away.
+    pub(crate) fn keep(&self, assigned: &BTreeSet<TopicPartition>) -> GroupAssignmentResult {
+        let mut counts: BTreeMap<_, _> = self.topics().into_iter().map(|topic| (topic.to_owned(), 0)).collect();
+        for partition in assigned {
+            if let Some(count) = counts.get_mut(&partition.topic) {
+                *count += 1;
+            }
+        }
+        GroupAssignmentResult { assignments: Vec::new(), counts }
     }
 
     /// Assigns the partitions. `counts` contains the partition count of each existing topic.
