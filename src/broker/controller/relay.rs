@@ -19,11 +19,13 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_protocol::messages::quorum_fetch::{QuorumFetchRequest, QuorumFetchResponse};
+use strandline_protocol::messages::quorum_vote::QuorumWay;
 use strandline_protocol::{ApiKey, ErrorCode, Message, Request};
 use tokio::sync::oneshot;
 
-use super::Controller;
 use super::transport::VERSION;
+use super::types::QuorumNode;
+use super::{Controller, ControllerCore};
 
 /// How long a fetch waits for a call.
 const MAX_FETCH_WAIT: Duration = Duration::from_millis(250);
@@ -105,6 +107,29 @@ impl ReplicationRelay {
     }
 }
 
+impl ControllerCore {
+    /// Like [`ControllerCore::observer`], but also finds a node that has only just joined. openraft acknowledges a
+    /// membership change before it publishes the change in its metrics, so a node's first fetch can overtake them.
+    ///
+    /// # Errors
+    /// NOT_CONTROLLER if this controller is stopping.
+    async fn fetching_observer(&self, way: &QuorumWay) -> Result<Option<QuorumNode>, ErrorCode> {
+        if let Some(observer) = self.observer(way) {
+            return Ok(Some(observer));
+        }
+
+        let id = way.sender_id;
+        let raft = self.raft();
+        let lookup = raft.with_raft_state(move |state| {
+            let members = state.membership_state.effective();
+            let is_voter = members.voter_ids().any(|voter| voter == id);
+            if is_voter { None } else { members.get_node(&id).cloned() }
+        });
+        let observer = lookup.await.map_err(|_| ErrorCode::NOT_CONTROLLER)?;
+        Ok(observer.filter(|observer| observer.directory_id == way.sender_directory_id))
+    }
+}
+
 impl Controller {
     /// Handles the long poll of a node that has joined as an observer without an address.
     pub fn handle_fetch(&self, request: QuorumFetchRequest) -> BoxFuture<'_, QuorumFetchResponse> {
@@ -114,7 +139,11 @@ impl Controller {
             if request.way.target_id != core.node.id || !core.leadership.borrow().is_us {
                 return reject(ErrorCode::NOT_CONTROLLER);
             }
-            if !core.observer(&request.way).is_some_and(|observer| core.peers.located(&observer).host.is_empty()) {
+            let observer = match core.fetching_observer(&request.way).await {
+                Ok(observer) => observer,
+                Err(error_code) => return reject(error_code),
+            };
+            if !observer.is_some_and(|observer| core.peers.located(&observer).host.is_empty()) {
                 return reject(ErrorCode::INVALID_VOTER_KEY);
             }
 
