@@ -293,6 +293,12 @@ impl ProduceBatchScheduler {
         for step in 0..count {
             let slot = self.active[(self.first + step) % count];
             let queue = &self.all[slot].queue;
+            // A partition stays active until the end of the turn in which its last batch completes. Asking `may_send`
+            // for it would reconnect, which restarts the broker of a shared directory.
+            if self.all[slot].is_idle() && queue.due(self.config.linger, context.skips_linger).is_none() {
+                continue;
+            }
+
             let Some((leader, _)) = context.view.leader(&queue.topic, queue.partition) else {
                 self.note_leaderless(slot, context.view);
                 continue;

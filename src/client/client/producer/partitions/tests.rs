@@ -483,3 +483,16 @@ fn busy_partition_batches_grow_unless_batch_size_is_set() {
         assert_eq!(largest / 1000, expected);
     }
 }
+
+#[test]
+fn a_partition_whose_last_batch_was_acknowledged_needs_no_connection() {
+    let mut bench = Bench::new(&[]);
+    let _delivery = bench.send("a");
+    let (_, sent) = bench.next().unwrap();
+    bench.answer(sent, Ok(0));
+
+    let turn = ProducerSendContext { now: bench.now(), view: &bench.view, skips_linger: false };
+    let requests = bench.partitions.requests(&turn, |node| panic!("asked for broker {node}"), |_, _| true);
+
+    assert!(requests.is_empty());
+}
