@@ -198,8 +198,8 @@ faces! {
         }
 
         /// Make polls skip exactly these partitions, independently of `pause`.
-        fn _throttle(&self, py, partitions: Vec<PartitionArgument>) -> () {
-            let partitions = partitions.into_iter().map(|PartitionArgument(name)| name).collect();
+        fn _throttle(&self, py, names: Vec<PartitionArgument>) -> () {
+            let partitions = names.into_iter().map(|PartitionArgument(name)| name).collect();
             self.inner()?.reader(py)?.throttle(&partitions);
             Ok(())
         }
