@@ -114,6 +114,7 @@ class View(BaseJob[ViewStatus]):
         independent.
     every : float, str or timedelta, optional
         Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
+        On a cluster with a manual clock, `now()` follows that clock, and each advance also triggers a refresh.
     start : position, optional
         Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` inputs ignore
         this option.

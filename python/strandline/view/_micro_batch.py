@@ -11,10 +11,12 @@ import pyarrow as pa
 from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
+from strandline._jobs.arrivals import POLL_INTERVAL
 from strandline._jobs.registry import by_topic
 from strandline._sql.tables import NotReady
 from strandline.view import _results as results, _warnings as view_warnings
 from strandline.view._live_query import LacksRecords
+from strandline.view._manual_clock import follow_manual_clock
 from strandline.view._output import ResultTopic
 from strandline.view._pace import Pace
 from strandline.view._refresh import Refresher
@@ -43,6 +45,7 @@ class MicroBatchLoop:
         self._query = query
         self._refresher = Refresher(query, runner.fallback_reason)
         self._pace = Pace(self._spec.every, checks_rarely=not self._spec.by)
+        self._manual_clock = follow_manual_clock(runner.client, query.database)
         self._housekeeping_at = monotonic()
         # Whether the next refresh must be a full one, and whether it must wait for new records.
         self._is_first = True
@@ -91,7 +94,9 @@ class MicroBatchLoop:
             if seconds := self._pace.rest(monotonic()):
                 runner.pause_while_idle(seconds)
             else:
-                arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), arrivals.poll_interval))
+                # Advancing a manual clock sends no record that could end the wait.
+                poll_interval = arrivals.poll_interval if self._manual_clock is None else POLL_INTERVAL
+                arrivals.wait(self._query.seen_ends(), self._pace.longest_wait(monotonic(), poll_interval))
             self._do_housekeeping()
 
     def settle(self) -> None:
@@ -121,6 +126,9 @@ class MicroBatchLoop:
         has_changes = self._query.poll()
         if has_changes:
             self._check_topic()
+
+        if self._manual_clock is not None and self._manual_clock.sync():
+            self._pace.note_clock_advance()
 
         is_full = self._is_first or self._pace.is_whole_due(started_at)
         if has_changes or (is_full and not self._lacks_records):

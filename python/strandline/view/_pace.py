@@ -43,6 +43,11 @@ class Pace:
         self._next_check = ended + max(_MIN_CHECK_INTERVAL, self._check_rest * (ended - began))
         self._has_unchecked_micro_batches = False
 
+    def note_clock_advance(self) -> None:
+        """Record that a manual clock has advanced, which makes a periodic full refresh due immediately."""
+        if self._every < math.inf:
+            self._next_whole = -math.inf
+
     def rest(self, now: float) -> float:
         """Return how long to pause before the next refresh."""
         return max(self._micro_batch_pace.rest(now), self._next_micro_batch - now)
