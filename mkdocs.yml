@@ -54,6 +54,10 @@ nav:
       - python-client/web-services.md
       - python-client/switching-clients.md
       - python-client/dask-ray-spark.md
+  - Event-driven services:
+      - event-driven/services.md
+      - event-driven/delayed-messages.md
+      - event-driven/event-sourcing.md
   - Testing:
       - testing/pytest.md
       - testing/async-services.md

@@ -110,6 +110,7 @@ FIRST = (
     ("python/cluster/test_brokers.py",),
     ("peers/storage/test_data_dirs.py",),
     ("peers/clients/test_confluent.py",),
+    ("python/docs/test_event_driven_guides.py",),
     ("python/docs/test_example_types.py",),
     ("python/docs/test_examples.py",),
     ("python/cli/test_demo.py",),
