@@ -104,6 +104,7 @@ nav:
       - reference/data-types.md
       - reference/limits.md
       - reference/metrics.md
+      - reference/client-metrics.md
       - reference/compatibility.md
       - reference/platforms.md
       - reference/glossary.md
@@ -179,6 +180,7 @@ nav:
           - Capture: reference/python/capture.md
           - Sink: reference/python/sink.md
           - Message: reference/python/message.md
+          - ProtobufSchema: reference/python/protobuf-schema.md
           - Metrics: reference/python/metrics.md
           - Mirror: reference/python/mirror.md
           - MirrorStatus: reference/python/mirror-status.md

@@ -79,6 +79,7 @@ from strandline.typing import (
     Dataclass,
     Dataset,
     Duration,
+    ExceptionClasses,
     Headers,
     Input,
     KeyReading,
@@ -305,6 +306,10 @@ def _read_image_variables(
 def _join_types(types: bytes) -> bytes | None: ...
 def _json_rows(table: ArrowStream) -> NativeBatch: ...
 def _first_misfit(table: ArrowStream, schema: Schema, format: str | None) -> tuple[int, str] | None: ...
+def _key_hashes(messages: list[Any]) -> list[int | None]: ...
+def _partition_hashes(messages: list[Any]) -> list[int | None]: ...
+def _offset_ranges(messages: list[Any]) -> list[tuple[tuple[str, int], int, int, int, int | None]]: ...
+def _total_size(messages: list[Any]) -> int: ...
 def _json_texts(cells: list[Any], style: str, allow_nan: bool) -> list[str | None]: ...
 
 @final
@@ -1200,6 +1205,7 @@ class _Connected:
         acknowledgement: Literal["explicit", "implicit"] = "implicit",
         start: Literal["earliest", "latest"] | None = None,
         auto_offset_reset: str | None = None,
+        isolation_level: Literal["read_committed", "read_uncommitted"] | None = None,
         idle_timeout: Duration | None = None,
         config: Settings | None = None,
         **configs: ConfigValue,
@@ -1226,6 +1232,9 @@ class _Connected:
         auto_offset_reset : str, optional
             Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             hour ago.
+        isolation_level : {"read_committed", "read_uncommitted"}, optional
+            Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
+            group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
         idle_timeout : float, str or timedelta, optional
             Stop iterating or processing when no message arrives for this many seconds. By default, the
             queue waits indefinitely.
@@ -1265,6 +1274,7 @@ class _Connected:
         acknowledgement: Literal["explicit", "implicit"] = "implicit",
         start: Literal["earliest", "latest"] | None = None,
         auto_offset_reset: str | None = None,
+        isolation_level: Literal["read_committed", "read_uncommitted"] | None = None,
         idle_timeout: Duration | None = None,
         config: Settings | None = None,
         **configs: ConfigValue,
@@ -1291,6 +1301,9 @@ class _Connected:
         auto_offset_reset : str, optional
             Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             hour ago.
+        isolation_level : {"read_committed", "read_uncommitted"}, optional
+            Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
+            group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
         idle_timeout : float, str or timedelta, optional
             Stop iterating or processing when no message arrives for this many seconds. By default, the
             queue waits indefinitely.
@@ -3841,7 +3854,7 @@ class Message:
         ----------
         part : {"value", "key"}, default "value"
             Part of the message to decode.
-        schema : generated Protobuf class, str or dict, optional
+        schema : generated Protobuf class, ProtobufSchema, str or dict, optional
             The Protobuf or Avro definition of data that has no schema ID. By default, the data's schema ID is
             looked up in the schema registry.
         format : {"plain-avro", "plain-protobuf"}, optional
@@ -3872,14 +3885,59 @@ class Message:
         ...     print(message.decode())
         {'carrier': 'UA', 'delay': 11}
         """
+    def record_name(
+        self,
+        part: Literal["value", "key"] = "value",
+        *,
+        schema: ReadSchema | None = None,
+        format: Literal["plain-avro", "plain-protobuf"] | None = None,
+    ) -> str | None:
+        """Return the full name of the value's or key's record type, such as `"shop.OrderPlaced"`.
+
+        Use it to choose a handler in a topic with several event types. The name is that of the Avro record
+        or Protobuf message, or the `title` of the JSON Schema. If the schema is a union of event types, it
+        is the name of the message's branch.
+
+        Parameters
+        ----------
+        part : {"value", "key"}, default "value"
+            Part of the message to name.
+        schema : generated Protobuf class, ProtobufSchema, str or dict, optional
+            The Protobuf or Avro definition of data that has no schema ID. By default, the data's schema ID is
+            looked up in the schema registry.
+        format : {"plain-avro", "plain-protobuf"}, optional
+            The format of the data. Required only if `schema` is a model or an Arrow schema.
+
+        Returns
+        -------
+        str or None
+            The name, or `None` if that part is null or its type has no name, like an Avro string.
+
+        Raises
+        ------
+        ValueError
+            If the data has no schema ID, or does not identify one type of its schema.
+        SchemaRegistryError
+            If the schema is not in the registry.
+        InvalidRequestError
+            If `schema` is omitted and the client has no schema registry configured.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> placed = 'syntax = "proto3"; package shop; message OrderPlaced { int64 id = 1; }'
+        >>> with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
+        ...     _ = producer.send("orders", {"id": 7}, schema=placed).result()
+        ...     (message,) = cluster.consumer("orders", start="earliest", stop_at_end=True)
+        ...     print(message.record_name())
+        shop.OrderPlaced
+        """
     @property
     def headers(self) -> list[tuple[str, bytes | None]]:
         """The headers as an ordered list of `(name, value)` pairs. Names can repeat, and values can be `None`."""
     @property
     def leader_epoch(self) -> int | None:
         """The epoch of the leader that wrote the record, or `None` if the broker did not report it."""
-    @property
-    def _size(self) -> int: ...
     def _repr_html_(self) -> str: ...
     def __eq__(self, other: object, /) -> bool: ...
     def __ne__(self, other: object, /) -> bool: ...
@@ -4393,6 +4451,8 @@ class Consumer(_Consumers):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> ProcessResult:
         """Process messages in a thread pool, with retries and at-least-once delivery.
@@ -4404,7 +4464,8 @@ class Consumer(_Consumers):
         A message is complete when `handler` returns. If the handler raises an exception, the message is
         retried. `order` determines which later messages must wait for it. After the last retry, the message
         is sent to `dead_letter`. Without a dead-letter topic, `process` waits for in-flight messages and
-        re-raises the exception, and the next run starts at the failed message.
+        re-raises the exception, and the next run starts at the failed message. A fatal client error, such as
+        `ProducerFencedError`, is re-raised immediately, and does not count against the message.
 
         Parameters
         ----------
@@ -4424,6 +4485,11 @@ class Consumer(_Consumers):
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
             each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message keeps its retries, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each message.
@@ -4448,7 +4514,7 @@ class Consumer(_Consumers):
         >>> [number for number in seen if number % 2 == 0]
         [0, 2, 4]
         """
-    def _poll(self, inbox: list[Message] | None, seconds: float) -> bool: ...
+    def _poll(self, inbox: list[Message] | None, seconds: float, max_records: int | None = None) -> bool: ...
     def process_batches(
         self,
         handler: Callable[[list[Message]], object],
@@ -4460,6 +4526,8 @@ class Consumer(_Consumers):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> ProcessResult:
         """Process batches of messages in a thread pool, with retries and at-least-once delivery.
@@ -4467,8 +4535,8 @@ class Consumer(_Consumers):
         This works like `process`, but `handler` receives a list of messages, which can come from several
         partitions. All of them are complete when `handler` returns.
 
-        If the handler raises an exception, the whole batch is retried. After the last retry, the batch is
-        split repeatedly to find the messages that fail alone. Only those are sent to `dead_letter`.
+        If the handler raises an exception, the batch is split repeatedly to find the messages that fail
+        alone. Only those are sent to `dead_letter`.
 
         Parameters
         ----------
@@ -4485,12 +4553,17 @@ class Consumer(_Consumers):
             Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
             share a batch, where they appear in order.
         retries : int, default 5
-            Maximum number of retries for a failed batch, and for each message that then fails alone.
+            Maximum number of retries for each message that fails alone.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
             each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message keeps its retries, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each batch.
@@ -4516,6 +4589,9 @@ class Consumer(_Consumers):
         """
     def _begin_processing(self, processor: object) -> str | None: ...
     def _max_poll_interval(self) -> float: ...
+    def _is_close_requested(self) -> bool: ...
+    def _throttle(self, partitions: list[tuple[str, int]]) -> None: ...
+    def _polled_offsets(self) -> dict[TopicPartition, CommittedOffset]: ...
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> Producer: ...
@@ -4635,6 +4711,8 @@ class AsyncConsumer(_Consumers):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> Coroutine[Any, Any, ProcessResult]:
         """Process messages concurrently, with retries and at-least-once delivery.
@@ -4660,6 +4738,11 @@ class AsyncConsumer(_Consumers):
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
             each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message keeps its retries, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each message.
@@ -4669,7 +4752,9 @@ class AsyncConsumer(_Consumers):
         ProcessResult
             The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
         """
-    def _poll(self, inbox: list[Message] | None, seconds: float) -> Coroutine[Any, Any, bool]: ...
+    def _poll(
+        self, inbox: list[Message] | None, seconds: float, max_records: int | None = None
+    ) -> Coroutine[Any, Any, bool]: ...
     def process_batches(
         self,
         handler: Callable[[list[Message]], Awaitable[object]],
@@ -4681,6 +4766,8 @@ class AsyncConsumer(_Consumers):
         retries: int = 5,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
+        reject_on: ExceptionClasses | None = None,
+        pause_on: ExceptionClasses | None = None,
         progress: Progress = False,
     ) -> Coroutine[Any, Any, ProcessResult]:
         """Process batches of messages concurrently, with retries and at-least-once delivery.
@@ -4703,12 +4790,17 @@ class AsyncConsumer(_Consumers):
             Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
             share a batch, where they appear in order.
         retries : int, default 5
-            Maximum number of retries for a failed batch, and for each message that then fails alone.
+            Maximum number of retries for each message that fails alone.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries. The `__dlq.errors.*` headers record
             each message's origin and error.
+        reject_on : type or tuple of type, optional
+            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+        pause_on : type or tuple of type, optional
+            Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
+            time until a call succeeds. The message keeps its retries, and is never dead-lettered.
         progress : bool or callable, default False
             Pass `True` to show a tqdm progress bar, or a function to be called as `progress(done, failed)`
             after each batch.
@@ -4726,6 +4818,9 @@ class AsyncConsumer(_Consumers):
         """Not available: use `process_batches` or `poll` instead of confluent-kafka's `consume`."""
     def _begin_processing(self, processor: object) -> str | None: ...
     def _max_poll_interval(self) -> float: ...
+    def _is_close_requested(self) -> bool: ...
+    def _throttle(self, partitions: list[tuple[str, int]]) -> None: ...
+    def _polled_offsets(self) -> dict[TopicPartition, CommittedOffset]: ...
     def _rewind(self, positions: dict[tuple[str, int], int]) -> None: ...
     def _end_processing(self, processor: object, positions: dict[tuple[str, int], int]) -> None: ...
     def _producer(self) -> AsyncProducer: ...
@@ -6834,7 +6929,8 @@ class _Admins:
         """Resend a group's dead-letter records to their original partitions.
 
         Each record is sent once, with progress tracked in the consumer group `GROUP.redrive`. The records
-        also remain in the dead-letter topic. Every group that reads the original topic receives them again.
+        also remain in the dead-letter topic. Every group that reads the original topic receives them again,
+        with a `__dlq.redrive.group` header. A warning names those groups.
 
         Parameters
         ----------
@@ -7638,6 +7734,8 @@ class HandlerMeter:
         """Record that a handler is called with these messages, and return the number of the call."""
     def end(self, call: int, has_failed: bool) -> None:
         """Record the end of a call."""
+    def set_paused(self, is_paused: bool) -> None:
+        """Record whether the workers are paused for an outage."""
     def record_dead_letter(self) -> None:
         """Record that a message was written to the dead-letter topic."""
 

@@ -43,6 +43,8 @@ pub struct NetworkConfig {
     pub metadata_max_age: Duration,
     /// `connections.max.idle.ms`; `None`: never closed.
     pub max_idle: Option<Duration>,
+    /// How long the brokers keep the offsets that this client commits; `None`: `offsets.retention.minutes`.
+    pub offset_retention: Option<Duration>,
     /// The buffers that all the client's connections read large responses into.
     pub response_buffers: ResponseBuffers,
     /// The counters that all the client's connections update.
@@ -146,6 +148,7 @@ impl NetworkConfig {
             },
             metadata_max_age: ms(values.get(client::METADATA_MAX_AGE_MS)),
             max_idle: (max_idle_ms >= 0).then(|| ms(max_idle_ms)),
+            offset_retention: None,
             response_buffers: ResponseBuffers::new(RESPONSE_POOL_BYTES),
             traffic: TrafficCounters::default(),
             connect_timeout: ms(values.get(client::SOCKET_CONNECTION_SETUP_TIMEOUT_MS)),
@@ -221,6 +224,8 @@ pub struct ProducerConfig {
     pub may_grow: bool,
     /// `linger.ms`
     pub linger: Duration,
+    /// Whether the application has set `linger.ms`, which then applies even while it waits for a record.
+    pub is_linger_explicit: bool,
     /// `buffer.memory`, in bytes.
     pub buffer_memory: usize,
     /// `max.block.ms`
@@ -274,6 +279,7 @@ impl ProducerConfig {
             batch_size: values.get(producer::BATCH_SIZE) as usize,
             may_grow: !values.is_set(producer::BATCH_SIZE),
             linger: ms(values.get(producer::LINGER_MS)),
+            is_linger_explicit: values.is_set(producer::LINGER_MS),
             buffer_memory: values.get(producer::BUFFER_MEMORY) as usize,
             max_block: ms(values.get(producer::MAX_BLOCK_MS)),
             max_request_size: values.get(producer::MAX_REQUEST_SIZE) as usize,
