@@ -16,7 +16,7 @@ from strandline._base.clock import monotonic
 from strandline._workers.control import TICK
 from strandline._workers.failures import Failure, FailureClassifier, FailureKind
 from strandline._workers.handlers import WrongHandler
-from strandline._workers.pause import Pause, probe_delay
+from strandline._workers.pause import Pause, outage_retry_delay
 from strandline._workers.read_ahead import ReadAhead
 from strandline._workers.reporting import FailureLog, batch_location, describe
 from strandline._workers.schedule import M, Schedule
@@ -97,6 +97,11 @@ class Pool(Generic[M]):
         # Called with the `done` and `failed` counts after each message or batch.
         self.report: Callable[[int, int], object] | None = None
 
+    @property
+    def is_paused(self) -> bool:
+        """Whether the workers are waiting for a dependency to recover."""
+        return self._pause is not None
+
     def start(self) -> None:
         """Start the workers."""
         raise NotImplementedError
@@ -172,7 +177,7 @@ class Pool(Generic[M]):
     def is_full(self) -> bool:
         """Return whether the loop must wait before it adds messages."""
         with self._lock:
-            if self.read_ahead.is_exhausted() and self.schedule.retries:
+            if self.read_ahead.is_exhausted() and self.schedule.retries and not self.is_paused:
                 self.log.log_full_read_ahead(self.schedule)
             return self.read_ahead.is_full(monotonic())
 
@@ -194,6 +199,8 @@ class Pool(Generic[M]):
         if pause.delay(now) != 0:
             return None
 
+        if pause.failed_probes and pause.prefers_new_messages:
+            self.schedule.promote_newest()
         task = self.schedule.next(now, prefer_new=pause.prefers_new_messages)
         if task is not None:
             pause.record_start(task, is_new=task.is_new)
@@ -350,7 +357,7 @@ class Pool(Generic[M]):
                 self.log.log_limited_reading(self._streak.max_retrying)
         else:
             task.outage_failures += 1
-            self.schedule.again(task, now + probe_delay(task.outage_failures))
+            self.schedule.again(task, now + outage_retry_delay(task.outage_failures))
 
     def _must_back_off_whole(self, batch: Task[M], kind: FailureKind) -> bool:
         """Return whether splitting a batch further is pointless for now, because every call fails."""

@@ -26,6 +26,7 @@ from strandline._workers.reporting import (
     batch_location,
     describe,
     location,
+    most_retried,
 )
 from strandline._workers.rules import Rules
 from strandline._workers.runner import Runner
@@ -334,20 +335,21 @@ class Processor(Runner[Message]):
 
     def _log_stalled_partitions(self) -> None:
         """Warn if a partition is throttled while one of its messages waits for a retry."""
-        if monotonic() < self.next_stall_check:
+        if monotonic() < self.next_stall_check or self.pool.is_paused:
             return
         self.next_stall_check = monotonic() + COMMIT_INTERVAL
 
         throttled = set(self.throttled)
-        retrying = (message for _, _, task in self.pool.schedule.retries.copy() for message in task.messages)
-        blocking = next((message for message in retrying if (message.topic, message.partition) in throttled), None)
-        if blocking is not None and self.pool.log.is_due("stalled partition"):
+        blocking = []
+        for _, _, task in self.pool.schedule.retries.copy():
+            if any((message.topic, message.partition) in throttled for message in task.messages):
+                blocking.append(task)
+
+        if blocking and self.pool.log.is_due("stalled partition"):
             LOG.warning(
-                "reading of %s-%d has stopped, because its share of the read-ahead is full of messages that wait for "
-                "retries, including the retry of offset %d. %s",
-                blocking.topic,
-                blocking.partition,
-                blocking.offset,
+                "reading of a partition has stopped, because its share of the read-ahead is full of messages that "
+                "wait for retries, including the retry of %s. %s",
+                batch_location(most_retried(blocking).messages),
                 FAIL_SOONER,
             )
 

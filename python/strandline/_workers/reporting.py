@@ -11,7 +11,7 @@ from strandline._base.clock import monotonic
 from strandline._workers.failures import FailureKind, is_producer_busy
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from strandline._strandline import Message
     from strandline._workers.failures import Failure
@@ -24,7 +24,7 @@ WINDOW = 60.0
 # The delay before a wait for handlers is first logged, and the interval between later warnings, in seconds.
 FIRST_WARNING = 2.0
 WARNING_INTERVAL = 10.0
-FAIL_SOONER = "To give bad messages up sooner, pass reject_on=, or lower retries or backoff"
+FAIL_SOONER = "If that message is bad, pass its exception class as reject_on=, so that it is not retried"
 
 
 def _escape_surrogates(record: logging.LogRecord) -> bool:
@@ -49,6 +49,11 @@ def batch_location(messages: Sequence[Message]) -> str:
     """Return the location of a single message, or the size of a batch and where it starts."""
     first = location(messages[0])
     return first if len(messages) == 1 else f"a batch of {len(messages)} messages that starts with {first}"
+
+
+def most_retried(tasks: Iterable[Task[M]]) -> Task[M]:
+    """Return the task that has failed most often, which is the most likely to hold the others up."""
+    return max(tasks, key=lambda task: task.failures + task.outage_failures)
 
 
 class FailureLog:
@@ -142,7 +147,7 @@ class FailureLog:
                 "including the retry of %s. %s",
                 schedule.size,
                 schedule.waiting_bytes >> 20,
-                batch_location(schedule.retries[0][2].messages),
+                batch_location(most_retried(task for _, _, task in schedule.retries).messages),
                 FAIL_SOONER,
             )
 

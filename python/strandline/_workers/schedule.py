@@ -154,6 +154,21 @@ class Schedule(Generic[M]):
         self.running.add(task)
         return task
 
+    def promote_newest(self) -> None:
+        """Move a batch of the newest incoming messages to the front, if they need not wait for an earlier message."""
+        incoming = self._incoming[self._incoming_start :]
+        earlier_keys = self._busy_keys | set(self._batch.keys)
+        movable = []
+        for index, key in enumerate(self._ordering_keys(incoming)):
+            if key is None or key not in earlier_keys:
+                movable.append(index)
+            earlier_keys.add(key)
+
+        promoted = set(movable[-self._max_records :])
+        order = sorted(range(len(incoming)), key=lambda index: index not in promoted)
+        self._incoming = [incoming[index] for index in order]
+        self._incoming_start = 0
+
     def started(self) -> list[M]:
         """Return the messages that are running or await a retry. Any thread can call this method."""
         tasks = [*self.running.copy(), *(task for _, _, task in self.retries.copy())]

@@ -55,6 +55,8 @@ class Simulation(pool.Pool[sl.Message]):
         Simulation.now = 0.0
 
         self.fails = fails
+        # A queue has no read-ahead, and receives one message at a time.
+        self.max_poll_records = MAX_POLL_RECORDS if ahead else 1
         self.unread = deque(sl.Message("orders", 0, offset, key=key) for offset, key in enumerate(keys))
         self.in_flight: list[tuple[float, int, Task[sl.Message], Exception | None]] = []
         self.calls: list[Call] = []
@@ -101,7 +103,7 @@ class Simulation(pool.Pool[sl.Message]):
             self.flush()
         if not self.unread or self.is_full():
             return False
-        count = min(self.read_ahead.max_records or MAX_POLL_RECORDS, len(self.unread))
+        count = min(self.read_ahead.max_records or self.max_poll_records, len(self.unread))
         self.add([self.unread.popleft() for _ in range(count)])
         return True
 
@@ -211,7 +213,7 @@ def test_probes_run_one_at_a_time_and_at_most_five_seconds_apart(keys: list[str]
     gaps = [later - earlier for earlier, later in itertools.pairwise(probes)]
     assert min(gaps) >= CALL_SECONDS
     assert max(gaps) <= 5
-    assert len(probes) < 45
+    assert len(probes) < 70
     assert simulation.given_up == []
 
     recovered_at = min(simulation.finished_at.values())
@@ -233,6 +235,23 @@ def test_one_failing_message_delays_only_its_own_key(error: Exception, max_recor
     healthy = Simulation(keys, outage_until(0), **options).run()
     assert set(simulation.finished_at) == {offset for offset, key in enumerate(keys) if key != "3"}
     assert max(simulation.finished_at.values()) < max(healthy.finished_at.values()) + 0.3
+
+
+@pytest.mark.parametrize(
+    ("options", "stuck", "max_delay"),
+    [({}, 30, 3), ({"max_records": 10}, 30, 6), ({"ahead": 0}, 10, 3)],
+    ids=["consumer", "batches", "queue"],
+)
+def test_adjacent_stuck_messages_delay_the_others_only_briefly(
+    options: dict[str, int], stuck: int, max_delay: float
+) -> None:
+    def fails(offsets: list[int], _now: float) -> Exception | None:
+        return ConnectionError() if any(50 <= offset < 50 + stuck for offset in offsets) else None
+
+    simulation = Simulation(distinct_keys(500), fails, pause_on=ConnectionError, **options).run(seconds=30)
+    healthy = Simulation(distinct_keys(500), outage_until(0), **options).run()
+    assert len(simulation.finished_at) == 500 - stuck
+    assert max(simulation.finished_at.values()) < max(healthy.finished_at.values()) + max_delay
 
 
 def test_batch_that_fails_once_costs_two_more_calls() -> None:

@@ -54,6 +54,8 @@ class Model:
 
     def start(self) -> None:
         self.now += self.random.choice([0, 1, 60])
+        if self.random.random() < 0.2:
+            self.schedule.promote_newest()
         task = self.schedule.next(self.now, prefer_new=self.random.random() < 0.2)
         if task is None:
             return
