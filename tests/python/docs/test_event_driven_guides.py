@@ -44,19 +44,28 @@ def test_retry_is_delivered_after_an_hour_until_no_attempt_is_left() -> None:
             guide.deliver(cluster, stop_at_end=True)
             return list(cluster.consumer("billing.retries", start="earliest", stop_at_end=True))
 
-        guide.retry_later(sl.Message("orders", 0, 0, cluster.clock.timestamp, b"7", b'{"cents": 250}'), producer)
+        guide.retry_later(sl.Message("orders", 0, 0, 0, b"7", b'{"cents": 250}'), producer, cluster.clock.timestamp)
         assert retries_after("59m") == []
         [second] = retries_after("1m")
         assert second.key == b"7"
         assert second.json() == {"cents": 250, "attempt": 2}
 
-        guide.retry_later(second, producer)
+        guide.retry_later(second, producer, cluster.clock.timestamp)
         _, third = retries_after("1h")
         with pytest.raises(ValueError, match="no attempts left"):
-            guide.retry_later(third, producer)
+            guide.retry_later(third, producer, cluster.clock.timestamp)
 
 
 def test_each_recipe_has_at_most_30_lines() -> None:
     for page in (DOCS / "event-driven").glob("*.md"):
         for block in blocks(page):
             assert len(block.text.splitlines()) <= 30, f"{page.name}: {block.text}"
+
+
+def test_timers_that_are_scheduled_before_the_service_starts_are_compacted() -> None:
+    guide = recipes.load("delayed-messages")
+    with sl.Cluster() as cluster:
+        with cluster.producer() as producer:
+            guide.schedule(producer, guide.Timer("reminder", 0, "orders", "7", "remind"))
+        guide.due_timers(cluster)
+        assert cluster.admin().describe_configs(topic="timers")["cleanup.policy"].value == "compact"
