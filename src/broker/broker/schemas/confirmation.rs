@@ -59,7 +59,7 @@ impl SchemaRegistry {
 
     /// Returns whether any of these followers still regards this broker as the leader.
     async fn request_confirmation(&self, followers: Vec<NodeId>) -> bool {
-        let mut responses = FuturesUnordered::new();
+        let responses = FuturesUnordered::new();
         for (index, follower) in (0..).zip(followers) {
             responses.push(self.is_confirmed_by(follower, index * NEXT_FOLLOWER_DELAY));
         }
