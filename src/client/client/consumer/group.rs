@@ -334,7 +334,7 @@ impl SharedGroupState {
         let coordinator = self.network.coordinator(&self.group).await?;
         let connection = self.network.connection(coordinator).await?;
         let request = DescribeGroupsRequest { groups: vec![Str::from(&*self.group)], ..Default::default() };
-        Ok(connection.call(&request).await?)
+        connection.call(&request).await
     }
 
     /// Logs the group's other members, to explain a slow join.
