@@ -11,10 +11,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 
 import strandline as sl
 from support import chaos
-from support.brokers import released_binary
+from support.brokers import free_port, released_binary
 from support.nodes import Nodes, Ours, on_loopback
 from support.soak import IS_SOAK
 from support.traffic import LOAD, traffic
@@ -127,3 +128,43 @@ def test_a_broker_only_node_receives_metadata_throughout_an_upgrade(tmp_path: Pa
             client.create_topic(topic, 1, 4, config={"min.insync.replicas": 4})
             with client.producer() as producer:
                 assert producer.send(topic, "record").result().offset == 0
+
+
+class ReleasedWithRegistry(Released):
+    """A node of the last release that also serves the schema registry."""
+
+    registry_url = ""
+
+    def defaults(self) -> dict[str, str]:
+        """Add a registry listener on a port of the node's own."""
+        self.registry_url = f"http://127.0.0.1:{free_port()}"
+        return {**super().defaults(), "schema.registry.listener": self.registry_url}
+
+
+@pytest.mark.parametrize("upgrades_leader", [False, True], ids=["follower", "leader"])
+def test_an_upgraded_node_serves_and_validates_schemas_beside_older_nodes(
+    tmp_path: Path, upgrades_leader: bool
+) -> None:
+    with chaos.running(tmp_path, ReleasedWithRegistry) as nodes, sl.connect(nodes.bootstrap) as client:
+        node = nodes.all[0]
+        assert isinstance(node, ReleasedWithRegistry)
+        node.stop()
+        node.is_upgraded = True
+        nodes.start(node)
+
+        with SchemaRegistryClient({"url": node.registry_url}) as registry:
+            registry.register_schema("first", Schema('"int"', "AVRO"))
+        # Removing the other replicas forces a leader, which stays the leader when they return.
+        replicas = [0, 1, 2] if upgrades_leader else [1, 0, 2]
+        client.admin().reassign({("_schemas", 0): replicas[:1]})
+        client.admin().reassign({("_schemas", 0): replicas})
+        client.create_topic("orders", 3, 3, config={"confluent.value.schema.validation": True})
+
+        with SchemaRegistryClient({"url": node.registry_url}) as registry:
+            schema_id = registry.register_schema("orders-value", Schema('"string"', "AVRO"))
+            assert registry.get_subjects() == ["first", "orders-value"]
+        with client.producer() as producer:
+            for partition in range(3):
+                producer.send("orders", b"\0" + schema_id.to_bytes(4, "big") + b"\0", partition=partition).result()
+                with pytest.raises(sl.errors.InvalidRecordError, match="is not in the schema registry"):
+                    producer.send("orders", b"\0\x7f\0\0\0", partition=partition).result()
