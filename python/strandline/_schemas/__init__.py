@@ -29,7 +29,12 @@ def is_parsed_text(schema: object) -> bool:
     """Return whether a dict is a parsed Avro record or JSON Schema, rather than a mapping of names to Arrow types."""
     if not isinstance(schema, dict):
         return False
-    return "$schema" in schema or (isinstance(schema.get("type"), str) and schema["type"] in ("record", "object"))
+    is_union = isinstance(schema.get("oneOf"), list) or isinstance(schema.get("anyOf"), list)
+    return (
+        is_union
+        or "$schema" in schema
+        or (isinstance(schema.get("type"), str) and schema["type"] in ("record", "object"))
+    )
 
 
 def language_of(schema: object) -> str | None:

@@ -274,9 +274,18 @@ impl Schemas {
             return Err(PyErr::from_value(error));
         };
 
+        if let Some(warning) = latest_schema_warning(&latest, encoding.is_key) {
+            source::warn(py, &[warning])?;
+        }
         self.keep(topic, encoding, &latest);
         write(&latest)?
     }
+}
+
+/// Returns a warning if a subject's latest schema is a `.proto` file that does not determine the message to write.
+pub(crate) fn latest_schema_warning(latest: &DeclaredSchema, is_key: bool) -> Option<String> {
+    let argument = if is_key { "key_schema" } else { "schema" };
+    latest.ambiguity_warning(&format!("{argument}={CHOOSE_MESSAGE}, or pass its generated class"))
 }
 
 /// Serializes an array as JSON, so that it is not sent as raw bytes. Returns `None` for any other value.

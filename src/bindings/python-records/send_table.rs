@@ -320,6 +320,9 @@ impl Table {
 
         let oldest = sender.oldest();
         let mut warnings = sender.warnings();
+        if let (Schema::OfTopic(_), Some(latest_key_schema)) = (&schemas[0], &declared[0]) {
+            warnings.extend(crate::declared::latest_schema_warning(latest_key_schema, true));
+        }
         if has_default_key_format {
             warnings.extend(uuid_key_warning(&columns, &options));
         }

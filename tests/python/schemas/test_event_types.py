@@ -163,6 +163,29 @@ def test_an_ambiguous_default_message_triggers_a_warning(topic: Subject) -> None
         assert topic.messages()[0].decode(schema=PROTO + "\n") == {"name": "tea"}
 
 
+def test_an_ambiguous_message_of_the_latest_schema_triggers_a_warning(topic: Subject) -> None:
+    key_order = {"key": {"item": "tea"}, "key_schema": ORDER}
+    topic.producer.send(topic.topic, {"item": "tea"}, schema=ORDER, **key_order).result()
+    with pytest.warns(UserWarning, match=AMBIGUOUS + " schema="):
+        topic.producer.send(topic.topic, {"name": "Ada"}, value_format="protobuf").result()
+    with pytest.warns(UserWarning, match=AMBIGUOUS + " key_schema="):
+        topic.producer.send_table(topic.topic, [{"name": "Ada", "age": 36}], key=["name"], key_format="protobuf")
+
+
+def test_source_with_its_own_imports_is_rejected_with_a_remedy(topic: Subject) -> None:
+    source = 'syntax = "proto3"; import "money.proto"; message Paid { Money amount = 1; }'
+    with pytest.raises(ValueError, match=r'import "money\.proto" .*: use a generated class'):
+        topic.producer.send(topic.topic, {}, schema=sl.ProtobufSchema(source, message="Paid"))
+
+
+@pytest.mark.parametrize("as_text", [False, True])
+def test_a_union_of_event_types_is_recognized_as_json_schema(topic: Subject, as_text: bool) -> None:
+    branches = [{"type": "object", "properties": {"type": {"const": name}}} for name in ("placed", "paid")]
+    union = {"oneOf": branches}
+    topic.producer.send(topic.topic, {"type": "paid"}, schema=json.dumps(union) if as_text else union).result()
+    assert topic.messages()[0].decode() == {"type": "paid"}
+
+
 @pytest.mark.parametrize(
     "others",
     [

@@ -29,6 +29,7 @@ use serde_json::Value;
 use strandline_registry::client::{RegistryClient, RegistryError};
 use strandline_registry::framing::put_prefix;
 use strandline_registry::json::validate::Validator;
+use strandline_registry::protobuf::{ProtoFile, well_known};
 use strandline_registry::record_name::STRATEGY_SETTING;
 use strandline_registry::{Definition, ParsedSchema, Reference, SchemaType};
 
@@ -101,14 +102,21 @@ pub fn language(what: &str, format: &str) -> Result<Option<SchemaType>, InvalidD
     }
 }
 
-/// Detects the language of a schema text. JSON with `$schema`, `properties` or `"type": "object"` is JSON Schema, any
-/// other JSON is Avro, and anything else is Protobuf.
+/// Detects the language of a schema text. JSON with `$schema`, `properties`, `"type": "object"`, or only `oneOf` or
+/// `anyOf` is JSON Schema, any other JSON is Avro, and anything else is Protobuf.
 pub fn language_of(text: &str) -> SchemaType {
     let json: Value = serde_json::from_str(text).unwrap_or_default();
-    if json["type"] == "object" || json["$schema"].is_string() || json["properties"].is_object() {
+    let is_union = json["type"].is_null() && (json["oneOf"].is_array() || json["anyOf"].is_array());
+    if is_union || json["type"] == "object" || json["$schema"].is_string() || json["properties"].is_object() {
         return SchemaType::Json;
     }
     if text.trim_start().starts_with(['{', '[', '"']) { SchemaType::Avro } else { SchemaType::Protobuf }
+}
+
+/// Returns the first file that `.proto` source imports, apart from the well-known types.
+fn custom_import(source: &str) -> Option<String> {
+    let mut paths = ProtoFile::parse(source).ok()?.imports.into_iter().map(|import| import.path);
+    paths.find(|path| well_known::text(path).is_none())
 }
 
 /// Implements [`DeclaredSchema::ambiguity_warning`].
@@ -188,6 +196,17 @@ impl DeclaredSchema {
             let format = declaration.format.unwrap_or_default();
             return Err(InvalidDeclaration(format!(
                 "the schema is in {detected}, but the format is {format:?}: omit the format"
+            )));
+        }
+
+        if kind == SchemaType::Protobuf
+            && declaration.imports.is_empty()
+            && let Some(path) = custom_import(&declaration.text)
+        {
+            return Err(InvalidDeclaration(format!(
+                "the schema is not valid {kind}: import {path:?} is not among the references, because .proto source \
+                 can import only well-known types: use a generated class, or copy the imported definitions into the \
+                 source"
             )));
         }
 
@@ -293,8 +312,7 @@ impl DeclaredSchema {
             let mut id = 0;
             for (name, text) in files.chain([(&subject, &self.declaration.text)]) {
                 let mut definition = Definition::new(self.kind, text);
-                let imports = strandline_registry::protobuf::ProtoFile::from_base64(text)
-                    .and_then(|file| Some(file.ok()?.imports));
+                let imports = ProtoFile::from_base64(text).and_then(|file| Some(file.ok()?.imports));
                 let imported = imports
                     .iter()
                     .flatten()

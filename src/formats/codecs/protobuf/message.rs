@@ -83,7 +83,8 @@ pub(crate) async fn choose<E: From<Error>>(
             let names: Vec<&str> = several.iter().take(10).map(|candidate| candidate.name.as_str()).collect();
             Err(Error::Invalid(format!(
                 "the columns could match any of the messages {} of subject {subject}: add a column for each field of \
-                 the intended message, or send a first record with a serializer",
+                 the intended message, or send a first record with a serializer. To name the message, pass its \
+                 generated class or a ProtobufSchema as the schema",
                 names.join(", ")
             ))
             .into())
