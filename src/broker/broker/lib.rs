@@ -70,6 +70,7 @@ mod takeover;
 mod telemetry;
 #[doc(hidden)]
 pub mod tiered;
+mod timers;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};

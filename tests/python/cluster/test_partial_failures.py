@@ -96,10 +96,7 @@ def test_paused_leader_rejects_queued_writes_after_resuming() -> None:
         with wire.Connection(cluster.bootstrap_servers.split(",")[old]) as connection:
             cluster.network.partition({old}, {0, 1, 2} - {old})
             cluster.broker(old).pause()
-            # A leader considers a follower alive for 3.5 s after its last fetch.
-            followers_expire_at = time.monotonic() + 4
             cluster.wait_leader("orders", not_in={old})
-            until("its followers have expired", lambda: time.monotonic() > followers_expire_at)
             # A follower fetch that was queued during the pause is stale, so it must not count as a sign of life.
             replica_id = wire.i32((old + 1) % 3)
             fetch = wire.request(wire.FETCH, 4, replica_id + 3 * wire.i32(0) + wire.i8(0) + wire.array([]))

@@ -79,7 +79,7 @@ enum FetchRequester {
 pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
-    request: FetchRequest,
+    mut request: FetchRequest,
 ) -> ApiHandlerOutcome<FetchResponse> {
     let clock = &partitions.node.clock;
     let metadata = &partitions.metadata;
@@ -102,7 +102,8 @@ pub(super) async fn handle(
     }
     let is_denied = node >= 0 && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
     if node >= 0 && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
-        stale_leader::note_follower(&partitions.node, node, request.max_wait_ms, config.follower_grace);
+        request.max_wait_ms = request.max_wait_ms.min(config.max_follower_wait_ms);
+        stale_leader::note_follower(&partitions.node, node, config.follower_presence(request.max_wait_ms));
     }
 
     if by_id

@@ -62,9 +62,8 @@ pub(crate) async fn find_unless_fenced(
 }
 
 /// Records a follower's fetch, which shows that the follower knows of no other leader.
-pub(super) fn note_follower(node: &LocalNode, follower: NodeId, max_wait_ms: i32, grace: Duration) {
-    let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
-    node.lease.note_follower(follower, max_wait + grace, node.socket_clock.monotonic());
+pub(super) fn note_follower(node: &LocalNode, follower: NodeId, presence: Duration) {
+    node.lease.note_follower(follower, presence, node.socket_clock.monotonic());
 }
 
 /// Returns whether a write must be rejected, and if so redirects the client. Set `reconnects` if the client's next

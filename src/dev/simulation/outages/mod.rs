@@ -17,6 +17,7 @@
 
 mod addressing;
 mod clients;
+mod pauses;
 mod pod_networks;
 mod replaced_leaders;
 mod wires;
@@ -46,6 +47,11 @@ const CATCHING_UP: usize = 5_000;
 /// How long a leader may take to retry a failed ISR request, in milliseconds.
 const NEXT_CHECK: usize = 16_000;
 
+/// The names and values of a node's extra settings.
+type NodeConfig = &'static [(&'static str, &'static str)];
+
+const SHORT_TIMERS: NodeConfig = &[("broker.session.timeout.ms", "2000"), ("broker.heartbeat.interval.ms", "250")];
+
 fn simulate(scenario: impl Future<Output = Cluster>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     runtime.block_on(async { join_all(scenario.await.brokers.into_iter().map(RunningBroker::kill)).await });
@@ -66,6 +72,7 @@ fn node_settings(wires: &Arc<Wires>, id: NodeId, voter_ids: &[NodeId]) -> Broker
     let voters: Vec<_> = voter_ids.iter().map(|id| format!("{id}@node-{id}:{}", controller_port(*id))).collect();
 
     let settings = BrokerSettings::new().in_cluster("outages").with_transport(wires.transport_for(id));
+    let settings = settings.with_clock(wires.paused.clock_for(id));
     let mut settings = settings.with_file_system(Arc::new(MemoryFs::new()));
     settings.set("process.roles", &roles.join(","));
     settings.set("listeners", &listeners.join(","));
@@ -87,10 +94,20 @@ impl Cluster {
         Cluster::start_on(Wires::new(seed), voter_ids).await
     }
 
-    /// Starts the brokers, and a dedicated controller for each other voter.
     async fn start_on(wires: Arc<Wires>, voter_ids: &[NodeId]) -> Cluster {
+        Cluster::start_with(wires, voter_ids, |_| &[]).await
+    }
+
+    /// Starts the brokers, and a dedicated controller for each other voter. `config` returns a node's extra settings.
+    async fn start_with(wires: Arc<Wires>, voter_ids: &[NodeId], config: impl Fn(NodeId) -> NodeConfig) -> Cluster {
         let ids: BTreeSet<NodeId> = REPLICAS.iter().chain(voter_ids).copied().collect();
-        let start = |id| Box::pin(RunningBroker::start(node_settings(&wires, id, voter_ids)));
+        let start = |id| {
+            let mut settings = node_settings(&wires, id, voter_ids);
+            for (name, value) in config(id) {
+                settings.set(name, value);
+            }
+            Box::pin(RunningBroker::start(settings))
+        };
         let brokers = join_all(ids.into_iter().map(start)).await.into_iter().map(Result::unwrap).collect();
         Client::connect(&wires, 0).await.create_topic(PARTITIONS).await;
         Cluster { wires, brokers }
@@ -102,6 +119,11 @@ impl Cluster {
             running.broker().controller().read(|image| image.topic(TOPIC).map(|topic| topic.partitions.to_vec()))
         };
         self.brokers.iter().map(|running| view(running).unwrap_or_default()).collect()
+    }
+
+    /// Returns a partition in the metadata of one node.
+    fn partition_at(&self, node: NodeId, index: usize) -> PartitionImage {
+        self.views()[node as usize][index].clone()
     }
 
     /// Waits until all brokers agree that each ISR is full. Returns the leader of each partition.

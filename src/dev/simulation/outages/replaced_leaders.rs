@@ -7,8 +7,8 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 
 use super::clients::Client;
-use super::wires::{Link, pass};
-use super::{Cluster, simulate};
+use super::wires::{Link, Wires, pass};
+use super::{Cluster, SHORT_TIMERS, simulate};
 use crate::REPLICAS;
 
 const NOT_LEADER: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
@@ -90,6 +90,54 @@ fn leaders_with_followers_keep_serving_without_a_controller() {
                 assert_eq!(client.leader(partition).await, *leader);
             }
         }
+        cluster
+    });
+}
+
+#[test]
+fn a_leader_that_resumes_after_the_election_of_its_successor_acknowledges_nothing() {
+    for seed in strandline_common::soak::seed_range("STRANDLINE_OUTAGES", 4) {
+        simulate(async {
+            let cluster = Cluster::start_with(Wires::new(seed), &REPLICAS, |_| SHORT_TIMERS).await;
+            for old in REPLICAS {
+                let leaders = cluster.until_healed("a pause").await;
+                cluster.write(&leaders, -1).await;
+                let partition = leaders.iter().position(|leader| *leader == old).unwrap();
+                let mut producer = Client::connect(&cluster.wires, old).await;
+                pass(2_000 + cluster.wires.one_of(500)).await;
+
+                cluster.wires.paused.set(&[old]);
+                let resume_after_election = async {
+                    while cluster.partition_at((old + 1) % 3, partition).leader == old {
+                        pass(10).await;
+                    }
+                    cluster.wires.paused.set(&[]);
+                };
+                let (code, ()) = tokio::join!(producer.produce(partition as i32, 1), resume_after_election);
+                assert_eq!(code, NOT_LEADER, "broker {old} with seed {seed}");
+            }
+            cluster
+        });
+    }
+}
+
+#[test]
+fn idle_followers_with_a_long_fetch_wait_keep_their_leader_serving_without_a_controller() {
+    simulate(async {
+        let config = &[
+            ("broker.session.timeout.ms", "2000"),
+            ("broker.heartbeat.interval.ms", "250"),
+            ("replica.fetch.wait.max.ms", "10000"),
+        ];
+        let cluster = Cluster::start_with(Wires::new(0), &[3], |_| config).await;
+        let leaders = cluster.until_healed("the start").await;
+
+        cluster.wires.paused.set(&[3]);
+        for _ in 0..3 {
+            pass(4_000).await;
+            cluster.write(&leaders, -1).await;
+        }
+        cluster.wires.paused.set(&[]);
         cluster
     });
 }

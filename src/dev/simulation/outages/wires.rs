@@ -17,6 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
 use super::addressing::{Addressing, node_at};
+use super::pauses::PausedNodes;
 
 /// How many bytes a connection buffers in each direction.
 const BUFFER: usize = 1 << 16;
@@ -50,6 +51,7 @@ pub(super) async fn pass(millis: usize) {
 
 /// The simulated network.
 pub(super) struct Wires {
+    pub(super) paused: PausedNodes,
     listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<Incoming>>>,
     addressing: Mutex<Addressing>,
     cut: Mutex<BTreeSet<Link>>,
@@ -59,7 +61,13 @@ pub(super) struct Wires {
 impl Wires {
     pub(super) fn new(seed: u64) -> Arc<Wires> {
         let choose = Mutex::new(Box::new(choices(seed)) as Box<_>);
-        Arc::new(Wires { listeners: Mutex::default(), addressing: Mutex::default(), cut: Mutex::default(), choose })
+        Arc::new(Wires {
+            paused: PausedNodes::default(),
+            listeners: Mutex::default(),
+            addressing: Mutex::default(),
+            cut: Mutex::default(),
+            choose,
+        })
     }
 
     /// Returns a random number below `count`.
@@ -117,6 +125,7 @@ impl Wires {
         loop {
             let count = from.read(&mut buffer).await.unwrap_or(0);
             self.cross(link, endpoints, RETRANSMIT + self.one_of(20)).await;
+            self.paused.until_running(link.1).await;
             if count == 0 || to.write_all(&buffer[..count]).await.is_err() {
                 let _ = to.shutdown().await;
                 return;
