@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::Mutex;
-use strandline_common::blocking::DiskMutex;
+use strandline_common::blocking::{DiskMutex, in_place};
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::fs::{FsyncMode, SharedFs};
@@ -100,9 +100,10 @@ impl SharedMetadataLog {
         self: &Arc<Self>,
         job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,
     ) -> Result<T, ControllerError> {
-        let in_place = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
-        if !self.durable || in_place {
-            return job(self);
+        let is_single_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+        if !self.durable || is_single_threaded {
+            // Even an unsynced write can hang, and appends may occupy all other workers.
+            return in_place(|| job(self));
         }
         let store = self.clone();
         let result = self.tasks.blocking(move || job(&store)).await;

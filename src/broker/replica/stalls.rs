@@ -3,6 +3,9 @@
 //! An append writes directly on a runtime worker, because a thread handoff would cost more than the write. But while
 //! that worker waits for the disk, the idle workers are parked, and nothing polls sockets and timers. A watchdog thread
 //! therefore wakes an idle worker every [`TICK`] while an append is in progress. The watchdog is parked at other times.
+//!
+//! Appends never occupy every worker, because a hung disk would then stop heartbeats and health checks too. When all
+//! workers but one are appending, the next append first hands its worker's tasks to another thread.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,7 +14,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use strandline_common::blocking::DiskMutex;
+use strandline_common::blocking::{self, DiskMutex};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::TopicPartition;
 use strandline_common::supervisor::Supervisor;
@@ -23,6 +26,9 @@ use super::disk_latency::DiskLatency;
 
 /// How often the watchdog checks for appends in progress.
 const TICK: Duration = Duration::from_millis(5);
+
+/// The number of appends that occupy a worker. It is process-wide, because embedded brokers share a runtime.
+static OCCUPIED_WORKERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Measures the duration of one broker's appends and syncs.
 pub(super) struct DiskStallMonitor {
@@ -41,12 +47,12 @@ struct InFlightAppendCounter {
     have_ended: AtomicBool,
 }
 
-/// Counts an append as in progress until it is dropped.
-struct InFlightAppendGuard<'a>(&'a InFlightAppendCounter);
+/// Counts an append until it is dropped.
+struct InFlightAppendGuard<'a>(&'a AtomicUsize);
 
 impl Drop for InFlightAppendGuard<'_> {
     fn drop(&mut self) {
-        self.0.in_progress.fetch_sub(1, Ordering::SeqCst);
+        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -75,7 +81,7 @@ impl DiskStallMonitor {
     pub(super) fn append<T>(&self, log: &mut Log, lock_wait: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
         let _in_progress = self.begin();
         let before = progress_markers(log);
-        let (result, duration) = self.time_write(|| append(log));
+        let (result, duration) = self.time_write(|| leaving_a_worker_free(|| append(log)));
 
         if lock_wait + duration > STALL {
             if let Some(counters) = self.metrics.counters() {
@@ -129,7 +135,7 @@ impl DiskStallMonitor {
         if let Some(Some(watchdog)) = self.watchdog.get().or_else(|| self.start_watchdog()) {
             watchdog.unpark();
         }
-        InFlightAppendGuard(&self.appends)
+        InFlightAppendGuard(&self.appends.in_progress)
     }
 
     /// Starts the watchdog thread, at most once. Returns `None` outside a runtime, so that a later append retries.
@@ -146,6 +152,18 @@ impl Drop for DiskStallMonitor {
             watchdog.unpark();
         }
     }
+}
+
+/// Runs `append` on this thread, without occupying the runtime's last free worker.
+fn leaving_a_worker_free<T>(append: impl FnOnce() -> T) -> T {
+    let workers = Handle::try_current().map_or(usize::MAX, |runtime| runtime.metrics().num_workers());
+    let occupy = |occupied: usize| (occupied + 1 < workers).then_some(occupied + 1);
+    if OCCUPIED_WORKERS.fetch_update(Ordering::SeqCst, Ordering::SeqCst, occupy).is_err() {
+        return blocking::in_place(append);
+    }
+
+    let _occupied = InFlightAppendGuard(&OCCUPIED_WORKERS);
+    append()
 }
 
 /// Starts the watchdog. Returns `None` if it has no other thread to wake, or cannot be started.
@@ -270,6 +288,31 @@ mod tests {
             stalls.append(&mut log, Duration::ZERO, |_| has_fired.recv_timeout(Duration::from_secs(60)))
         });
         assert_eq!(runtime.block_on(appending).unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn tasks_run_while_more_appends_hang_than_there_are_workers() {
+        const TIMEOUT: Duration = Duration::from_secs(60);
+        for workers in [1, 2] {
+            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).build().unwrap();
+            let (began, has_begun) = mpsc::channel();
+
+            // Each append hangs until its sender is dropped, and needs a free worker to begin.
+            let mut releases = Vec::new();
+            for _ in 0..workers + 2 {
+                let (release, released) = mpsc::channel::<()>();
+                releases.push(release);
+                let began = began.clone();
+                runtime.spawn(async move {
+                    let stalls = DiskStallMonitor::new(SystemClock::shared(), Metrics::default());
+                    stalls.append(&mut log(), Duration::ZERO, |_| {
+                        began.send(()).unwrap();
+                        released.recv()
+                    })
+                });
+                assert_eq!(has_begun.recv_timeout(TIMEOUT), Ok(()), "with {workers} workers");
+            }
+        }
     }
 
     #[test]
