@@ -414,7 +414,10 @@ keys! {
     LEADER_IMBALANCE_CHECK_INTERVAL_SECONDS: Long = "leader.imbalance.check.interval.seconds", (300), AtLeast(1), High, Honoured;
     /// Number of replica fetchers per source broker.
     NUM_REPLICA_FETCHERS: Int = "num.replica.fetchers", (1), AtLeast(1), High, Honoured, ClusterWide;
-    /// How long a follower can lag before it is removed from the in-sync replicas.
+    /// Whether a slow broker is taken out of the write path within seconds, if enough healthy replicas remain.
+    SLOW_BROKER_DETECTION_ENABLE: Bool = "slow.broker.detection.enable", (true), Any, Medium, Honoured;
+    /// How long a follower can lag before it is removed from the in-sync replicas. If this key is not set, a follower
+    /// that delays writes is removed sooner (see `slow.broker.detection.enable`).
     REPLICA_LAG_TIME_MAX_MS: Ms = "replica.lag.time.max.ms", (30 * SECOND), Any, High, Honoured;
     /// Maximum bytes per partition in a follower fetch.
     REPLICA_FETCH_MAX_BYTES: Bytes = "replica.fetch.max.bytes", (MIB), AtLeast(0), Medium, Honoured;

@@ -62,6 +62,7 @@ mod request_faults;
 mod request_log;
 pub mod schemas;
 mod shares;
+mod slow_brokers;
 mod snapshot;
 mod start;
 mod store_checkpoint;

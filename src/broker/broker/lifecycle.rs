@@ -358,8 +358,7 @@ impl BrokerLifecycle {
 
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
         // Keep the last reading while the peers are down, or until a new controller has heard from them.
-        let has_peers = self.metadata.read(|image| image.brokers().any(|broker| broker.id != self.node.id));
-        if response.cluster_time_ms != 0 || !has_peers {
+        if response.cluster_time_ms != 0 || !self.metadata.has_other_brokers() {
             self.node.update_cluster_time(response.cluster_time_ms);
         }
     }

@@ -290,6 +290,7 @@ impl Broker {
         let disk_failures = self.disk_failures.clone();
         shutdown.spawn(disk::monitor_disk_space(self.partitions.clone(), self.lifecycle.clone(), disk_failures));
         shutdown.spawn(self.health.clone().watch());
+        shutdown.spawn(crate::slow_brokers::monitor::run(self.partitions.clone()));
         if !config.is_single_node
             && let Some(probe) = &self.disk_probe
         {

@@ -21,12 +21,18 @@
 //!   stale, the change may have been applied, so the request stays pending until the next image. After any other error,
 //!   the leader retries after a backoff.
 //!
-//! The rules are Kafka's (its `Partition`). Times come from a monotonic clock.
+//! These rules are Kafka's (its `Partition`). [`slowness`] adds a faster way out of the ISR. Times come from a monotonic
+//! clock.
+
+mod slowness;
 
 use std::time::Duration;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
 use strandline_protocol::ErrorCode;
+
+use self::slowness::FollowerLag;
+pub use self::slowness::SLOWNESS_CHECK_INTERVAL;
 
 /// The backoff after an ISR request was rejected or could not be sent.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
@@ -99,12 +105,21 @@ struct FollowerState {
     last_fetch: Option<(Offset, Duration)>,
     last_caught_up: Option<Duration>,
     broker_epoch: Option<i64>,
+    lag: FollowerLag,
 }
 
 impl FollowerState {
     fn new(node: NodeId, in_sync: bool, now: Duration) -> FollowerState {
         let last_caught_up = in_sync.then_some(now);
-        FollowerState { node, log_end: -1, log_start: -1, last_fetch: None, last_caught_up, broker_epoch: None }
+        FollowerState {
+            node,
+            log_end: -1,
+            log_start: -1,
+            last_fetch: None,
+            last_caught_up,
+            broker_epoch: None,
+            lag: FollowerLag::default(),
+        }
     }
 
     fn is_caught_up(&self, log_end: Offset, now: Duration, max_lag: Duration) -> bool {
@@ -217,6 +232,7 @@ impl LeaderState {
                 // Another broker may have led in between without this broker noticing, and the follower may have
                 // truncated its log since.
                 follower.log_end = -1;
+                follower.lag = FollowerLag::default();
                 follower.last_caught_up = in_sync.then_some(self.now);
                 follower.last_fetch = in_sync.then_some((self.log_end, self.now));
             }

@@ -11,6 +11,7 @@
 //! | replication throttling | `throttle` |
 //! | compaction and file deletion | `cleaner`, `trash` |
 //! | slow appends | `stalls`; `disk_latency` for slow disk detection |
+//! | slow followers | `slow_followers`, `probation` |
 //! | detection and repair of corrupt logs | `scrub`, `repair` |
 //! | state that truncation, replacement and removal reset | `invalidation` |
 //! | logs from another topic or an earlier assignment | `strays`, `outdated`; `quarantine` keeps replaced logs |
@@ -44,6 +45,7 @@ mod opening;
 mod outdated;
 mod partition;
 mod pauses;
+mod probation;
 mod quarantine;
 mod reading;
 mod remote_dir;
@@ -52,6 +54,7 @@ mod roles;
 mod scrub;
 mod session;
 mod shared_state;
+mod slow_followers;
 mod snapshot;
 mod stalls;
 mod strays;
@@ -67,11 +70,12 @@ pub use fetcher::{
     RemoteLogStartLookup,
 };
 pub use following::{FetchPosition, LeaderFetchData};
-pub use isr::IsrState;
+pub use isr::{IsrState, SLOWNESS_CHECK_INTERVAL};
 pub use link::BrokerAddressLookup;
 pub use lost_records::RecordLoss;
 pub use manager::{PartitionSpec, ReplicaManager};
 pub use partition::{Partition, PendingProduceAck};
+pub use probation::Probation;
 pub use reading::{FetchRequestReplicaState, FetchResult, PartitionReadParams};
 pub use repair::CorruptReplica;
 pub use roles::FetcherOptions;

@@ -98,6 +98,8 @@ pub struct Partition {
     /// The last leader epoch in which a damaged replica may fetch ([`repair`](super::repair)).
     pub(super) max_fetch_epoch: Mutex<Option<LeaderEpoch>>,
     min_in_sync_replicas: AtomicI32,
+    /// Whether the leader's ISR is large enough to do without slow followers.
+    meets_isr_floor: AtomicBool,
     throttled_as_leader: AtomicBool,
     throttled_as_follower: AtomicBool,
     /// The requests that wait for the log to grow, and the fetch sessions that watch it.
@@ -145,6 +147,7 @@ impl Partition {
             epoch_start_offset: AtomicI64::new(0),
             stored_end: AtomicI64::new(stored_end),
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
+            meets_isr_floor: AtomicBool::new(true),
             throttled_as_leader: AtomicBool::new(false),
             throttled_as_follower: AtomicBool::new(false),
             append_waiters: PartitionWaiters::default(),
@@ -266,6 +269,7 @@ impl Partition {
         if let ReplicaRole::Leading(leadership) = &inner.role {
             self.high_watermark.store(leadership.high_watermark(), Ordering::Release);
             self.partition_epoch.store(leadership.partition_epoch(), Ordering::Release);
+            self.meets_isr_floor.store(leadership.meets_isr_floor(), Ordering::Relaxed);
         }
     }
 
@@ -313,7 +317,14 @@ impl Partition {
 
     /// Returns a function that checks whether a broker may join the ISR.
     pub(super) fn isr_eligibility(&self) -> impl Fn(NodeId, i64) -> bool + '_ {
-        |node, epoch| self.shared_state.is_eligible(node, epoch) && !self.is_kept_out(node)
+        |node, epoch| {
+            self.shared_state.is_eligible(node, epoch) && !self.is_kept_out(node) && !self.is_on_probation(node)
+        }
+    }
+
+    /// Returns whether a follower must stay out of the ISR, because it is slow and the ISR does not need it.
+    fn is_on_probation(&self, node: NodeId) -> bool {
+        self.meets_isr_floor.load(Ordering::Relaxed) && self.shared_state.slow_followers.is_excluded(node)
     }
 
     /// Proposes removing lagging followers from the ISR.

@@ -19,6 +19,7 @@ use super::error::FollowerAppendError;
 use super::following::FetchPosition;
 use super::full_disk::DiskStatus;
 use super::lost_records::RecordLosses;
+use super::slow_followers::SlowFollowers;
 use super::stalls::DiskStallMonitor;
 use super::throttle::ReplicationThrottles;
 
@@ -64,6 +65,7 @@ pub(super) struct SharedReplicaState {
     /// The file system, if the log dir is in an object store.
     bucket: OnceLock<SharedFs>,
     pub(super) stalls: DiskStallMonitor,
+    pub(super) slow_followers: SlowFollowers,
     /// Whether a log start offset has moved and needs to be checkpointed.
     pub(super) has_new_log_start: AtomicBool,
     pub(super) election_times: ElectionTimes,
@@ -84,6 +86,7 @@ impl SharedReplicaState {
             truncation_hook: OnceLock::new(),
             clock_check: OnceLock::new(),
             stalls: DiskStallMonitor::new(socket_clock, metrics.clone()),
+            slow_followers: SlowFollowers::default(),
             metrics,
             disks: DiskStatus::default(),
             bucket: OnceLock::new(),

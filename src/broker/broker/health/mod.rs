@@ -173,6 +173,7 @@ impl HealthMonitor {
             repairing: replicas.repairing(),
             disk_hangs,
             slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
+            slow_followers: replicas.slow_followers(),
             clock_skew_ms: if is_skew_confirmed { node.clock_skew_ms() } else { 0 },
             strays,
             store_error: node.bucket.as_ref().and_then(|bucket| bucket.trouble()),
@@ -268,8 +269,9 @@ impl HealthMonitor {
             // The node must notice that it has caught up even if nothing probes it.
             self.catching_up();
             let mut problems = self.current().problems;
-            // Joining, fencing and stopping are logged elsewhere.
-            problems.retain(|problem| *problem.cause != *HealthProblemCause::NotServing.name());
+            // Joining, fencing, stopping and decisions about slow brokers are logged elsewhere.
+            let unlogged = [HealthProblemCause::NotServing, HealthProblemCause::BrokerSlow];
+            problems.retain(|problem| unlogged.iter().all(|cause| *problem.cause != *cause.name()));
             for problem in problems.iter().filter(|problem| !logged.contains(&problem.cause)) {
                 tracing::warn!(cause = &*problem.cause, "{}", problem.text);
             }

@@ -30,6 +30,7 @@ pub(super) enum HealthProblemCause {
     LogRepairing,
     LogLost,
     DiskSlow,
+    BrokerSlow,
     ClockSkew,
     VoterSilent,
     LinkCut,
@@ -40,7 +41,7 @@ pub(super) enum HealthProblemCause {
 }
 
 impl HealthProblemCause {
-    pub(super) const ALL: [HealthProblemCause; 18] = [
+    pub(super) const ALL: [HealthProblemCause; 19] = [
         HealthProblemCause::StoreUnreachable,
         HealthProblemCause::NoQuorum,
         HealthProblemCause::MetadataBehind,
@@ -52,6 +53,7 @@ impl HealthProblemCause {
         HealthProblemCause::LogRepairing,
         HealthProblemCause::LogLost,
         HealthProblemCause::DiskSlow,
+        HealthProblemCause::BrokerSlow,
         HealthProblemCause::ClockSkew,
         HealthProblemCause::VoterSilent,
         HealthProblemCause::LinkCut,
@@ -79,6 +81,7 @@ impl HealthProblemCause {
             HealthProblemCause::LogRepairing => "log-repairing",
             HealthProblemCause::LogLost => "log-lost",
             HealthProblemCause::DiskSlow => "disk-slow",
+            HealthProblemCause::BrokerSlow => "broker-slow",
             HealthProblemCause::ClockSkew => "clock-skew",
             HealthProblemCause::VoterSilent => "voter-silent",
             HealthProblemCause::LinkCut => "link-cut",
@@ -130,6 +133,8 @@ pub(super) struct HealthCheckContext {
     pub(super) repairing: Vec<TopicPartition>,
     /// The mean duration of the recent slow writes, if the disk is slow.
     pub(super) slow_write_ms: Option<i64>,
+    /// The followers that this node keeps out of its ISRs.
+    pub(super) slow_followers: Vec<NodeId>,
     /// How far this node's clock is ahead of the cluster's.
     pub(super) clock_skew_ms: i64,
     pub(super) strays: StrayDirectories,
@@ -202,6 +207,7 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
             )
         }),
         HealthProblemCause::DiskSlow => disk_slow(node_health, context),
+        HealthProblemCause::BrokerSlow => broker_slow(id, context),
         HealthProblemCause::ClockSkew => clock_skew(id, context),
         HealthProblemCause::VoterSilent if is_controller => silent_voters(node_health, max_age),
         HealthProblemCause::VoterSilent => None,
@@ -249,6 +255,15 @@ fn disk_slow(node_health: &NodeHealth, context: &HealthCheckContext) -> Option<S
         "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which {effect}. Check the \
          disk and its load"
     ))
+}
+
+fn broker_slow(id: NodeId, context: &HealthCheckContext) -> Option<String> {
+    let mut findings = Vec::new();
+    for follower in &context.slow_followers {
+        findings.push(format!("broker {follower} replicates too slowly, so broker {id} keeps it out of the ISR"));
+    }
+    (!findings.is_empty())
+        .then(|| format!("{}: check the slow broker's disk, network and load", findings.join(", and ")))
 }
 
 fn not_serving(id: NodeId, context: &HealthCheckContext) -> Option<String> {

@@ -97,6 +97,11 @@ impl ClusterMetadata {
         self.controller.leader().borrow().is_us
     }
 
+    /// Returns whether any broker other than this node is registered.
+    pub(super) fn has_other_brokers(&self) -> bool {
+        self.read(|image| image.brokers().any(|broker| broker.id != self.node.id))
+    }
+
     /// Commits the records that `decide` returns, and waits until this broker has applied them. With `validate_only`,
     /// nothing is written.
     ///

@@ -21,6 +21,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
             "two-voters" => DiagnosticCode::TwoVoters,
             "disk-full" => DiagnosticCode::DiskFull,
             "disk-slow" => DiagnosticCode::DiskSlow,
+            "broker-slow" => DiagnosticCode::BrokerSlow,
             "clock-skew" => DiagnosticCode::ClockDiffers,
             "store-unreachable" => DiagnosticCode::StoreUnreachable,
             "log-damaged" => DiagnosticCode::LogDamaged,

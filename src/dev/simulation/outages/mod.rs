@@ -10,6 +10,7 @@
 //! | recovery | within a minute after an outage, each ISR is full without any new traffic. Each partition then accepts a write |
 //! | monotonic reads | no response has a lower end offset than the previous response on its connection ([`clients`]) |
 //! | one acting leader | a replaced leader rejects writes and redirects its clients, but leaders keep serving without a controller ([`replaced_leaders`]) |
+//! | slow nodes | a slow broker stops delaying writes within seconds, without breaking the minimum ISR or flapping ([`slow_nodes`]) |
 //! | no extra network requirements | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
 //!
 //! Brokers open their logs on other threads and draw their own random numbers, so a seed reproduces the faults but not
@@ -20,6 +21,7 @@ mod clients;
 mod pauses;
 mod pod_networks;
 mod replaced_leaders;
+mod slow_nodes;
 mod wires;
 
 use std::collections::BTreeSet;

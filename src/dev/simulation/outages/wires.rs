@@ -26,6 +26,8 @@ const BUFFER: usize = 1 << 16;
 const RETRANSMIT: usize = 200;
 const RECONNECT: usize = 1_000;
 const LONGEST_PAUSE: usize = 120_000;
+/// The latency of a slow link, in milliseconds.
+const SLOW_LINK_DELAY: usize = 3_000;
 
 /// The sender and the receiver of a link.
 pub(super) type Link = (NodeId, NodeId);
@@ -55,6 +57,8 @@ pub(super) struct Wires {
     listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<Incoming>>>,
     addressing: Mutex<Addressing>,
     cut: Mutex<BTreeSet<Link>>,
+    /// The links on which replication is slow.
+    slow: Mutex<BTreeSet<Link>>,
     choose: Mutex<Box<dyn FnMut(usize) -> usize + Send>>,
 }
 
@@ -66,6 +70,7 @@ impl Wires {
             listeners: Mutex::default(),
             addressing: Mutex::default(),
             cut: Mutex::default(),
+            slow: Mutex::default(),
             choose,
         })
     }
@@ -78,6 +83,11 @@ impl Wires {
     /// Cuts these links, and repairs all others.
     pub(super) fn cut(&self, links: BTreeSet<Link>) {
         *self.cut.lock().unwrap() = links;
+    }
+
+    /// Delays the traffic of the client ports on these links by [`SLOW_LINK_DELAY`], and restores all other links.
+    pub(super) fn slow_down(&self, links: BTreeSet<Link>) {
+        *self.slow.lock().unwrap() = links;
     }
 
     pub(super) fn addressing(&self) -> MutexGuard<'_, Addressing> {
@@ -106,7 +116,8 @@ impl Wires {
     /// Waits until a packet has crossed a link. `pause` is the initial retransmission timeout, in milliseconds.
     async fn cross(&self, link: Link, endpoints: Endpoints, mut pause: usize) {
         let (client, server) = endpoints;
-        pass(self.one_of(4)).await;
+        let is_slow = server.port() < controller_port(0) && self.slow.lock().unwrap().contains(&link);
+        pass(if is_slow { SLOW_LINK_DELAY } else { self.one_of(4) }).await;
         while self.cut.lock().unwrap().contains(&link) || self.addressing().drops(client, server) {
             pass(pause).await;
             pause = LONGEST_PAUSE.min(2 * pause);
