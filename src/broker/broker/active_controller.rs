@@ -44,6 +44,7 @@ use super::metadata::ClusterMetadata;
 use super::node::LocalNode;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::probe;
+use super::slow_brokers::handover::SlowBrokerHandover;
 
 /// The maximum number of leader changes in one batch, as in Apache Kafka. Clients must discover every change.
 const MAX_ELECTIONS_PER_BATCH: usize = 1_000;
@@ -80,6 +81,7 @@ pub(super) struct ActiveController {
     /// The reported corrupt replicas. Lock this after the metadata image, never before it.
     damage: Arc<Mutex<CorruptReplicaReports>>,
     pub(super) clocks: Mutex<ClockSkewTracker>,
+    pub(super) slow_brokers: Arc<SlowBrokerHandover>,
 }
 
 /// Starts the task that monitors the brokers whenever this node is the active controller.
@@ -107,6 +109,7 @@ impl ActiveController {
     pub(super) fn new(metadata: Arc<ClusterMetadata>, broker_channel: Arc<InterBrokerChannel>) -> ActiveController {
         ActiveController {
             node: metadata.node.clone(),
+            slow_brokers: SlowBrokerHandover::new(metadata.clone()),
             metadata,
             broker_channel,
             sessions: Mutex::default(),
@@ -122,6 +125,7 @@ impl ActiveController {
     async fn run_while_active(self: &Arc<Self>) {
         *self.damage.lock() = CorruptReplicaReports::default();
         self.heartbeat_sources.lock().clear();
+        self.slow_brokers.begin_term();
 
         let session = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
         let max_silence = self.missed_heartbeat_time().max(session / 2);
@@ -256,7 +260,8 @@ impl ActiveController {
         let interval = Duration::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX));
         loop {
             self.node.socket_clock.sleep(interval).await;
-            while self.prefer_leaders().await {}
+            // Leadership must not return to a slow broker that has stayed in an ISR.
+            while self.slow_brokers.current().is_none() && self.prefer_leaders().await {}
         }
     }
 

@@ -47,7 +47,7 @@ const REGISTRATION_BACKOFF: Duration = Duration::from_millis(100);
 const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a broker waits for its own registration to appear in its metadata, before it asks to be fenced.
 const METADATA_WAIT: Duration = Duration::from_millis(500);
-/// The maximum heartbeat interval while one of the broker's partitions needs recovery.
+/// The maximum heartbeat interval while the broker is slow, or one of its partitions needs recovery.
 const RECOVERY_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a stopping broker waits for a controller to respond. An election takes up to half a second, but no
 /// controller remains if the whole cluster stops at the same time.
@@ -74,6 +74,8 @@ pub(super) struct BrokerLifecycle {
     is_full: AtomicBool,
     /// Whether a partition needed recovery at the last heartbeat.
     is_recovering: AtomicBool,
+    /// Whether the last response showed a handover that this broker has not applied yet.
+    is_handing_over: AtomicBool,
     /// The metadata log write that was pending at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
 }
@@ -121,6 +123,7 @@ impl BrokerLifecycle {
             is_leaving: AtomicBool::new(false),
             is_full: AtomicBool::new(partitions.disk_space.was_full()),
             is_recovering: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
             awaited_write: Mutex::default(),
         }
     }
@@ -278,6 +281,7 @@ impl BrokerLifecycle {
             reports_log_ends: true,
             log_ends: if has_own_registration { self.log_ends() } else { Vec::new() },
             time_ms: self.node.socket_clock.now(),
+            slowness: self.node.slowness.lock().clone(),
             ..Default::default()
         };
 
@@ -294,6 +298,7 @@ impl BrokerLifecycle {
         match response.error_code {
             ErrorCode::NONE => {
                 self.start_repairs(damaged, &response.repairs);
+                self.update_handover(&response);
                 self.update_lease(&response, sent_at, is_local);
                 self.update_cluster_time(&response);
                 Ok(response)
@@ -356,6 +361,28 @@ impl BrokerLifecycle {
         }
     }
 
+    /// Applies the controller's decision about which slow broker steps aside.
+    fn update_handover(&self, response: &BrokerHeartbeatResponse) {
+        let slow_broker = Some(response.slow_broker_id).filter(|id| *id >= 0);
+        self.replicas.set_stepped_aside(slow_broker);
+
+        // A slow disk also delays the metadata, so this broker may not know yet which partitions it has lost.
+        let is_handing_over =
+            slow_broker == Some(self.node.id) && self.metadata.published_offset() < response.handover_offset;
+        self.is_handing_over.store(is_handing_over, Ordering::Relaxed);
+        self.node.lease.set_handing_over(is_handing_over);
+        self.update_client_release();
+    }
+
+    fn update_client_release(&self) {
+        let releases = *self.node.disk_hangs.borrow() || self.is_handing_over.load(Ordering::Relaxed) && self.is_slow();
+        self.node.releases_clients.send_if_modified(|current| std::mem::replace(current, releases) != releases);
+    }
+
+    fn is_slow(&self) -> bool {
+        self.node.slowness.lock().is_some()
+    }
+
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
         // Keep the last reading while the peers are down, or until a new controller has heard from them.
         if response.cluster_time_ms != 0 || !self.metadata.has_other_brokers() {
@@ -401,6 +428,7 @@ impl BrokerLifecycle {
             let seconds = STALL_THRESHOLD.as_secs();
             tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");
         }
+        self.update_client_release();
         hangs
     }
 
@@ -426,7 +454,8 @@ impl BrokerLifecycle {
             let is_fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
             let mut interval =
                 if is_fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(interval_ms.max(1)) };
-            if self.is_recovering.load(Ordering::Relaxed) {
+            let awaits_handover = self.is_slow() || self.is_handing_over.load(Ordering::Relaxed);
+            if awaits_handover || self.is_recovering.load(Ordering::Relaxed) {
                 interval = interval.min(RECOVERY_HEARTBEAT_INTERVAL);
             }
 

@@ -43,6 +43,10 @@ pub struct LocalNode {
     pub(super) epoch: AtomicI64,
     /// Whether the disk was stalled at the last heartbeat.
     pub(super) disk_hangs: watch::Sender<bool>,
+    /// Whether this broker's disk is stalled, or it is slow and has yet to apply its own handover.
+    pub(super) releases_clients: watch::Sender<bool>,
+    /// Why this broker is slow, as of the last check.
+    pub(super) slowness: Mutex<Option<Str>>,
     pub(super) lease: LeaderLease,
     pub(super) referrals: Mutex<LeaderRedirects>,
     /// The median time of the cluster's nodes, from the last heartbeat that returned one.
@@ -101,10 +105,10 @@ impl LocalNode {
         self.lease.is_valid(self.socket_clock.monotonic())
     }
 
-    /// Waits until this broker has asked to be fenced because its disk is stalled.
-    pub async fn wait_for_hung_disk(&self) {
+    /// Waits until clients should leave this broker, because its disk is stalled or it is handing over its partitions.
+    pub async fn wait_to_release_clients(&self) {
         // This cannot fail, because the node owns the sender.
-        let _ = self.disk_hangs.subscribe().wait_for(|hangs| *hangs).await;
+        let _ = self.releases_clients.subscribe().wait_for(|releases| *releases).await;
     }
 
     /// Returns how far this node's clock is ahead of the cluster's, in milliseconds; 0 if unknown.

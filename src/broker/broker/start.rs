@@ -290,7 +290,7 @@ impl Broker {
         let disk_failures = self.disk_failures.clone();
         shutdown.spawn(disk::monitor_disk_space(self.partitions.clone(), self.lifecycle.clone(), disk_failures));
         shutdown.spawn(self.health.clone().watch());
-        shutdown.spawn(crate::slow_brokers::monitor::run(self.partitions.clone()));
+        shutdown.spawn(crate::slow_brokers::monitor::run(self.partitions.clone(), self.lifecycle.clone()));
         if !config.is_single_node
             && let Some(probe) = &self.disk_probe
         {
@@ -528,6 +528,8 @@ fn local_node(
         rack: values.get(key::BROKER_RACK).map(Str::from),
         epoch: AtomicI64::new(-1),
         disk_hangs: watch::Sender::new(false),
+        releases_clients: watch::Sender::new(false),
+        slowness: Default::default(),
         lease: LeaderLease::new(config.node_id),
         referrals: Default::default(),
         cluster_time: Default::default(),

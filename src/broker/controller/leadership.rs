@@ -7,7 +7,8 @@
 //! because it may have been replaced. After another such period it resigns and stops sending heartbeats and entries, which
 //! would suppress elections if only the responses were being lost. openraft cannot step down, so the node probes the voters
 //! instead. If a majority responds, it resumes and learns of any successor. A leader that is removed from the voters
-//! resigns permanently. A leader that no broker can reach resigns too (`reachability`).
+//! resigns permanently. A leader that no broker can reach resigns too, as does one whose broker is slow
+//! (`reachability`).
 //!
 //! openraft blocks while it waits for the disk, and an fsync on a busy disk can take a second. Meanwhile the leader sends
 //! keepalives, which followers answer immediately. If one disk operation exceeds [`DISK_STALL_TIMEOUT`], the leader resigns
@@ -271,7 +272,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
         if !is_leader {
             unanswered_ticks = 0;
             core.peers.set_resigned(None);
-            core.reachability.lock().end_resignation();
+            core.reachability.lock().end_term();
         }
 
         tokio::select! {
@@ -287,7 +288,9 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
                 let is_isolated = core.timing.heartbeat * unanswered_ticks > quorum_timeout;
 
                 let is_unreachable = core.reachability.lock().has_resigned(core.clock.monotonic());
+                let is_slow = core.reachability.lock().has_resigned_as_slow(operation != 0, core.clock.monotonic());
                 let reasons = [
+                    (is_slow, "this node is slow"),
                     (is_disk_stalled, "this node's disk hangs"),
                     (core.is_removed_from_voters(), "this node is not a voter"),
                     (is_isolated, "no majority responds"),

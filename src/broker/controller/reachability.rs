@@ -35,6 +35,8 @@ pub(super) struct LeaderReachability {
     /// The times of the first and last report in the current run of follower reports.
     reports: Option<(Duration, Duration)>,
     resigned_until: Duration,
+    /// When a resignation of a slow node ends, unless its disk is busy.
+    slow_until: Option<Duration>,
     cooldown: Duration,
     cooldown_until: Duration,
 }
@@ -54,6 +56,23 @@ impl LeaderReachability {
 
     pub(super) fn end_resignation(&mut self) {
         self.resigned_until = Duration::ZERO;
+    }
+
+    /// Returns whether this leader has resigned because it is slow. The resignation outlasts a pending disk operation,
+    /// which keeps openraft from learning of a successor.
+    pub(super) fn has_resigned_as_slow(&mut self, is_disk_busy: bool, now: Duration) -> bool {
+        self.slow_until.take_if(|until| now >= *until && !is_disk_busy);
+        self.is_slow()
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.slow_until.is_some()
+    }
+
+    /// Ends all resignations, because this node has stopped being the leader.
+    pub(super) fn end_term(&mut self) {
+        self.end_resignation();
+        self.slow_until = None;
     }
 
     pub(super) fn is_cooling_down(&self, now: Duration) -> bool {
@@ -104,6 +123,18 @@ impl Controller {
     /// Records that a broker on another node has sent a heartbeat or a registration to this node.
     pub fn note_broker_contact(&self) {
         self.core.reachability.lock().note_broker_contact(self.core.clock.monotonic());
+    }
+
+    /// Resigns because this node is slow, if the other voters can elect a successor. Returns whether they can.
+    pub fn resign_as_slow(&self) -> bool {
+        let core = &self.core;
+        if !core.can_be_replaced() {
+            return false;
+        }
+
+        let until = core.clock.monotonic() + core.timing.election.1 * RESIGNATION_TIMEOUTS;
+        core.reachability.lock().slow_until = Some(until);
+        true
     }
 
     /// After `delay`, keeps reporting that this broker cannot reach the active controller, until the future is dropped.

@@ -82,6 +82,7 @@ pub use roles::FetcherOptions;
 pub use scrub::LogScrubProgress;
 pub use session::FetchLimits;
 pub use shared_state::{IsrChangeRequest, IsrEligibility};
+pub use slow_followers::SlowFollowerPolicy;
 pub use snapshot::{LeaderPartitionSnapshot, ReplicaManagerSnapshot};
 pub use throttle::{ReplicationThrottleRates, ThrottledReplicaRoles};
 pub use waiters::{ChangedSessionPartitions, FetchSessionPartitionWatch, PartitionWaiter};

@@ -71,6 +71,8 @@ pub(super) struct PartitionInner {
     pub(super) leadership_period: u32,
     /// The high watermark in the last fetch response, which can be beyond the end of a lagging follower's log.
     pub(super) leader_high_watermark: Offset,
+    /// The end of the last append in this leadership period that was acknowledged without waiting for replication.
+    pub(super) early_ack_end: Offset,
     /// The assigned replicas and the ISR in the last metadata image.
     replicas: Vec<NodeId>,
     isr: Vec<NodeId>,
@@ -137,6 +139,7 @@ impl Partition {
                 role: ReplicaRole::Following,
                 leadership_period: 0,
                 leader_high_watermark: 0,
+                early_ack_end: 0,
                 replicas: Vec::new(),
                 isr: Vec::new(),
             }),
@@ -205,6 +208,7 @@ impl Partition {
                     let (leadership, effects) =
                         LeaderState::new(spec.local, &metadata, high_watermark, log_end, max_lag, now, eligible);
                     inner.role = ReplicaRole::Leading(Box::new(leadership));
+                    inner.early_ack_end = 0;
                     effects
                 }
             }

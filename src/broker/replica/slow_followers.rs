@@ -2,7 +2,8 @@
 //!
 //! Each partition finds its own slow followers (`isr/slowness.rs`). A probation applies to the follower's broker, so that
 //! one fault causes one decision, however many partitions it affects. A broker on probation neither joins an ISR nor
-//! holds back a high watermark, unless that ISR is below its floor.
+//! holds back a high watermark, unless that ISR is below its floor. The same applies to the broker that the controller
+//! has asked to step aside.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,11 +24,29 @@ struct SlowFollowersState {
     probations: BTreeMap<NodeId, Probation>,
     /// The brokers whose probation was active at the last check.
     excluded: BTreeSet<NodeId>,
+    /// The broker that has stepped aside, according to the last heartbeat response.
+    stepped_aside: Option<NodeId>,
+}
+
+/// What a check of the followers may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SlowFollowerPolicy {
+    /// Remove slow followers from the ISRs.
+    Evict,
+    /// Leave them to `replica.lag.time.max.ms`.
+    Keep,
+}
+
+/// A partition whose followers all lag.
+struct LaggingPartition {
+    /// Whether a new leader would discard records that were acknowledged with acks=0 or acks=1.
+    has_unreplicated_acks: bool,
 }
 
 impl SlowFollowers {
     pub(super) fn is_excluded(&self, node: NodeId) -> bool {
-        self.0.read().excluded.contains(&node)
+        let state = self.0.read();
+        state.excluded.contains(&node) || state.stepped_aside == Some(node)
     }
 
     /// Puts a broker on probation, unless it is on probation already.
@@ -61,15 +80,35 @@ impl SlowFollowers {
 }
 
 impl ReplicaManager {
-    /// Removes slow followers from the ISRs. Call it every [`SLOWNESS_CHECK_INTERVAL`](super::SLOWNESS_CHECK_INTERVAL),
+    /// Checks for slow followers. Call it every [`SLOWNESS_CHECK_INTERVAL`](super::SLOWNESS_CHECK_INTERVAL),
     /// with the socket clock's monotonic time. Never waits for the disk.
-    pub fn check_followers(&self, now: Duration) {
+    ///
+    /// Returns a partition whose followers all lag, which suggests that this broker is slow. Returns `None` if the
+    /// followers of any such partition lack acknowledged records. Producers that do not wait for replication can outrun
+    /// healthy followers, and a new leader would discard their records.
+    pub fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> Option<TopicPartition> {
         self.shared_state.slow_followers.release(|node| self.shared_state.is_eligible(node, -1), now);
+
+        let mut example = None;
+        let mut has_unreplicated_acks = false;
         for partition in self.all_open() {
-            if partition.is_leader() && partition.high_watermark() < partition.log_end_offset() {
-                partition.check_followers(now);
+            let has_uncommitted = partition.is_leader() && partition.high_watermark() < partition.log_end_offset();
+            if has_uncommitted && let Some(lagging) = partition.check_followers(policy, now) {
+                has_unreplicated_acks |= lagging.has_unreplicated_acks;
+                example.get_or_insert_with(|| partition.id.clone());
             }
         }
+        if has_unreplicated_acks { None } else { example }
+    }
+
+    /// Sets the broker that the controller has asked to step aside.
+    pub fn set_stepped_aside(&self, node: Option<NodeId>) {
+        self.shared_state.slow_followers.0.write().stepped_aside = node;
+    }
+
+    /// Returns the broker that the controller has asked to step aside.
+    pub fn stepped_aside(&self) -> Option<NodeId> {
+        self.shared_state.slow_followers.0.read().stepped_aside
     }
 
     /// Returns the brokers that this broker has put on probation as slow followers.
@@ -79,12 +118,18 @@ impl ReplicaManager {
 }
 
 impl Partition {
-    fn check_followers(&self, now: Duration) {
+    fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> Option<LaggingPartition> {
         // While an append holds the lock, followers cannot fetch either, so that time must not count against them.
-        let Some(mut inner) = self.inner.try_lock() else { return };
-        let ReplicaRole::Leading(leadership) = &mut inner.role else { return };
+        let mut inner = self.inner.try_lock()?;
+        let has_unreplicated_acks = inner.early_ack_end > self.high_watermark();
+        let ReplicaRole::Leading(leadership) = &mut inner.role else { return None };
 
         leadership.count_lag(&self.isr_eligibility());
+        let lagging = leadership.is_slow_leader().then_some(LaggingPartition { has_unreplicated_acks });
+        if policy == SlowFollowerPolicy::Keep {
+            return lagging;
+        }
+
         for node in leadership.slow_followers() {
             self.shared_state.slow_followers.exclude(node, &self.id, now);
         }
@@ -93,5 +138,6 @@ impl Partition {
         drop(inner);
 
         self.apply_effects(effects);
+        lagging
     }
 }

@@ -73,7 +73,7 @@ enum ConnectionCloseReason {
     #[error("idle for {0:?} (connections.max.idle.ms)")]
     Idle(Duration),
     #[error(
-        "least recently used when the connection limit was reached (max.connections), or inactive while the disk hung"
+        "least recently used when the connection limit was reached (max.connections), or inactive while the broker was stalled"
     )]
     Evicted,
     #[error("the client did not read its responses while the broker was stopping")]

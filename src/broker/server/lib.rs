@@ -176,7 +176,7 @@ impl Server {
 
         let limiter = ConnectionLimiter::default();
         if self.spec.role == Listener::Client {
-            shutdown.spawn(release_clients_of_hung_disk(broker.clone(), limiter.clone(), clock.clone()));
+            shutdown.spawn(release_stuck_clients(broker.clone(), limiter.clone(), clock.clone()));
         }
         let name = Str::from(self.spec.endpoint.name.as_str());
 
@@ -277,14 +277,14 @@ fn request_memory_pool(values: &ConfigValues) -> RequestMemoryPool {
     )
 }
 
-/// Closes inactive connections while the broker is fenced because its disk is stalled. Otherwise, a client whose
-/// request is stuck on the disk would wait for its own timeout before looking for the new leader.
-async fn release_clients_of_hung_disk(broker: Arc<Broker>, connections: ConnectionLimiter, clock: SharedClock) {
+/// Closes inactive connections while the broker's disk is stalled or it is handing over its partitions. Otherwise, a
+/// client whose request is stuck on the disk would wait for its own timeout before looking for the new leader.
+async fn release_stuck_clients(broker: Arc<Broker>, connections: ConnectionLimiter, clock: SharedClock) {
     let node = broker.node();
-    while node.shutdown.unless_begun(node.wait_for_hung_disk()).await.is_some() {
+    while node.shutdown.unless_begun(node.wait_to_release_clients()).await.is_some() {
         let count = connections.close_inactive(clock.monotonic().saturating_sub(HUNG_DISK_MAX_IDLE));
         if count > 0 {
-            info!(count, "closed stuck and idle connections because the disk hangs");
+            info!(count, "closed stuck and idle connections because the disk hangs or this broker is slow");
         }
         if node.shutdown.unless_begun(clock.sleep(HUNG_DISK_MAX_IDLE / 2)).await.is_none() {
             return;

@@ -57,6 +57,12 @@ def findings(client: sl.Cluster | sl.Client, code: str) -> str:
     return " ".join(finding.text for finding in client.admin().doctor().findings if finding.code == code)
 
 
+def active_controller(cluster: sl.Cluster) -> int:
+    """Return the node that most recently logged that it is the active controller."""
+    lines = [(line, broker.id) for broker in cluster.brokers for line in broker.log]
+    return max(entry for entry in lines if "this node is the active controller" in entry[0])[1]
+
+
 def test_last_surviving_broker_serves_reads_and_unreplicated_writes() -> None:
     with sl.Cluster(brokers=3, config=SHORT) as cluster:
         cluster.create_topic("replicated", replication_factor=3)
@@ -145,6 +151,28 @@ def test_a_slow_disk_on_a_follower_is_reported(tmp_path: Path, hardware: FaultyH
                 producer.send("orders", "slow").result()
             until("doctor warns", lambda: "disk of node 2 is slow" in findings(cluster, "disk-slow"))
             until("the node logs it", lambda: any("disk-slow" in line for line in follower.log))
+            until("doctor names the broker", lambda: "broker 2 " in findings(cluster, "broker-slow").lower())
+
+
+def test_a_controller_with_a_hung_disk_hands_over_its_partitions(tmp_path: Path, hardware: FaultyHardware) -> None:
+    with sl.Cluster(tmp_path / "data", brokers=3, isolation="process") as cluster, cluster.producer() as producer:
+        hung = active_controller(cluster)
+        others = [broker for broker in cluster.brokers if broker.id != hung]
+        config = {"flush.messages": "1", "min.insync.replicas": "2"}
+        create(cluster.bootstrap_servers, "orders", [hung, *(broker.id for broker in others)], config)
+        producer.send("orders", "before").result()
+
+        def decisions() -> list[str]:
+            return [line for broker in others for line in broker.log if "away from a slow broker" in line]
+
+        with hardware.fault("hung", cluster.broker(hung).pid):
+            producer.send("orders", "during").result()
+            until("the successor logs its decision", decisions)
+            [decision] = decisions()
+            assert "a disk write has been pending" in decision
+
+        messages = cluster.consumer("orders", auto_offset_reset="earliest", stop_at_end=True)
+        assert [message.value for message in messages] == [b"before", b"during"]
 
 
 def test_clock_skew_and_slow_disk_on_controller_are_reported(tmp_path: Path, hardware: FaultyHardware) -> None:

@@ -6,6 +6,7 @@
 //!   independent      a rejected partition does not affect the others; all accepted changes are written together
 //!   former leader    if the change completes a reassignment that removes the leader itself: NEW_LEADER_ELECTED
 //!   recovering       after an unclean election, a new ISR request means that the leader has recovered its log
+//!   slow             a broker that has stepped aside joins only an ISR that needs it: INELIGIBLE_REPLICA
 //!   other rules      in `metadata/plan/failover.rs`; the response contains the partition's resulting state
 
 use strandline_common::ids::{NodeId, Uuid};
@@ -17,13 +18,14 @@ use strandline_protocol::messages::alter_partition::{
 };
 
 use super::{ApiHandlerOutcome, RequestContext};
-use crate::metadata::ClusterMetadata;
+use crate::active_controller::ActiveController;
 
 pub(super) async fn handle(
-    metadata: &ClusterMetadata,
+    active_controller: &ActiveController,
     context: &RequestContext,
     request: AlterPartitionRequest,
 ) -> ApiHandlerOutcome<AlterPartitionResponse> {
+    let metadata = &active_controller.metadata;
     let refuse = |code| ApiHandlerOutcome::Reply(AlterPartitionResponse { error_code: code, ..Default::default() });
     if !metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
@@ -43,13 +45,16 @@ pub(super) async fn handle(
         .map(|(id, partitions)| (*id, partitions.iter().map(|partition| partition.partition_index).collect()))
         .collect();
 
+    let slow_brokers = active_controller.slow_brokers.clone();
     let decide = move |image: &MetadataImage| {
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut codes = Vec::new();
         for (topic_id, partitions) in requested {
             for partition in partitions {
                 let alteration = alteration((leader_id, broker_epoch), topic_id, &partition, with_epochs);
-                match check_recovery(&partition, &alteration).and_then(|()| plan::alter_isr(image, &alteration)) {
+                let planned =
+                    check_recovery(&partition, &alteration).and_then(|()| plan::alter_isr(image, &alteration));
+                match planned.and_then(|granted| slow_brokers.check_isr(image, &alteration).map(|()| granted)) {
                     Ok(granted) => {
                         records.extend(granted);
                         codes.push(ErrorCode::NONE);

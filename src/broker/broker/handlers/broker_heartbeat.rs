@@ -7,6 +7,7 @@
 //!   stopping   leadership of the broker's partitions moves away first (`metadata/plan/heartbeat.rs`)
 //!   log ends   reported log ends may elect a leader for leaderless partitions (`metadata/plan/recovery.rs`)
 //!   disk full  the broker's partitions move to replicas with free space (`metadata/plan/full_disks.rs`)
+//!   slow       the broker may be asked to hand over its partitions (`slow_brokers/`)
 //!   damage     the broker's damaged replicas give up leadership, and are replaced (`metadata/plan/repair.rs`)
 //!   clocks     the response contains the median of the times that the nodes report (`clock_skew.rs`)
 
@@ -64,7 +65,7 @@ pub(super) async fn handle(
         Ok(status) if status.may_stop => {
             tracing::info!(broker = id, "a broker has handed over its partitions and is stopping");
             active_controller.end_session(id);
-            respond(status, None, Vec::new())
+            ApiHandlerOutcome::Reply(respond(status, None, Vec::new()))
         }
         Ok(status) => {
             if has_changes && !status.is_fenced && !request.want_shut_down {
@@ -74,6 +75,7 @@ pub(super) async fn handle(
             active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
             active_controller.metadata.has_applied(id, request.current_metadata_offset);
             active_controller.note_heartbeat(id, &context.connection);
+            active_controller.slow_brokers.note_heartbeat(id, request.slowness.as_deref());
 
             let reports = request.damaged_replicas.iter().map(integrity::decode_report).collect();
             let repairs = active_controller.plan_repairs(id, reports).await;
@@ -83,7 +85,9 @@ pub(super) async fn handle(
                 active_controller.record_disk_state(id, request.is_full).await;
             }
 
-            respond(status, active_controller.cluster_time(), repairs)
+            let (slow_broker_id, handover_offset) = active_controller.slow_brokers.current().unwrap_or((-1, 0));
+            let response = respond(status, active_controller.cluster_time(), repairs);
+            ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { slow_broker_id, handover_offset, ..response })
         }
         Err(refusal) => refuse(refusal.code),
     }
@@ -104,13 +108,13 @@ fn respond(
     status: plan::BrokerStatus,
     cluster_time: Option<Timestamp>,
     repairs: Vec<plan::ReplicaRepairAction>,
-) -> ApiHandlerOutcome<BrokerHeartbeatResponse> {
-    ApiHandlerOutcome::Reply(BrokerHeartbeatResponse {
+) -> BrokerHeartbeatResponse {
+    BrokerHeartbeatResponse {
         is_caught_up: !status.is_fenced,
         is_fenced: status.is_fenced,
         should_shut_down: status.may_stop,
         repairs: repairs.into_iter().map(integrity::encode_action).collect(),
         cluster_time_ms: cluster_time.unwrap_or(0),
         ..Default::default()
-    })
+    }
 }

@@ -161,8 +161,8 @@ fn refer(node: &LocalNode, client: RedirectedClientKey, partition: (Uuid, i32), 
     let mut referrals = node.referrals.lock();
     if referrals.is_empty() {
         tracing::warn!(
-            "broker {} may have been replaced, because it is fenced or has lost both the quorum and its followers: \
-             rejecting writes to replicated partitions and referring clients to other replicas",
+            "broker {} may have been replaced, because it is fenced, is slow, or has lost both the quorum and its \
+             followers: rejecting writes to replicated partitions and referring clients to other replicas",
             node.id
         );
     }

@@ -174,6 +174,7 @@ impl HealthMonitor {
             disk_hangs,
             slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
             slow_followers: replicas.slow_followers(),
+            has_stepped_aside: replicas.stepped_aside() == Some(node.id),
             clock_skew_ms: if is_skew_confirmed { node.clock_skew_ms() } else { 0 },
             strays,
             store_error: node.bucket.as_ref().and_then(|bucket| bucket.trouble()),

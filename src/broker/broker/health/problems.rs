@@ -135,6 +135,8 @@ pub(super) struct HealthCheckContext {
     pub(super) slow_write_ms: Option<i64>,
     /// The followers that this node keeps out of its ISRs.
     pub(super) slow_followers: Vec<NodeId>,
+    /// Whether this broker has handed over its partitions because it is slow.
+    pub(super) has_stepped_aside: bool,
     /// How far this node's clock is ahead of the cluster's.
     pub(super) clock_skew_ms: i64,
     pub(super) strays: StrayDirectories,
@@ -259,6 +261,9 @@ fn disk_slow(node_health: &NodeHealth, context: &HealthCheckContext) -> Option<S
 
 fn broker_slow(id: NodeId, context: &HealthCheckContext) -> Option<String> {
     let mut findings = Vec::new();
+    if context.has_stepped_aside {
+        findings.push(format!("broker {id} was too slow, so it has handed over its partitions"));
+    }
     for follower in &context.slow_followers {
         findings.push(format!("broker {follower} replicates too slowly, so broker {id} keeps it out of the ISR"));
     }

@@ -1,6 +1,7 @@
 //! Decides whether this broker can still trust its metadata about the partitions that it leads.
 //!
 //! The controller replaces a broker only after fencing it, so an acknowledged heartbeat is a lease for one session timeout.
+//! The exception is a slow broker, whose lease is suspended until it has applied its own handover.
 //! An expired lease alone proves nothing, because the controllers may be down. But followers abandon a replaced leader, so
 //! the broker keeps leading each partition whose possible successors still fetch from it, or that has no successor.
 //!
@@ -32,7 +33,7 @@ struct FollowerLeaseGrant {
 /// Why another broker may have taken over a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaderLeaseLossReason {
-    /// This broker is fenced, or has asked to be.
+    /// This broker is fenced or has asked to be, or is handing over its partitions because it is slow.
     Fenced,
     /// This broker has lost contact with the quorum and the partition's followers. It is either cut off or the last
     /// survivor.
@@ -45,6 +46,8 @@ pub(crate) struct LeaderLease {
     local: NodeId,
     expires_at_ms: AtomicU64,
     is_fencing_confirmed: AtomicBool,
+    /// Whether the controller is moving partitions away from this broker, whose metadata does not show that yet.
+    is_handing_over: AtomicBool,
     /// When this broker, as the active controller, first found the lease expired.
     probation_began_at: Mutex<Option<Duration>>,
     followers: Mutex<HashMap<NodeId, FollowerLeaseGrant>>,
@@ -57,6 +60,7 @@ impl LeaderLease {
             local,
             expires_at_ms: AtomicU64::new(u64::MAX),
             is_fencing_confirmed: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
             probation_began_at: Mutex::default(),
             followers: Mutex::default(),
         }
@@ -65,7 +69,7 @@ impl LeaderLease {
     /// Returns whether the active controller may renew its own lease, given the age of its last contact with the quorum.
     /// After a freeze, responses that were sent long ago make that contact look recent.
     pub(crate) fn may_renew_itself(&self, contact_age: Duration, now: Duration) -> bool {
-        if self.is_valid(now) || self.expires_at_ms.load(Ordering::Acquire) == REVOKED {
+        if self.is_unexpired(now) || self.expires_at_ms.load(Ordering::Acquire) == REVOKED {
             return true;
         }
         let began_at = *self.probation_began_at.lock().get_or_insert(now);
@@ -90,7 +94,15 @@ impl LeaderLease {
         self.is_fencing_confirmed.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn set_handing_over(&self, is_handing_over: bool) {
+        self.is_handing_over.store(is_handing_over, Ordering::Release);
+    }
+
     pub(crate) fn is_valid(&self, now: Duration) -> bool {
+        self.is_unexpired(now) && !self.is_handing_over.load(Ordering::Acquire)
+    }
+
+    fn is_unexpired(&self, now: Duration) -> bool {
         now < Duration::from_millis(self.expires_at_ms.load(Ordering::Acquire))
     }
 
@@ -104,7 +116,7 @@ impl LeaderLease {
         }
 
         period.expires_at = now + timeout;
-        period.is_confirmed |= self.is_valid(now) || now >= period.began_at + PROBATION;
+        period.is_confirmed |= self.is_unexpired(now) || now >= period.began_at + PROBATION;
     }
 
     /// Returns why another broker may lead a partition without this broker's replica knowing it.
@@ -117,6 +129,11 @@ impl LeaderLease {
         }
 
         let successors = self.successors(partition);
+        // Only a heartbeat response ends a handover. If there is none, the followers show who leads, as in any outage.
+        if self.is_unexpired(now) {
+            return (!successors.is_empty()).then_some(LeaderLeaseLossReason::Fenced);
+        }
+
         let followers = self.followers.lock();
         let is_present = |period: &FollowerLeaseGrant| period.is_confirmed && now < period.expires_at;
         let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(is_present));

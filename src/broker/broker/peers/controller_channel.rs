@@ -162,7 +162,14 @@ impl ControllerChannel {
     ) -> Result<R::Response, ControllerRequestError> {
         let leadership = self.metadata.controller.leader().borrow().clone();
         if leadership.is_us {
-            return self.ask_self(request).await;
+            return tokio::select! {
+                biased;
+                result = self.ask_self(request) => result,
+                // A heartbeat that waits for this node's disk must move to the successor, or the session would expire.
+                () = self.until_resigned(), if R::KEY == ApiKey::BrokerHeartbeat => {
+                    Err(ControllerRequestError::NoController)
+                }
+            };
         }
 
         let leader =
@@ -181,6 +188,12 @@ impl ControllerChannel {
             // elected.
             () = self.until_led_by_another(leader.id) => Err(ControllerRequestError::NoController),
         }
+    }
+
+    /// Waits until this node is not the active controller.
+    async fn until_resigned(&self) {
+        // An error means that the controller is closed, which ends its term too.
+        let _ = self.metadata.controller.leader().wait_for(|known| !known.is_us).await;
     }
 
     /// Waits until a node other than `id` is known to be the leader.

@@ -1,22 +1,50 @@
-//! Periodically checks whether one of this broker's followers is slow.
+//! Periodically checks whether this broker or one of its followers is slow.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use strandline_config::broker as key;
-use strandline_replica::SLOWNESS_CHECK_INTERVAL;
+use strandline_protocol::Str;
+use strandline_replica::{SLOWNESS_CHECK_INTERVAL, SlowFollowerPolicy};
 
+use crate::lifecycle::BrokerLifecycle;
 use crate::partitions::LocalPartitions;
 
+/// A broker is slow once a write has been pending for this long.
+const SLOW_WRITE: Duration = Duration::from_secs(2);
+/// The number of consecutive checks that must find a write pending. After a pause of the whole process, any write looks
+/// slow at the first check.
+const SLOW_WRITE_CHECKS: u32 = 4;
+
 /// Runs the checks until the broker stops.
-pub(crate) async fn run(partitions: Arc<LocalPartitions>) {
+pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerLifecycle>) {
     let LocalPartitions { node, replicas, .. } = &*partitions;
     let values = node.values();
-    if !values.get(key::SLOW_BROKER_DETECTION_ENABLE) || values.is_set(key::REPLICA_LAG_TIME_MAX_MS) {
+    if !values.get(key::SLOW_BROKER_DETECTION_ENABLE) {
         return;
     }
+    let has_explicit_lag = values.is_set(key::REPLICA_LAG_TIME_MAX_MS);
+    let policy = if has_explicit_lag { SlowFollowerPolicy::Keep } else { SlowFollowerPolicy::Evict };
 
+    let mut stalled_checks = 0u32;
     while next_check(&partitions).await.is_some() {
-        replicas.check_followers(node.socket_clock.monotonic());
+        let lagging_partition = replicas.check_followers(policy, node.socket_clock.monotonic());
+        let pending_for = replicas.longest_pending_write();
+        stalled_checks = if pending_for >= SLOWNESS_CHECK_INTERVAL { stalled_checks.saturating_add(1) } else { 0 };
+
+        let slowness = if pending_for >= SLOW_WRITE && stalled_checks >= SLOW_WRITE_CHECKS {
+            Some(Str::from_static("a disk write has been pending for 2 s"))
+        } else if replicas.slow_write_time().is_some() {
+            Some(Str::from_static("its disk writes are repeatedly slow"))
+        } else {
+            lagging_partition.map(|partition| Str::from(format!("all followers of {partition} have lagged for 2 s")))
+        };
+
+        let is_slow = slowness.is_some();
+        let was_slow = std::mem::replace(&mut *node.slowness.lock(), slowness).is_some();
+        if is_slow && !was_slow {
+            lifecycle.hurry_heartbeat();
+        }
     }
 }
 

@@ -132,9 +132,10 @@ impl ControllerCore {
     }
 
     /// Returns whether this node must reject pre-votes, because it is the leader, follows a leader, or is in an
-    /// election.
+    /// election. A leader that has resigned as slow rejects them too, or the candidate would wait for its disk.
     pub(super) fn has_leader(&self) -> bool {
-        let leads = self.leading_term().is_some() && !self.peers.has_resigned();
+        let is_slow = self.reachability.lock().is_slow();
+        let leads = self.leading_term().is_some() && (is_slow || !self.peers.has_resigned());
         leads
             || self.has_contact()
             || self.peers.candidacy.lock().as_ref().is_some_and(CandidateStateMachine::is_campaigning)

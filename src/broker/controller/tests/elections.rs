@@ -119,6 +119,21 @@ async fn a_leader_that_receives_nothing_resigns() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_successor_of_a_slow_leader_does_not_wait_for_its_vote() {
+    let mut quorum = Quorum::start(3, NEVER).await;
+    for _ in 0..6 {
+        let slow = quorum.leader(&quorum.ids).await;
+        quorum.slow_down(slow, Duration::from_secs(2));
+        assert!(quorum.nodes[&slow].resign_as_slow());
+        within(Duration::from_secs(1), quorum.leader(&quorum.others(slow))).await;
+
+        quorum.slow_down(slow, Duration::ZERO);
+        sleep_secs(10).await;
+    }
+    quorum.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn resigned_leader_resumes_if_only_it_has_the_last_entry() {
     let mut quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;

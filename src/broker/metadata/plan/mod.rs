@@ -19,6 +19,7 @@ mod recovery;
 mod repair;
 mod replicas;
 mod scram;
+mod slow_brokers;
 mod topics;
 
 pub use acls::{check_acl, create_acls, delete_acls};
@@ -45,6 +46,7 @@ pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLo
 pub use repair::{CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction};
 pub use replicas::add_replicas;
 pub use scram::{AlterScramResults, NewScramCredential, ScramCredentialChange, alter_scram, credential_record};
+pub use slow_brokers::{HandoverScope, check_stays_aside, step_aside};
 pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};
 
 use strandline_protocol::ErrorCode;

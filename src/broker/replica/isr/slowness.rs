@@ -17,6 +17,8 @@ use super::{FollowerState, IsrEligibilityFn, IsrUpdateOutcome, LeaderState};
 pub const SLOWNESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of checks after which a follower that lacks a record is slow.
 const SLOW_FOLLOWER_CHECKS: u32 = 6;
+/// The number of checks after which a leader is slow if all its followers lack a record.
+const SLOW_LEADER_CHECKS: u32 = 8;
 
 /// Counts the checks for which a follower has failed to reach an offset.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -101,6 +103,14 @@ impl LeaderState {
         IsrUpdateOutcome { proposal, ..self.advance_high_watermark(eligible) }
     }
 
+    /// Returns whether there are two or more in-sync followers and all of them lag, so that the leader is the likely
+    /// cause. A follower that has not fetched in this epoch may still be opening its log, and proves nothing.
+    pub(crate) fn is_slow_leader(&self) -> bool {
+        let lags =
+            |follower: &FollowerState| follower.log_end >= 0 && follower.lag.behind_leader.checks >= SLOW_LEADER_CHECKS;
+        self.in_sync_followers().count() >= 2 && self.in_sync_followers().all(lags)
+    }
+
     fn in_sync_followers(&self) -> impl Iterator<Item = &FollowerState> {
         self.followers.iter().filter(|follower| self.isr.contains(&follower.node))
     }
@@ -149,6 +159,13 @@ mod tests {
     fn a_slow_leader_evicts_nobody() {
         assert_eq!(run(&[20, 20], 1).1, None);
         assert_eq!(run(&[20, 23], 1).1, None);
+    }
+
+    #[test]
+    fn a_leader_is_slow_only_if_two_or_more_followers_all_lag() {
+        assert!(run(&[99, 99], 3).0.is_slow_leader());
+        assert!(!run(&[99, 0], 3).0.is_slow_leader());
+        assert!(!run(&[99], 3).0.is_slow_leader());
     }
 
     proptest! {

@@ -96,6 +96,9 @@ impl Partition {
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
         let replication =
             PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
+        if !acks_all {
+            inner.early_ack_end = inner.early_ack_end.max(replication.offset);
+        }
         let pending_replication = |leadership: &LeaderState| {
             let is_committed = leadership.high_watermark() >= replication.offset;
             (!is_committed).then_some(replication)

@@ -50,9 +50,13 @@ impl Client {
     }
 
     async fn receive<R: Request>(&mut self) -> R::Response {
-        let mut frame = vec![0; usize::try_from(self.stream.read_i32().await.unwrap()).unwrap()];
+        self.receive_unless_closed::<R>().await.expect("the broker closed the connection")
+    }
+
+    async fn receive_unless_closed<R: Request>(&mut self) -> Option<R::Response> {
+        let mut frame = vec![0; usize::try_from(self.stream.read_i32().await.ok()?).unwrap()];
         self.stream.read_exact(&mut frame).await.unwrap();
-        decode_response::<R>(frame.into(), VERSION).unwrap().1
+        Some(decode_response::<R>(frame.into(), VERSION).unwrap().1)
     }
 
     pub(super) async fn create_topic(&mut self, num_partitions: i32) {
@@ -61,7 +65,7 @@ impl Client {
         assert_eq!(self.receive::<CreateTopicsRequest>().await.topics[0].error_code, ErrorCode::NONE);
     }
 
-    /// Writes one record, and returns the response's error code.
+    /// Writes one record, and returns the response's error code, or NETWORK_EXCEPTION if the broker disconnects.
     pub(super) async fn produce(&mut self, index: i32, acks: i16) -> ErrorCode {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(NOW, None, Some(b"v"), std::iter::empty());
@@ -72,7 +76,9 @@ impl Client {
         }];
         let topic = TopicProduceData { name: Str::from(TOPIC), partition_data, ..Default::default() };
         self.send(&ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![topic], ..Default::default() }).await;
-        self.receive::<ProduceRequest>().await.responses[0].partition_responses[0].error_code
+        let response = self.receive_unless_closed::<ProduceRequest>().await;
+        response
+            .map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.responses[0].partition_responses[0].error_code)
     }
 
     /// Returns the partition's leader according to this broker's metadata.

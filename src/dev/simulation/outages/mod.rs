@@ -123,6 +123,13 @@ impl Cluster {
         self.brokers.iter().map(|running| view(running).unwrap_or_default()).collect()
     }
 
+    /// Returns the active controller and its term.
+    fn active_controller(&self) -> (NodeId, i32) {
+        let mut views = self.brokers.iter().map(|node| node.broker().controller().leader().borrow().clone());
+        let active = views.find(|view| view.is_us).expect("there is no active controller");
+        (active.leader.unwrap().id, active.epoch)
+    }
+
     /// Returns a partition in the metadata of one node.
     fn partition_at(&self, node: NodeId, index: usize) -> PartitionImage {
         self.views()[node as usize][index].clone()

@@ -18,13 +18,6 @@ const VACANT: NodeId = 50;
 const PAST_SESSION: usize = 12_000;
 
 impl Cluster {
-    /// Returns the active controller and its term.
-    fn active_controller(&self) -> (NodeId, i32) {
-        let mut views = self.brokers.iter().map(|node| node.broker().controller().leader().borrow().clone());
-        let active = views.find(|view| view.is_us).expect("there is no active controller");
-        (active.leader.unwrap().id, active.epoch)
-    }
-
     async fn check_serves(&self, after: &str) {
         self.check_catches_up(after).await;
         self.write(&self.until_healed(after).await, -1).await;

@@ -4,7 +4,7 @@
 
 use strandline_common::ids::Uuid;
 
-use crate::{ErrorCode, message};
+use crate::{ErrorCode, Str, message};
 
 message! {
     /// A broker's heartbeat.
@@ -26,6 +26,8 @@ message! {
         time_ms: i64 [0+] tag 10003,
         /// Strandline extension: the broker's replicas that have corrupt or missing records.
         damaged_replicas: Vec<ReplicaDamage> [0+] tag 10004,
+        /// Strandline extension: why the broker is slow, or null if it is not.
+        slowness: Option<Str> [0+] tag 10005,
     }
 
     /// A replica that has corrupt or missing records.
@@ -68,5 +70,9 @@ message! {
         cluster_time_ms: i64 [0+] tag 10000,
         /// Strandline extension: the repair decision for each damaged replica in the request.
         repairs: Vec<ReplicaRepair> [0+] tag 10001,
+        /// Strandline extension: the slow broker that has stepped aside, or -1.
+        slow_broker_id: i32 [0+] tag 10002 = -1,
+        /// Strandline extension: the metadata offset from which that broker knows its partitions' new leaders.
+        handover_offset: i64 [0+] tag 10003,
     }
 }

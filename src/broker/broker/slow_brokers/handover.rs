@@ -1,0 +1,117 @@
+//! Moves partitions away from the broker that steps aside. Only the active controller uses it.
+//!
+//! The change is committed in its own task, because heartbeats must not wait for a disk that may be the slow one. For the
+//! same reason, a slow active controller first resigns, and then reports to its successor like any other broker.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use strandline_common::ids::{NodeId, Offset};
+use strandline_config::broker as key;
+use strandline_metadata::plan::{self, AlterIsr, HandoverScope};
+use strandline_metadata::{ApiError, MetadataImage};
+use strandline_replica::Probation;
+
+use super::tracker::SlowBrokerTracker;
+use crate::metadata::ClusterMetadata;
+
+/// The handover offset while the change is being committed.
+const UNCOMMITTED: Offset = Offset::MAX;
+
+/// Acts on the brokers' reports of slowness.
+#[derive(Debug)]
+pub(crate) struct SlowBrokerHandover {
+    metadata: Arc<ClusterMetadata>,
+    /// Lock this after the metadata image, never before it.
+    state: Mutex<HandoverState>,
+}
+
+#[derive(Debug, Default)]
+struct HandoverState {
+    tracker: SlowBrokerTracker,
+    /// The metadata offset that includes the last handover.
+    offset: Offset,
+    /// Limits how often this node resigns, in case it is reelected.
+    resignation: Probation,
+    is_resigning: bool,
+}
+
+impl SlowBrokerHandover {
+    pub(crate) fn new(metadata: Arc<ClusterMetadata>) -> Arc<SlowBrokerHandover> {
+        Arc::new(SlowBrokerHandover { metadata, state: Mutex::default() })
+    }
+
+    pub(crate) fn begin_term(&self) {
+        let mut state = self.state.lock();
+        state.tracker.begin_term();
+        state.is_resigning = false;
+    }
+
+    /// Returns the broker that has stepped aside, and the metadata offset that includes its handover.
+    pub(crate) fn current(&self) -> Option<(NodeId, Offset)> {
+        let state = self.state.lock();
+        Some((state.tracker.stepped_aside()?, state.offset))
+    }
+
+    /// Records a heartbeat, in which `slowness` is the reason why the broker is slow. Starts a handover if one is due.
+    pub(crate) fn note_heartbeat(self: &Arc<Self>, id: NodeId, slowness: Option<&str>) {
+        let Some(scope) = self.decide(id, slowness) else { return };
+
+        let min_isr = self.default_min_isr();
+        let plan = move |image: &MetadataImage| plan::step_aside(image, id, scope, min_isr);
+        if self.metadata.read(|image| plan(image).is_empty()) {
+            return;
+        }
+
+        self.state.lock().offset = UNCOMMITTED;
+        let handover = self.clone();
+        self.metadata.node.shutdown.spawn(async move {
+            let metadata = &handover.metadata;
+            if let Err(refusal) = metadata.change(move |image| Ok(((), plan(image))), false).await {
+                // The next heartbeat tries again.
+                tracing::debug!(broker = id, %refusal, "could not move partitions away from a slow broker");
+            }
+            handover.state.lock().offset = metadata.published_offset();
+        });
+    }
+
+    /// Rejects an ISR change that would undo a handover.
+    pub(crate) fn check_isr(&self, image: &MetadataImage, request: &AlterIsr) -> Result<(), ApiError> {
+        let Some((id, _)) = self.current() else { return Ok(()) };
+        plan::check_stays_aside(image, request, id, self.default_min_isr())
+    }
+
+    fn default_min_isr(&self) -> usize {
+        usize::try_from(self.metadata.node.values().get(key::MIN_INSYNC_REPLICAS)).unwrap_or(1)
+    }
+
+    /// Returns which partitions the broker must hand over now, if any.
+    fn decide(&self, id: NodeId, slowness: Option<&str>) -> Option<HandoverScope> {
+        let node = &self.metadata.node;
+        let now = node.socket_clock.monotonic();
+        let live: Vec<NodeId> = self.metadata.read(|image| image.live_brokers().map(|broker| broker.id).collect());
+
+        let mut state = self.state.lock();
+        state.tracker.report(id, slowness.is_some(), &live, now);
+        let cause = slowness?;
+        let is_busy = state.offset == UNCOMMITTED || state.is_resigning && state.resignation.is_active(now);
+        if is_busy || !state.tracker.may_hand_over(id, &live) || !node.values().get(key::SLOW_BROKER_DETECTION_ENABLE) {
+            return None;
+        }
+
+        // New topics and elections can make the broker a leader again. Its ISR memberships are left to the leaders.
+        if state.tracker.stepped_aside() == Some(id) {
+            return Some(HandoverScope::Leaderships);
+        }
+
+        if id == node.id && !state.resignation.is_active(now) && self.metadata.controller.resign_as_slow() {
+            state.resignation.begin(now);
+            state.is_resigning = true;
+            return None;
+        }
+
+        let probation = state.tracker.step_aside(id, now);
+        tracing::warn!(broker = id, ?probation, "moving partitions away from a slow broker: {cause}");
+        Some(HandoverScope::Replicas)
+    }
+}
