@@ -45,6 +45,7 @@ use super::node::LocalNode;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::probe;
 use super::slow_brokers::handover::SlowBrokerHandover;
+use super::timers::{self, BrokerTimers};
 
 /// The maximum number of leader changes in one batch, as in Apache Kafka. Clients must discover every change.
 const MAX_ELECTIONS_PER_BATCH: usize = 1_000;
@@ -127,8 +128,8 @@ impl ActiveController {
         self.heartbeat_sources.lock().clear();
         self.slow_brokers.begin_term();
 
-        let session = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
-        let max_silence = self.missed_heartbeat_time().max(session / 2);
+        let timers = BrokerTimers::from_config(&self.node.values());
+        let max_silence = timers.missed_heartbeat_time().max(timers.session_timeout / 2);
         tokio::join!(
             self.metadata.controller.resign_when_unreachable(max_silence),
             self.monitor_broker_sessions(),
@@ -139,9 +140,10 @@ impl ActiveController {
         );
     }
 
-    /// Returns how long a broker must be silent to count as having missed a heartbeat.
-    fn missed_heartbeat_time(&self) -> Duration {
-        Duration::from_millis(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS).unsigned_abs()) * 3 / 2
+    /// Returns the session timeout of a broker.
+    fn session_timeout(&self, id: NodeId) -> Duration {
+        let registered_ms = self.metadata.read(|image| image.broker(id).map_or(0, |broker| broker.session_timeout_ms));
+        timers::session_timeout_for(&self.node.values(), registered_ms)
     }
 
     /// Runs an unclean election as soon as a partition has no clean candidate, if its topic allows that.
@@ -189,10 +191,10 @@ impl ActiveController {
         let (id, epoch) = broker;
         self.metadata.read(|image| log_ends.lock().report(image, id, epoch, ends.as_deref().unwrap_or_default(), now));
 
-        let session_timeout =
-            Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
+        // A replica with a longer log may still be starting, and its records are lost if the election does not wait.
+        let max_wait = BrokerTimers::conservative(&self.node.values()).session_timeout;
         let elect = move |image: &MetadataImage| match ends {
-            Some(_) => log_ends.lock().elect(image, id, session_timeout, now),
+            Some(_) => log_ends.lock().elect(image, id, max_wait, now),
             None => plan::elect_last_leader(image, id),
         };
         if self.metadata.read(|image| elect(image).is_empty()) {
@@ -288,13 +290,13 @@ impl ActiveController {
     async fn monitor_broker_sessions(self: &Arc<Self>) {
         let mut live: Vec<NodeId> = self.metadata.read(|image| image.live_brokers().map(|broker| broker.id).collect());
         live.retain(|id| *id != self.node.id);
-        let timeout_ms = u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0);
+        let timeouts: Vec<_> = live.iter().map(|id| (*id, self.session_timeout(*id))).collect();
         let now = self.node.socket_clock.monotonic();
         let predecessor = self.metadata.controller.take_predecessor();
 
         {
             let mut sessions = self.sessions.lock();
-            sessions.begin(live.iter().copied(), Duration::from_millis(timeout_ms), now);
+            sessions.begin(timeouts, now);
             if let Some((id, silent)) = predecessor {
                 sessions.silent_for(id, silent);
             }
@@ -364,7 +366,8 @@ impl ActiveController {
         }
         connection.broker.store(id, std::sync::atomic::Ordering::Relaxed);
         self.heartbeat_sources.lock().insert(id, connection.peer.ip());
-        self.sessions.lock().renew(id, self.node.socket_clock.monotonic());
+        let timeout = self.session_timeout(id);
+        self.sessions.lock().renew(id, timeout, self.node.socket_clock.monotonic());
         self.deadline.notify_one();
     }
 
@@ -401,7 +404,8 @@ impl ActiveController {
     fn probe_soon(self: &Arc<Self>, id: NodeId, is_predecessor: bool) {
         let controller = self.clone();
         let started_at = self.node.socket_clock.monotonic();
-        let overdue_at = if is_predecessor { started_at } else { started_at + self.missed_heartbeat_time() };
+        let missed_heartbeat_time = BrokerTimers::conservative(&self.node.values()).missed_heartbeat_time();
+        let overdue_at = if is_predecessor { started_at } else { started_at + missed_heartbeat_time };
         self.node.shutdown.spawn(async move {
             while !controller.is_gone(id, overdue_at).await {
                 let is_silent = controller.sessions.lock().is_silent_since(id, started_at);

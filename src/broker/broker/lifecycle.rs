@@ -39,6 +39,7 @@ use super::metadata::ClusterMetadata;
 use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 use super::peers::controller_channel::ControllerChannel;
+use super::timers::BrokerTimers;
 use super::{health, integrity};
 
 /// The backoff between registration attempts, for example while the previous incarnation's session is still alive.
@@ -90,6 +91,8 @@ impl Broker {
     pub fn join(&self, endpoints: Vec<BrokerEndpoint>) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             self.lifecycle.join(endpoints).await?;
+            // With many partitions, the remaining steps can outlast the session.
+            self.node.shutdown.spawn(self.lifecycle.clone().run_heartbeats());
 
             // The image is now at least as new as this incarnation's registration.
             self.partitions.detect_lost_records();
@@ -102,7 +105,6 @@ impl Broker {
             self.health.count_strays().await;
 
             self.coordinators.load_all();
-            self.node.shutdown.spawn(self.lifecycle.clone().run_heartbeats());
             self.coordinators.transactions.producer_ids.start_prefetching().await;
             Ok(())
         })
@@ -281,6 +283,11 @@ impl BrokerLifecycle {
             reports_log_ends: true,
             log_ends: if has_own_registration { self.log_ends() } else { Vec::new() },
             time_ms: self.node.socket_clock.now(),
+            session_timeout_ms: if self.metadata.has_other_brokers() {
+                self.timers().registered_session_ms()
+            } else {
+                0
+            },
             slowness: self.node.slowness.lock().clone(),
             ..Default::default()
         };
@@ -332,8 +339,19 @@ impl BrokerLifecycle {
         });
     }
 
+    /// Returns the timers of this broker's session. A cluster's only broker cannot be replaced, so it gains nothing from
+    /// frequent heartbeats.
+    fn timers(&self) -> BrokerTimers {
+        let values = self.node.values();
+        if self.metadata.has_other_brokers() {
+            BrokerTimers::from_config(&values)
+        } else {
+            BrokerTimers::conservative(&values)
+        }
+    }
+
     fn session_timeout(&self) -> Duration {
-        Duration::from_millis(u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0))
+        self.timers().session_timeout
     }
 
     /// Renews or revokes the lease after a heartbeat response. `is_local` is set if this node sent the heartbeat to
@@ -449,11 +467,10 @@ impl BrokerLifecycle {
 
     async fn run_heartbeats(self: Arc<Self>) {
         loop {
-            let interval_ms = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
+            let usual_interval = self.timers().heartbeat_interval.max(Duration::from_millis(1));
             // A fenced broker sends heartbeats faster, so that it is unfenced sooner.
             let is_fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
-            let mut interval =
-                if is_fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(interval_ms.max(1)) };
+            let mut interval = if is_fenced { FAST_HEARTBEAT_INTERVAL } else { usual_interval };
             let awaits_handover = self.is_slow() || self.is_handing_over.load(Ordering::Relaxed);
             if awaits_handover || self.is_recovering.load(Ordering::Relaxed) {
                 interval = interval.min(RECOVERY_HEARTBEAT_INTERVAL);

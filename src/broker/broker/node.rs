@@ -22,6 +22,7 @@ use tokio::sync::watch;
 
 use super::clock_skew::{ClusterTime, NodeWallClockSample};
 use super::leadership::{LeaderLease, LeaderRedirects};
+use super::timers::BrokerTimers;
 use super::{IcebergSinkServiceFactory, Listener};
 
 /// The local node's identity, configs and clocks.
@@ -121,8 +122,7 @@ impl LocalNode {
     pub(super) fn update_cluster_time(&self, cluster_time_ms: Timestamp) {
         let clock = &self.socket_clock;
         let reading = NodeWallClockSample::new(cluster_time_ms, clock.monotonic());
-        let interval_ms = self.values().get(strandline_config::broker::BROKER_HEARTBEAT_INTERVAL_MS);
-        let interval = Duration::from_millis(u64::try_from(interval_ms).unwrap_or(0));
+        let interval = BrokerTimers::conservative(&self.values()).heartbeat_interval;
         self.cluster_time.lock().update(reading, clock.now(), interval);
     }
 

@@ -196,7 +196,8 @@ impl MetadataPublisher {
             }
         }
         if delta.brokers {
-            self.hurry_heartbeat_if_fenced();
+            // This broker may be fenced, or may need a shorter session because it has gained its first peer.
+            self.lifecycle.hurry_heartbeat();
         }
         if delta.features {
             self.coordinators.features_changed();
@@ -310,12 +311,6 @@ impl MetadataPublisher {
 
     fn note_full_disks(&self) {
         self.partitions.replicas.set_any_full(self.metadata.read(|image| image.brokers().any(|broker| broker.is_full)));
-    }
-
-    fn hurry_heartbeat_if_fenced(&self) {
-        if self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced)) {
-            self.lifecycle.hurry_heartbeat();
-        }
     }
 
     /// Cleans up after deleted topics. Requests see the image before this task does, so they may have opened partitions

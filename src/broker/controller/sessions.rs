@@ -1,6 +1,6 @@
 //! Broker sessions: the active controller's view of which brokers are alive.
 //!
-//! Each heartbeat extends a broker's session by `broker.session.timeout.ms`. When the session expires, the broker is
+//! Each heartbeat extends a broker's session by that broker's timeout. When the session expires, the broker is
 //! fenced. A new active controller has received no heartbeats yet, so it grants every broker a full session, except the
 //! previous leader, whose session is measured from its last request as leader.
 //!
@@ -24,7 +24,6 @@ pub struct BrokerSessions {
     alive: BTreeMap<NodeId, BrokerSession>,
     /// The brokers whose connection broke after their last heartbeat.
     broken: BTreeSet<NodeId>,
-    timeout: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -33,15 +32,20 @@ struct BrokerSession {
     last_heartbeat: Duration,
     /// When the session expires.
     ends: Duration,
+    timeout: Duration,
+}
+
+impl BrokerSession {
+    fn new(timeout: Duration, now: Duration) -> BrokerSession {
+        BrokerSession { last_heartbeat: now, ends: now + timeout, timeout }
+    }
 }
 
 impl BrokerSessions {
-    /// Resets the sessions when this node becomes the active controller, granting each unfenced broker in `brokers` a
-    /// full `timeout`.
-    pub fn begin(&mut self, brokers: impl IntoIterator<Item = NodeId>, timeout: Duration, now: Duration) {
-        self.timeout = timeout;
-        self.alive =
-            brokers.into_iter().map(|id| (id, BrokerSession { last_heartbeat: now, ends: now + timeout })).collect();
+    /// Resets the sessions when this node becomes the active controller, granting each unfenced broker in `brokers` its
+    /// full timeout.
+    pub fn begin(&mut self, brokers: impl IntoIterator<Item = (NodeId, Duration)>, now: Duration) {
+        self.alive = brokers.into_iter().map(|(id, timeout)| (id, BrokerSession::new(timeout, now))).collect();
         self.broken.clear();
     }
 
@@ -49,7 +53,7 @@ impl BrokerSessions {
     /// because the broker had no controller to send heartbeats to in the meantime.
     pub fn silent_for(&mut self, id: NodeId, silent: Duration) {
         if let Some(session) = self.alive.get_mut(&id) {
-            let silent = silent.min(self.timeout / 2);
+            let silent = silent.min(session.timeout / 2);
             session.last_heartbeat = session.last_heartbeat.saturating_sub(silent);
             session.ends = session.ends.saturating_sub(silent);
         }
@@ -58,13 +62,14 @@ impl BrokerSessions {
     /// Extends all sessions after this controller was suspended for `pause`, because heartbeats from that period have
     /// not been read yet. The extension does not count as a heartbeat, and is capped at one full timeout from `now`.
     pub fn extend_after_pause(&mut self, pause: Duration, now: Duration) {
-        let latest = now + self.timeout;
-        self.alive.values_mut().for_each(|session| session.ends = (session.ends + pause).min(latest));
+        for session in self.alive.values_mut() {
+            session.ends = (session.ends + pause).min(now + session.timeout);
+        }
     }
 
     /// Records a heartbeat.
-    pub fn renew(&mut self, id: NodeId, now: Duration) {
-        self.alive.insert(id, BrokerSession { last_heartbeat: now, ends: now + self.timeout });
+    pub fn renew(&mut self, id: NodeId, timeout: Duration, now: Duration) {
+        self.alive.insert(id, BrokerSession::new(timeout, now));
         self.broken.remove(&id);
     }
 
@@ -104,7 +109,8 @@ impl BrokerSessions {
     /// Returns the deadline for the next session check, or `None` if there are no sessions. Waking up well after this
     /// time tells the controller that it was suspended.
     pub fn next_check(&self, now: Duration) -> Option<Duration> {
-        self.next_deadline().map(|at| at.min(now + self.timeout / CHECKS_PER_TIMEOUT).max(now))
+        let check_at = |session: &BrokerSession| session.ends.min(now + session.timeout / CHECKS_PER_TIMEOUT).max(now);
+        self.alive.values().map(check_at).min()
     }
 
     /// Returns when the next session expires if there are no more heartbeats.
@@ -122,9 +128,9 @@ mod tests {
     #[test]
     fn a_session_expires_without_heartbeats() {
         let mut sessions = BrokerSessions::default();
-        sessions.begin([1, 2], 9 * SECOND, 100 * SECOND);
+        sessions.begin([(1, 9 * SECOND), (2, 9 * SECOND)], 100 * SECOND);
         assert!(sessions.is_alive(1, 108 * SECOND) && !sessions.is_alive(3, 108 * SECOND));
-        sessions.renew(2, 105 * SECOND);
+        sessions.renew(2, 9 * SECOND, 105 * SECOND);
         assert_eq!(sessions.next_deadline(), Some(109 * SECOND));
         assert!(sessions.take_expired(108 * SECOND).is_empty());
         assert_eq!(sessions.take_expired(109 * SECOND), [1]);
@@ -134,9 +140,18 @@ mod tests {
     }
 
     #[test]
+    fn each_broker_has_its_own_timeout() {
+        let mut sessions = BrokerSessions::default();
+        sessions.begin([(1, 2 * SECOND), (2, 9 * SECOND)], 100 * SECOND);
+        assert_eq!(sessions.next_check(100 * SECOND), Some(100 * SECOND + SECOND / 8));
+        assert_eq!(sessions.take_expired(108 * SECOND), [1]);
+        assert_eq!(sessions.take_expired(109 * SECOND), [2]);
+    }
+
+    #[test]
     fn previous_controller_session_starts_at_its_last_request() {
         let mut sessions = BrokerSessions::default();
-        sessions.begin([1, 2], 10 * SECOND, 100 * SECOND);
+        sessions.begin([(1, 10 * SECOND), (2, 10 * SECOND)], 100 * SECOND);
         sessions.silent_for(1, SECOND);
         sessions.silent_for(3, SECOND);
         assert_eq!(sessions.take_expired(109 * SECOND), [1]);
@@ -148,8 +163,8 @@ mod tests {
     #[test]
     fn controller_pause_does_not_count_against_sessions() {
         let mut sessions = BrokerSessions::default();
-        sessions.begin([1, 2], 9 * SECOND, 100 * SECOND);
-        sessions.renew(2, 104 * SECOND);
+        sessions.begin([(1, 9 * SECOND), (2, 9 * SECOND)], 100 * SECOND);
+        sessions.renew(2, 9 * SECOND, 104 * SECOND);
         sessions.extend_after_pause(20 * SECOND, 125 * SECOND);
         assert!(sessions.take_expired(128 * SECOND).is_empty());
         assert_eq!(sessions.take_expired(129 * SECOND), [1]);
@@ -159,7 +174,7 @@ mod tests {
     #[test]
     fn a_paused_controller_extends_sessions_without_renewing_them() {
         let mut sessions = BrokerSessions::default();
-        sessions.begin([1], 9 * SECOND, 100 * SECOND);
+        sessions.begin([(1, 9 * SECOND)], 100 * SECOND);
         sessions.extend_after_pause(5 * SECOND, 106 * SECOND);
         assert!(sessions.is_silent_since(1, 101 * SECOND) && sessions.is_alive(1, 113 * SECOND));
     }
@@ -167,8 +182,8 @@ mod tests {
     #[test]
     fn pause_extension_is_capped_at_one_full_session() {
         let mut sessions = BrokerSessions::default();
-        sessions.begin([1], 9 * SECOND, 100 * SECOND);
-        sessions.renew(1, 120 * SECOND);
+        sessions.begin([(1, 9 * SECOND)], 100 * SECOND);
+        sessions.renew(1, 9 * SECOND, 120 * SECOND);
         sessions.extend_after_pause(20 * SECOND, 121 * SECOND);
         assert_eq!(sessions.next_deadline(), Some(130 * SECOND));
     }
@@ -177,7 +192,7 @@ mod tests {
     fn sessions_are_checked_every_second_and_when_one_expires() {
         let mut sessions = BrokerSessions::default();
         assert_eq!(sessions.next_check(SECOND), None);
-        sessions.begin([1], 16 * SECOND, 100 * SECOND);
+        sessions.begin([(1, 16 * SECOND)], 100 * SECOND);
         assert_eq!(sessions.next_check(100 * SECOND), Some(101 * SECOND));
         assert_eq!(sessions.next_check(115 * SECOND + SECOND / 2), Some(116 * SECOND));
         assert_eq!(sessions.next_check(120 * SECOND), Some(120 * SECOND));
@@ -186,9 +201,9 @@ mod tests {
     #[test]
     fn a_broker_is_silent_until_its_next_heartbeat_or_its_fencing() {
         let mut sessions = BrokerSessions::default();
-        sessions.begin([1], 9 * SECOND, SECOND);
+        sessions.begin([(1, 9 * SECOND)], SECOND);
         assert!(sessions.is_silent_since(1, SECOND) && !sessions.is_silent_since(2, SECOND));
-        sessions.renew(1, 2 * SECOND);
+        sessions.renew(1, 9 * SECOND, 2 * SECOND);
         assert!(!sessions.is_silent_since(1, SECOND) && sessions.is_silent_since(1, 2 * SECOND));
         sessions.end(1);
         assert!(!sessions.is_silent_since(1, 2 * SECOND));
@@ -197,21 +212,21 @@ mod tests {
     #[test]
     fn ended_session_is_dead_until_next_heartbeat() {
         let mut sessions = BrokerSessions::default();
-        sessions.begin([1], 9 * SECOND, SECOND);
+        sessions.begin([(1, 9 * SECOND)], SECOND);
         sessions.end(1);
         assert!(!sessions.is_alive(1, SECOND));
-        sessions.renew(1, 2 * SECOND);
+        sessions.renew(1, 9 * SECOND, 2 * SECOND);
         assert!(sessions.is_alive(1, 2 * SECOND));
     }
 
     #[test]
     fn broken_connection_keeps_session_but_allows_reregistration() {
         let mut sessions = BrokerSessions::default();
-        sessions.begin([1], 9 * SECOND, SECOND);
+        sessions.begin([(1, 9 * SECOND)], SECOND);
         assert!(sessions.holds(1, SECOND));
         sessions.broke(1);
         assert!(sessions.is_alive(1, SECOND) && !sessions.holds(1, SECOND));
-        sessions.renew(1, 2 * SECOND);
+        sessions.renew(1, 9 * SECOND, 2 * SECOND);
         assert!(sessions.holds(1, 2 * SECOND));
     }
 }

@@ -148,6 +148,8 @@ pub struct BrokerImage {
     pub starts_cordoned: bool,
     /// Whether the broker's disk is full.
     pub is_full: bool,
+    /// The session timeout that the broker uses, or 0 if it has registered none.
+    pub session_timeout_ms: i32,
 }
 
 impl BrokerImage {
@@ -574,6 +576,7 @@ impl MetadataImage {
             log_dirs: record.log_dirs.clone(),
             starts_cordoned: record.is_cordoned,
             is_full: record.is_full,
+            session_timeout_ms: record.session_timeout_ms,
             features: record
                 .features
                 .iter()
@@ -597,6 +600,9 @@ impl MetadataImage {
             }
             if record.is_full != 0 {
                 broker.is_full = record.is_full == 1;
+            }
+            if record.session_timeout_ms >= 0 {
+                broker.session_timeout_ms = record.session_timeout_ms;
             }
             if !record.log_dirs.is_empty() {
                 broker.log_dirs = record.log_dirs.clone();

@@ -38,6 +38,8 @@ message! {
         is_cordoned: bool [0+] tag 10000,
         /// Strandline extension: whether the broker's disk is full.
         is_full: bool [0+] tag 10001,
+        /// Strandline extension, in snapshots: the broker's session timeout, or 0 if it has registered none.
+        session_timeout_ms: i32 [0+] tag 10002,
     }
 
     /// A broker was removed permanently.
@@ -214,6 +216,8 @@ message! {
         cordoned_log_dirs: Option<Vec<Uuid>> [3+] tag 3,
         /// Strandline extension: 1 if the broker's disk has become full, -1 if it has free space again.
         is_full: i8 [0+] tag 10000,
+        /// Strandline extension: the broker's session timeout, 0 to remove it, or -1 to leave it unchanged.
+        session_timeout_ms: i32 [0+] tag 10001 = -1,
     }
 }
 

@@ -97,6 +97,7 @@ fn broker(broker: &BrokerImage) -> MetadataRecord {
         fenced: broker.fenced,
         is_cordoned: broker.starts_cordoned,
         is_full: broker.is_full,
+        session_timeout_ms: broker.session_timeout_ms,
         in_controlled_shutdown: broker.in_controlled_shutdown,
         log_dirs: broker.log_dirs.clone(),
         ..Default::default()

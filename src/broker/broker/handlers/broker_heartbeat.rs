@@ -4,6 +4,7 @@
 //!
 //! Rules
 //!   fenced     a broker is fenced until it has applied the metadata up to its registration and asks to be unfenced
+//!   session    the broker's session timeout becomes part of its registration (`timers.rs`)
 //!   stopping   leadership of the broker's partitions moves away first (`metadata/plan/heartbeat.rs`)
 //!   log ends   reported log ends may elect a leader for leaderless partitions (`metadata/plan/recovery.rs`)
 //!   disk full  the broker's partitions move to replicas with free space (`metadata/plan/full_disks.rs`)
@@ -50,14 +51,19 @@ pub(super) async fn handle(
         want_shut_down: request.want_shut_down,
     };
 
-    // Most heartbeats change nothing, so they need not queue behind other metadata changes.
-    let planned = active_controller.metadata.read(|image| plan::heartbeat(image, &heartbeat));
-    let has_changes = matches!(&planned, Ok((_, records)) if !records.is_empty());
-    let result = match planned {
-        Ok(_) if has_changes => {
-            let decide = move |image: &MetadataImage| plan::heartbeat(image, &heartbeat);
-            active_controller.metadata.change(decide, false).await
+    let session_timeout_ms = request.session_timeout_ms;
+    let decide = move |image: &MetadataImage| {
+        let (status, mut records) = plan::heartbeat(image, &heartbeat)?;
+        if !status.is_fenced {
+            records.extend(plan::register_session(image, id, session_timeout_ms));
         }
+        Ok((status, records))
+    };
+
+    // Most heartbeats change nothing, so they need not queue behind other metadata changes.
+    let was_fenced = active_controller.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.fenced));
+    let result = match active_controller.metadata.read(decide) {
+        Ok((_, records)) if !records.is_empty() => active_controller.metadata.change(decide, false).await,
         planned => planned.map(|(status, _)| status),
     };
 
@@ -68,7 +74,7 @@ pub(super) async fn handle(
             ApiHandlerOutcome::Reply(respond(status, None, Vec::new()))
         }
         Ok(status) => {
-            if has_changes && !status.is_fenced && !request.want_shut_down {
+            if was_fenced && !status.is_fenced {
                 tracing::info!(broker = id, "unfenced a broker");
             }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use strandline_config::broker as key;
 use strandline_controller::QuorumNode;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
@@ -15,6 +14,7 @@ use super::problems::HealthProblemCause;
 use crate::Broker;
 use crate::clock_skew::CLOCK_ONLY_EPOCH;
 use crate::peers::controller_channel::ControllerChannel;
+use crate::timers::BrokerTimers;
 
 /// How long a controller may take to report its health.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,8 +32,7 @@ impl Broker {
 async fn check_clock(channel: Arc<ControllerChannel>) {
     let node = &channel.node;
     let clock = &node.socket_clock;
-    let interval_ms = u64::try_from(node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
-    let interval = Duration::from_millis(interval_ms.max(1));
+    let interval = BrokerTimers::conservative(&node.values()).heartbeat_interval.max(Duration::from_millis(1));
 
     while node.shutdown.unless_begun(clock.sleep(interval)).await.is_some() {
         let request = BrokerHeartbeatRequest {

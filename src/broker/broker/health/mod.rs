@@ -30,6 +30,7 @@ use strandline_security::listener::{ListenerSecurity, ServerCertificates};
 use strandline_security::nodes::{self, CertificateHostnameMonitor};
 
 use crate::partitions::LocalPartitions;
+use crate::timers::BrokerTimers;
 use crate::{Broker, disk};
 use catch_up::CatchUpState;
 pub(crate) use controllers::collect_controller_health;
@@ -43,11 +44,10 @@ const CHECKS_PER_LISTING_WITH_STRAYS: u32 = 3;
 /// The lower bound for [`max_age`]. It leaves time for an election.
 const MAX_AGE_FLOOR: Duration = Duration::from_secs(3);
 
-/// Returns the age at which quorum information counts as stale. This is half the session timeout, so that a node
-/// reports the problem before it is fenced.
+/// Returns the age at which quorum information counts as stale. This is half the conservative session timeout, so
+/// that a brief outage does not fail every node's readiness probe.
 pub(crate) fn max_age(values: &ConfigValues) -> Duration {
-    let session = Duration::from_millis(u64::try_from(values.get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0));
-    MAX_AGE_FLOOR.max(session / 2)
+    MAX_AGE_FLOOR.max(BrokerTimers::conservative(values).session_timeout / 2)
 }
 
 /// Collects this node's health status.

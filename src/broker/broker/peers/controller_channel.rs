@@ -6,7 +6,8 @@
 //! while a request is in flight may already have applied it, so requests may be delivered twice.
 //!
 //! A connection with a response outstanding for [`RESPONSE_TIMEOUT`] gets no further requests, and the broker's own
-//! requests are retried on a new connection.
+//! requests are retried on a new connection. A short session cannot wait that long, so an overdue heartbeat is also sent on a
+//! new connection while the first attempt continues.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,13 +17,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
-use strandline_config::broker as key;
 use strandline_connection::{ClientError, Connection, ConnectionOptions, NodeDialer, ResponseBuffers, TrafficCounters};
 use strandline_controller::{QuorumLeadership, QuorumNode};
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str, decode_response, encode_request};
 
 use crate::metadata::ClusterMetadata;
 use crate::node::LocalNode;
+use crate::timers::BrokerTimers;
 use crate::{ResponseAction, ResponseActionFuture};
 
 /// How long connecting to a controller may take.
@@ -86,16 +87,17 @@ impl ControllerConnection {
         }
     }
 
-    /// Returns the connection to `leader`, opening it if necessary.
+    /// Returns the connection to `leader`, opening a new one if a response has been outstanding for `max_delay`.
     async fn connection_to(
         &self,
         leader: &QuorumNode,
         expected_id: Option<NodeId>,
         options: ConnectionOptions,
+        max_delay: Duration,
     ) -> Result<Arc<Connection>, ControllerRequestError> {
         let cached = || {
             let open = self.connection.lock().clone()?;
-            let is_usable = open.controller_id == leader.id && open.connection.is_responsive(RESPONSE_TIMEOUT);
+            let is_usable = open.controller_id == leader.id && open.connection.is_responsive(max_delay);
             is_usable.then_some(open.connection)
         };
 
@@ -160,6 +162,16 @@ impl ControllerChannel {
         request: &R,
         timeout: Duration,
     ) -> Result<R::Response, ControllerRequestError> {
+        self.send(request, timeout, RESPONSE_TIMEOUT).await
+    }
+
+    /// Like [`ControllerChannel::try_once`], but avoids a connection whose response has been outstanding for `max_delay`.
+    async fn send<R: Request>(
+        &self,
+        request: &R,
+        timeout: Duration,
+        max_delay: Duration,
+    ) -> Result<R::Response, ControllerRequestError> {
         let leadership = self.metadata.controller.leader().borrow().clone();
         if leadership.is_us {
             return tokio::select! {
@@ -179,7 +191,7 @@ impl ControllerChannel {
         let expected_id = leader.known_id().filter(|_| !is_first_registration);
 
         let sending = async {
-            let connection = self.connection.connection_to(&leader, expected_id, self.options()).await?;
+            let connection = self.connection.connection_to(&leader, expected_id, self.options(), max_delay).await?;
             Ok(connection.call_at(request, connection.version(R::KEY)?, timeout).await?)
         };
         tokio::select! {
@@ -253,12 +265,32 @@ impl ControllerChannel {
         request: &R,
         is_not_controller: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ErrorCode> {
-        let session = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
+        let session = BrokerTimers::from_config(&self.node.values()).session_timeout;
+        let hedge_delay = session / 4;
         tokio::select! {
             biased;
-            result = self.ask(request, is_not_controller) => result,
+            result = self.ask(request, &is_not_controller) => result,
+            response = self.hedge(request, &is_not_controller, hedge_delay), if hedge_delay < RESPONSE_TIMEOUT => Ok(response),
             never = self.metadata.controller.report_disconnection((session / 8).min(RESPONSE_TIMEOUT)) => match never {},
         }
+    }
+
+    /// Sends a second copy of a request after `delay`, in case the first is stuck on a half-open connection or behind a
+    /// slow request. Never returns unless the active controller responds to that copy.
+    async fn hedge<R: Request>(
+        &self,
+        request: &R,
+        is_not_controller: impl Fn(&R::Response) -> bool,
+        delay: Duration,
+    ) -> R::Response {
+        self.node.socket_clock.sleep(delay).await;
+        if !self.metadata.is_active_controller()
+            && let Ok(response) = Box::pin(self.send(request, self.node.request_timeout(), delay / 2)).await
+            && !is_not_controller(&response)
+        {
+            return response;
+        }
+        std::future::pending().await
     }
 
     /// Returns why the last attempt to connect to a controller failed, if it did.
@@ -347,7 +379,7 @@ mod tests {
                 buffers: ResponseBuffers::default(),
                 traffic: TrafficCounters::default(),
             };
-            connection.connection_to(&leader, Some(1), options)
+            connection.connection_to(&leader, Some(1), options, RESPONSE_TIMEOUT)
         };
         let (first, second) = tokio::join!(open(), open());
         assert!(Arc::ptr_eq(&first.unwrap(), &second.unwrap()));

@@ -84,6 +84,22 @@ pub fn heartbeat(
     Ok((status(request.want_fence, false), records))
 }
 
+/// Returns the record that adds a heartbeat's session timeout to the broker's registration, if it has changed. A new
+/// active controller needs the timeout before it has received any heartbeat.
+///
+/// The timeout comes from heartbeats and not from the registration request, so that it is still recorded if the broker
+/// registered with a controller of an earlier release.
+pub fn register_session(image: &MetadataImage, id: NodeId, session_timeout_ms: i32) -> Option<MetadataRecord> {
+    let session_timeout_ms = session_timeout_ms.max(0);
+    let broker = image.broker(id).filter(|broker| broker.session_timeout_ms != session_timeout_ms)?;
+    Some(MetadataRecord::BrokerRegistrationChange(BrokerRegistrationChangeRecord {
+        broker_id: id,
+        broker_epoch: broker.epoch,
+        session_timeout_ms,
+        ..Default::default()
+    }))
+}
+
 /// Starts a controlled shutdown: marks the broker as shutting down, and hands over its partitions (`failover::leave`).
 fn begin_shutdown(image: &MetadataImage, broker: &BrokerImage) -> Vec<MetadataRecord> {
     let change = BrokerRegistrationChangeRecord {
@@ -169,6 +185,25 @@ mod tests {
     fn broker_without_leaderships_may_stop_immediately() {
         let mut image = cluster();
         assert!(beat(&mut image, 3, |beat| beat.want_shut_down = true).may_stop);
+    }
+
+    #[test]
+    fn a_registered_session_survives_fencing_and_snapshots_but_not_a_restart() {
+        let mut image = cluster();
+        assert_eq!(register_session(&image, 1, 0), None, "an earlier release sends no timeout");
+        let record = register_session(&image, 1, 2_000).unwrap();
+        apply(&mut image, vec![record]);
+        beat(&mut image, 1, |beat| beat.want_fence = true);
+        assert_eq!(register_session(&image, 1, 2_000), None);
+
+        let mut restored = MetadataImage::default();
+        let stored =
+            image.records().into_iter().map(|record| MetadataRecord::decode(record.encode().unwrap()).unwrap());
+        apply(&mut restored, stored.collect());
+        assert_eq!(restored.broker(1).unwrap().session_timeout_ms, 2_000);
+
+        register(&mut image, 1);
+        assert_eq!(image.broker(1).unwrap().session_timeout_ms, 0);
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub use features::{
     supported_by_all, supported_features, update_features,
 };
 pub use full_disks::{DiskFullReplicas, report_room, shortage};
-pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat};
+pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat, register_session};
 pub use reassign::{ReassignmentTarget, reassign};
 pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, elect_last_leader, leaderless};
 pub use repair::{CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction};

@@ -10,6 +10,7 @@
 //! | recovery | within a minute after an outage, each ISR is full without any new traffic. Each partition then accepts a write |
 //! | monotonic reads | no response has a lower end offset than the previous response on its connection ([`clients`]) |
 //! | one acting leader | a replaced leader rejects writes and redirects its clients, but leaders keep serving without a controller ([`replaced_leaders`]) |
+//! | silent nodes | a silent broker is fenced within 2.5 s, but a shorter pause fences nobody ([`silent_nodes`]) |
 //! | slow nodes | a slow broker stops delaying writes within seconds, without breaking the minimum ISR or flapping ([`slow_nodes`]) |
 //! | no extra network requirements | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
 //!
@@ -21,6 +22,7 @@ mod clients;
 mod pauses;
 mod pod_networks;
 mod replaced_leaders;
+mod silent_nodes;
 mod slow_nodes;
 mod wires;
 

@@ -28,6 +28,8 @@ message! {
         damaged_replicas: Vec<ReplicaDamage> [0+] tag 10004,
         /// Strandline extension: why the broker is slow, or null if it is not.
         slowness: Option<Str> [0+] tag 10005,
+        /// Strandline extension: the session timeout that the broker uses, or 0 if the controller should choose.
+        session_timeout_ms: i32 [0+] tag 10006,
     }
 
     /// A replica that has corrupt or missing records.
