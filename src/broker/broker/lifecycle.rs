@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{Offset, Uuid};
 use strandline_config::broker as key;
 use strandline_metadata::ApiError;
 use strandline_metadata::plan::{self, NewBrokerRegistration};
@@ -77,6 +77,8 @@ pub(super) struct BrokerLifecycle {
     is_recovering: AtomicBool,
     /// Whether the last response showed a handover that this broker has not applied yet.
     is_handing_over: AtomicBool,
+    /// The metadata offset that this broker must apply before it renews a lapsed lease, and when that offset is outdated.
+    awaited_offset: Mutex<Option<(Offset, Duration)>>,
     /// The metadata log write that was pending at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
 }
@@ -126,6 +128,7 @@ impl BrokerLifecycle {
             is_full: AtomicBool::new(partitions.disk_space.was_full()),
             is_recovering: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
+            awaited_offset: Mutex::default(),
             awaited_write: Mutex::default(),
         }
     }
@@ -363,6 +366,7 @@ impl BrokerLifecycle {
         }
         self.node.lease.set_fencing_confirmed(response.is_fenced);
         if response.is_fenced {
+            *self.awaited_offset.lock() = None;
             return self.node.lease.revoke();
         }
 
@@ -371,12 +375,36 @@ impl BrokerLifecycle {
             return;
         }
 
-        // A broker can be unfenced before it learns which partitions it lost, so stale metadata shortens the lease.
+        if !self.knows_its_partitions(response, sent_at) {
+            return;
+        }
+
+        // Stale metadata shortens the lease, because a controller of an earlier release reports no offset.
         let remaining = self.session_timeout().saturating_sub(contact.metadata_age);
         self.node.lease.renew(sent_at + remaining);
         if self.node.has_lease() {
             *self.node.referrals.lock() = LeaderRedirects::default();
         }
+    }
+
+    /// Returns whether this broker has applied every leader change from the time when it had no lease. A broker can be
+    /// fenced and unfenced before it learns which partitions it lost.
+    fn knows_its_partitions(&self, response: &BrokerHeartbeatResponse, sent_at: Duration) -> bool {
+        let now = self.node.socket_clock.monotonic();
+        let outdated_at = sent_at + self.session_timeout();
+        let mut awaited = self.awaited_offset.lock();
+
+        // A starting broker applies all metadata before it serves clients.
+        if self.metadata.has_joined() && !self.node.lease.is_unexpired(now) {
+            // A broker may always trail a busy controller, so keep the first offset until another fencing is possible.
+            awaited.take_if(|(_, outdated_at)| now >= *outdated_at);
+            let (offset, _) = *awaited.get_or_insert((response.metadata_offset, outdated_at));
+            if !self.metadata.has_published(offset) {
+                return false;
+            }
+        }
+        *awaited = None;
+        true
     }
 
     /// Applies the controller's decision about which slow broker steps aside.
@@ -386,7 +414,7 @@ impl BrokerLifecycle {
 
         // A slow disk also delays the metadata, so this broker may not know yet which partitions it has lost.
         let is_handing_over =
-            slow_broker == Some(self.node.id) && self.metadata.published_offset() < response.handover_offset;
+            slow_broker == Some(self.node.id) && !self.metadata.has_published(response.handover_offset);
         self.is_handing_over.store(is_handing_over, Ordering::Relaxed);
         self.node.lease.set_handing_over(is_handing_over);
         self.update_client_release();
@@ -472,7 +500,9 @@ impl BrokerLifecycle {
             let is_fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
             let mut interval = if is_fenced { FAST_HEARTBEAT_INTERVAL } else { usual_interval };
             let awaits_handover = self.is_slow() || self.is_handing_over.load(Ordering::Relaxed);
-            if awaits_handover || self.is_recovering.load(Ordering::Relaxed) {
+            if self.awaited_offset.lock().is_some() {
+                interval = FAST_HEARTBEAT_INTERVAL;
+            } else if awaits_handover || self.is_recovering.load(Ordering::Relaxed) {
                 interval = interval.min(RECOVERY_HEARTBEAT_INTERVAL);
             }
 

@@ -212,6 +212,7 @@ impl MetadataPublisher {
 
     /// Applies the entire image, at startup and after a snapshot has replaced the image.
     async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
+        let image_offset = self.metadata.controller.last_applied();
         self.note_full_disks();
         self.partitions.until_opened().await;
 
@@ -233,6 +234,7 @@ impl MetadataPublisher {
         self.configs_changed(ResourceType::Broker, "").await;
         self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
+        self.metadata.published.image_offset.store(image_offset, Ordering::Release);
     }
 
     /// Applies the configs of topics that have stopped mirroring. This must happen before a replica becomes the leader.

@@ -93,7 +93,13 @@ pub(super) async fn handle(
 
             let (slow_broker_id, handover_offset) = active_controller.slow_brokers.current().unwrap_or((-1, 0));
             let response = respond(status, active_controller.cluster_time(), repairs);
-            ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { slow_broker_id, handover_offset, ..response })
+            let metadata_offset = active_controller.metadata.published_offset();
+            ApiHandlerOutcome::Reply(BrokerHeartbeatResponse {
+                slow_broker_id,
+                handover_offset,
+                metadata_offset,
+                ..response
+            })
         }
         Err(refusal) => refuse(refusal.code),
     }

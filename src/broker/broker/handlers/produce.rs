@@ -327,7 +327,7 @@ async fn find_partition(
     topic: TopicRef<'_>,
     index: i32,
 ) -> Result<Arc<Partition>, ErrorCode> {
-    if stale_leader::doubt(&partitions.metadata, topic, index).is_some() {
+    if stale_leader::doubt_for_write(&partitions.metadata, topic, index).is_some() {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
     match topic {

@@ -34,6 +34,26 @@ pub(super) fn doubt(
     topic: TopicRef<'_>,
     index: i32,
 ) -> Option<(Uuid, LeaderLeaseLossReason)> {
+    without_lease(metadata, topic, index, |partition, now| metadata.node.lease.doubt(partition, now))
+}
+
+/// Like [`doubt`], for a write. The image can name a new leader while this broker's replica still accepts appends.
+pub(super) fn doubt_for_write(metadata: &ClusterMetadata, topic: TopicRef<'_>, index: i32) -> Option<Uuid> {
+    let node = &metadata.node;
+    let is_in_doubt = |partition: &PartitionImage, now| {
+        let has_other_leader = partition.leader >= 0 && partition.leader != node.id;
+        (has_other_leader || node.lease.doubt(partition, now).is_some()).then_some(())
+    };
+    without_lease(metadata, topic, index, is_in_doubt).map(|(topic_id, ())| topic_id)
+}
+
+/// If this broker has no lease, calls `check` with a partition and the time. Returns the topic id with the result.
+fn without_lease<T>(
+    metadata: &ClusterMetadata,
+    topic: TopicRef<'_>,
+    index: i32,
+    check: impl FnOnce(&PartitionImage, Duration) -> Option<T>,
+) -> Option<(Uuid, T)> {
     let node = &metadata.node;
     if node.has_lease() {
         return None;
@@ -45,7 +65,7 @@ pub(super) fn doubt(
             TopicRef::Name(name) => image.topic(name)?,
         };
         let partition = topic.partitions.get(usize::try_from(index).ok()?)?;
-        Some((topic.id, node.lease.doubt(partition, node.socket_clock.monotonic())?))
+        Some((topic.id, check(partition, node.socket_clock.monotonic())?))
     })
 }
 
@@ -69,7 +89,7 @@ pub(super) fn note_follower(node: &LocalNode, follower: NodeId, presence: Durati
 /// Returns whether a write must be rejected, and if so redirects the client. Set `reconnects` if the client's next
 /// lookup will use a different connection.
 pub(super) fn rejects_write(context: &RequestContext, topic: TopicRef<'_>, index: i32, reconnects: bool) -> bool {
-    let Some((topic_id, _)) = doubt(context.part(), topic, index) else { return false };
+    let Some(topic_id) = doubt_for_write(context.part(), topic, index) else { return false };
     let client = if reconnects { by_name(context) } else { by_connection(context) };
     refer(context.part(), client, (topic_id, index), Duration::ZERO);
     true

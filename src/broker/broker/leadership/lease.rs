@@ -102,7 +102,7 @@ impl LeaderLease {
         self.is_unexpired(now) && !self.is_handing_over.load(Ordering::Acquire)
     }
 
-    fn is_unexpired(&self, now: Duration) -> bool {
+    pub(crate) fn is_unexpired(&self, now: Duration) -> bool {
         now < Duration::from_millis(self.expires_at_ms.load(Ordering::Acquire))
     }
 

@@ -68,6 +68,8 @@ pub(super) struct ClusterMetadata {
 #[derive(Debug, Default)]
 pub(super) struct MetadataPublishProgress {
     pub(super) offset: AtomicI64,
+    /// The last offset in the last image that was applied as a whole.
+    pub(super) image_offset: AtomicI64,
     /// Whether the image has caught up with this incarnation's registration. An older image may be missing replicas
     /// that were later assigned to this broker, so it must not be used to remove partitions.
     is_caught_up: watch::Sender<bool>,
@@ -148,6 +150,11 @@ impl ClusterMetadata {
     /// Returns the offset up to which this broker has applied the metadata.
     pub(super) fn published_offset(&self) -> Offset {
         self.published.offset.load(Ordering::Acquire)
+    }
+
+    /// Returns whether this broker has applied the change at `offset`, as a record or as part of a snapshot.
+    pub(super) fn has_published(&self, offset: Offset) -> bool {
+        self.published_offset().max(self.published.image_offset.load(Ordering::Acquire)) >= offset
     }
 
     /// Waits until this broker has applied all changes in the current image.

@@ -7,7 +7,7 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 
 use super::clients::Client;
-use super::wires::{Link, Wires, pass};
+use super::wires::{Link, Wires, controller_port, pass};
 use super::{Cluster, SHORT_TIMERS, simulate};
 use crate::REPLICAS;
 
@@ -115,6 +115,34 @@ fn a_leader_that_resumes_after_the_election_of_its_successor_acknowledges_nothin
                 };
                 let (code, ()) = tokio::join!(producer.produce(partition as i32, 1), resume_after_election);
                 assert_eq!(code, NOT_LEADER, "broker {old} with seed {seed}");
+            }
+            cluster
+        });
+    }
+}
+
+#[test]
+fn a_replaced_leader_that_is_unfenced_before_it_learns_of_its_successor_acknowledges_nothing() {
+    for seed in strandline_common::soak::seed_range("STRANDLINE_OUTAGES", 4) {
+        simulate(async {
+            let cluster = Cluster::start_with(Wires::new(seed), &REPLICAS, |_| SHORT_TIMERS).await;
+            let leaders = cluster.until_healed("the start").await;
+            cluster.write(&leaders, -1).await;
+            let (controller, _) = cluster.active_controller();
+            let old = (controller + 1) % 3;
+            let partition = leaders.iter().position(|leader| *leader == old).unwrap() as i32;
+
+            // The controller's queued requests make the metadata look fresh, but its later ones do not arrive.
+            cluster.wires.paused.set(&[old]);
+            pass(500).await;
+            cluster.wires.addressing().firewall.insert((controller, controller_port(old)));
+            pass(2_500).await;
+            cluster.wires.paused.set(&[]);
+
+            let mut producer = Client::connect(&cluster.wires, old).await;
+            for _ in 0..50 {
+                assert_eq!(producer.produce(partition, 1).await, NOT_LEADER, "with seed {seed}");
+                pass(20).await;
             }
             cluster
         });

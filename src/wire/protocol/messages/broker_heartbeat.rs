@@ -76,5 +76,7 @@ message! {
         slow_broker_id: i32 [0+] tag 10002 = -1,
         /// Strandline extension: the metadata offset from which that broker knows its partitions' new leaders.
         handover_offset: i64 [0+] tag 10003,
+        /// Strandline extension: the metadata offset that the controller has applied, or 0 from older releases.
+        metadata_offset: i64 [0+] tag 10004,
     }
 }
