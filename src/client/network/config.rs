@@ -49,6 +49,8 @@ pub struct NetworkConfig {
     pub traffic: TrafficCounters,
     /// `socket.connection.setup.timeout.ms`
     pub connect_timeout: Duration,
+    /// How long a broker may hold a consumer's fetch (`fetch.max.wait.ms`); zero for other clients.
+    pub long_poll_wait: Duration,
     /// TLS and authentication.
     pub security: ClientSecurity,
     /// `partitioner`, for key lookups.
@@ -135,7 +137,9 @@ impl NetworkConfig {
         let security = security.and_then(|security| Ok(ClientSecurity { proxy: proxy?, ..security }));
 
         let client_id = values.get(client::CLIENT_ID);
+        let is_consumer = values.owner().scope == ConfigScope::Consumer;
         Ok(NetworkConfig {
+            long_poll_wait: if is_consumer { ms(values.get(consumer::FETCH_MAX_WAIT_MS)) } else { Duration::ZERO },
             bootstrap,
             client_id: if client_id.is_empty() { CLIENT_ID.to_owned() } else { client_id },
             request_timeout: ms(values.get(client::REQUEST_TIMEOUT_MS)),

@@ -7,6 +7,7 @@ use strandline_common::clock::{Clock, ManualClock};
 use strandline_config::ConfigScope;
 use strandline_connection::ClientError;
 use strandline_connection::testing::{FakeBroker, ScriptedResponse, connector, metadata, values, while_time_passes};
+use strandline_protocol::ApiKey;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
@@ -34,17 +35,27 @@ fn report(broker: &FakeBroker, is_replaced: bool) {
 
 /// Returns broker 1, a network client that is connected only to that broker, and the clock.
 async fn connect(is_replaced: bool) -> (Arc<FakeBroker>, Arc<NetworkClient>, Arc<ManualClock>) {
+    let (leader, witness, network, clock) = connect_with(ConfigScope::Admin, &[]).await;
+    report(&witness, is_replaced);
+    (leader, network, clock)
+}
+
+/// Like [`connect`], with these client settings and no replacement. Also returns broker 2.
+async fn connect_with(
+    scope: ConfigScope,
+    settings: &[(&str, &str)],
+) -> (Arc<FakeBroker>, Arc<FakeBroker>, Arc<NetworkClient>, Arc<ManualClock>) {
     let leader = FakeBroker::new(1);
     let other = FakeBroker::new(1);
     leader.join("other", &other);
     report(&leader, false);
-    report(&other, is_replaced);
+    report(&other, false);
 
     let (connector, clock) = connector(&leader);
-    let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
+    let config = NetworkConfig::new(&connector, &values(scope, settings)).unwrap();
     let network = NetworkClient::new(connector, config);
     network.refresh(MetadataRequestScope::All, false).await.unwrap();
-    (leader, network, clock)
+    (leader, other, network, clock)
 }
 
 #[tokio::test]
@@ -61,6 +72,38 @@ async fn requests_and_connection_attempts_fail_once_their_broker_is_replaced() {
     assert!(matches!(connected, Err(ClientError::Disconnected { .. })));
     assert!(clock.monotonic() < SOON);
     assert_eq!(network.view().leader("t", 0), Some((2, 2)));
+}
+
+#[tokio::test]
+async fn a_request_to_a_silent_broker_fails_within_half_a_second_of_the_election() {
+    for election_ms in [1_200, 2_100, 2_700] {
+        let (leader, witness, network, clock) = connect_with(ConfigScope::Admin, &[]).await;
+        leader.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
+
+        let election = async {
+            clock.sleep(Duration::from_millis(election_ms)).await;
+            report(&witness, true);
+            clock.monotonic()
+        };
+        let request = HeartbeatRequest::default();
+        let both = async { tokio::join!(network.call(1, &request), election) };
+        let (called, elected_at) = while_time_passes(&clock, both).await;
+        assert!(matches!(called, Err(ClientError::Disconnected { .. })));
+        assert!(clock.monotonic() <= elected_at + Duration::from_millis(500));
+    }
+}
+
+#[tokio::test]
+async fn a_long_poll_or_a_rebalance_is_checked_only_every_two_seconds() {
+    for purpose in [BrokerConnectionPurpose::Fetch, BrokerConnectionPurpose::Join] {
+        let (leader, witness, network, clock) =
+            connect_with(ConfigScope::Consumer, &[("fetch.max.wait.ms", "10000")]).await;
+        leader.on(|_: HeartbeatRequest, _| ScriptedResponse::Later(2 * SOON, HeartbeatResponse::default()));
+
+        let connection = network.connection_for(1, purpose).await.unwrap();
+        while_time_passes(&clock, connection.call(&HeartbeatRequest::default())).await.unwrap();
+        assert!((1..=5).contains(&witness.count(ApiKey::Metadata)));
+    }
 }
 
 #[tokio::test]

@@ -187,6 +187,7 @@ impl IcebergTables {
             let connector = self.broker.connector().clone();
             let timeout = self.node.request_timeout();
             let config = NetworkConfig {
+                long_poll_wait: Duration::ZERO,
                 bootstrap: self.broker.address().into_iter().collect(),
                 client_id: format!("tables-{}", self.node.id),
                 request_timeout: timeout,

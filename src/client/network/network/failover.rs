@@ -8,6 +8,8 @@
 //! | silent | a response is overdue, or a connection to the broker is still being opened |
 //! | idle | it responded, but returned no new records and acknowledged none ([`NetworkClient::note_response`]) |
 //!
+//! A silent broker is also checked every [`FAST_INTERVAL`], unless a long poll or a rebalance explains its silence.
+//!
 //! Only higher leader epochs are taken from the witness's response. If the suspect is missing from that response and
 //! leads no partitions, its connections are closed, so that its pending requests are retried elsewhere. A broker that
 //! is merely slow keeps its connections.
@@ -26,11 +28,13 @@ use strandline_protocol::ApiKey;
 use strandline_protocol::messages::metadata::MetadataResponse;
 use tokio::task::JoinHandle;
 
-use super::{BrokerConnectionSlot, MetadataRequestScope, NetworkClient, metadata_request};
+use super::{BrokerConnectionPurpose, BrokerConnectionSlot, MetadataRequestScope, NetworkClient, metadata_request};
 use crate::metadata::MetadataSnapshot;
 
 /// The time between two checks, which is also the timeout of a check.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The time between two checks of the brokers that are overdue.
+const FAST_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a response may be outstanding before the broker counts as silent.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The first version of Metadata with leader epochs.
@@ -86,15 +90,26 @@ impl Drop for UnresponsiveBrokerDetector {
 }
 
 async fn run(network: Weak<NetworkClient>, clock: SharedClock) {
-    clock.sleep(INTERVAL).await;
+    let mut full_check_at = clock.monotonic() + INTERVAL;
+    let mut connecting_since = HashMap::new();
     // A random start spreads the checks of many clients over the brokers.
     let mut round = usize::from(rand::random::<u16>());
     while let Some(network) = network.upgrade() {
-        round += 1;
-        let mut next_check = clock.sleep(INTERVAL);
-        tokio::select! {
-            () = network.check_suspects(round) => {}
-            () = &mut next_check => continue,
+        let now = clock.monotonic();
+        let next_check = clock.sleep(FAST_INTERVAL);
+        let mut suspects = network.overdue_brokers(&mut connecting_since, now);
+        if now >= full_check_at {
+            full_check_at = now + INTERVAL;
+            suspects.extend(network.silent_brokers());
+            suspects.extend(network.take_idle_brokers());
+        }
+
+        if !suspects.is_empty() {
+            round += 1;
+            tokio::select! {
+                () = network.check_suspects(&suspects, round) => {}
+                () = clock.sleep(INTERVAL) => {}
+            }
         }
         drop(network);
         next_check.await;
@@ -108,22 +123,51 @@ impl NetworkClient {
         *self.watchdog.progress.lock().entry(node).or_default() |= made_progress;
     }
 
-    async fn check_suspects(&self, round: usize) {
-        let view = self.view();
-        self.watchdog.remember_addresses(&view);
+    /// Returns the brokers that have responded without progress since the last call.
+    fn take_idle_brokers(&self) -> impl Iterator<Item = NodeId> {
         let progress = std::mem::take(&mut *self.watchdog.progress.lock());
+        progress.into_iter().filter(|(_, made_progress)| !made_progress).map(|(node, _)| node)
+    }
+
+    fn silent_brokers(&self) -> BTreeSet<NodeId> {
+        let slots = self.broker_slots().into_iter();
+        slots.filter(|(_, _, slot)| slot.is_connecting() || slot.has_waited(SILENCE)).map(|(node, ..)| node).collect()
+    }
+
+    /// Returns the brokers that have been silent for longer than their requests explain. `connecting_since` tracks the
+    /// connection attempts between calls.
+    fn overdue_brokers(&self, connecting_since: &mut HashMap<NodeId, Duration>, now: Duration) -> BTreeSet<NodeId> {
+        self.watchdog.remember_addresses(&self.view());
+
+        let mut overdue = BTreeSet::new();
+        let mut connecting = HashMap::new();
+        for (node, purpose, slot) in self.broker_slots() {
+            if slot.is_connecting() {
+                connecting.insert(node, connecting_since.get(&node).copied().unwrap_or(now));
+            }
+            let max_wait = match purpose {
+                BrokerConnectionPurpose::Main | BrokerConnectionPurpose::Group => SILENCE,
+                BrokerConnectionPurpose::Fetch => SILENCE.max(self.config.long_poll_wait + SILENCE / 2),
+                BrokerConnectionPurpose::Join => continue,
+            };
+            if slot.has_waited(max_wait) {
+                overdue.insert(node);
+            }
+        }
+
+        overdue.extend(connecting.iter().filter(|(_, since)| now >= **since + SILENCE).map(|(node, _)| *node));
+        *connecting_since = connecting;
+        overdue
+    }
+
+    async fn check_suspects(&self, suspects: &BTreeSet<NodeId>, round: usize) {
         // Skip the check while throttled, because the quota explains the lack of progress.
         if self.connector.clock.monotonic() < self.muted_until() {
             return;
         }
 
-        let silent_slots = self.broker_slots().into_iter().filter(|(_, slot)| slot.is_silent());
-        let silent: BTreeSet<NodeId> = silent_slots.map(|(node, _)| node).collect();
-        let mut suspects = silent.clone();
-        suspects.extend(progress.into_iter().filter(|(_, made_progress)| !made_progress).map(|(node, _)| node));
-
-        let witnesses = choose_witnesses(&view, &suspects, &silent, round);
-        join_all(witnesses.into_iter().map(|witness| self.consult(witness, &suspects))).await;
+        let witnesses = choose_witnesses(&self.view(), suspects, &self.silent_brokers(), round);
+        join_all(witnesses.into_iter().map(|witness| self.consult(witness, suspects))).await;
     }
 
     /// Adopts any newer leaders that `witness` reports, and disconnects from the suspects that have been replaced.
@@ -146,7 +190,7 @@ impl NetworkClient {
         *view = Arc::new(newer);
         drop(view);
 
-        for (node, slot) in self.broker_slots().into_iter().filter(|(node, _)| replaced.contains(node)) {
+        for (node, _, slot) in self.broker_slots().into_iter().filter(|(node, ..)| replaced.contains(node)) {
             tracing::info!("closing a connection to broker {node}: {REPLACED}");
             slot.abandon();
         }
@@ -168,18 +212,25 @@ impl NetworkClient {
     }
 
     /// Returns the connection slots whose broker is known.
-    fn broker_slots(&self) -> Vec<(NodeId, Arc<BrokerConnectionSlot>)> {
+    fn broker_slots(&self) -> Vec<(NodeId, BrokerConnectionPurpose, Arc<BrokerConnectionSlot>)> {
         let slots = self.slots.lock().clone();
         let nodes = self.watchdog.nodes.lock();
-        slots.into_iter().filter_map(|((address, _), slot)| Some((*nodes.get(&address)?, slot))).collect()
+        slots
+            .into_iter()
+            .filter_map(|((address, purpose), slot)| Some((*nodes.get(&address)?, purpose, slot)))
+            .collect()
     }
 }
 
 impl BrokerConnectionSlot {
-    fn is_silent(&self) -> bool {
-        let is_connecting = self.attempt.try_lock().is_err();
+    fn is_connecting(&self) -> bool {
+        self.attempt.try_lock().is_err()
+    }
+
+    /// Returns whether a response has been outstanding for `time`.
+    fn has_waited(&self, time: Duration) -> bool {
         let connection = self.ready.read().clone().filter(|connection| !connection.is_closed());
-        is_connecting || connection.is_some_and(|connection| !connection.is_responsive(SILENCE))
+        connection.is_some_and(|connection| !connection.is_responsive(time))
     }
 
     fn abandon(&self) {
