@@ -71,8 +71,6 @@ pub(super) struct PartitionInner {
     pub(super) leadership_period: u32,
     /// The high watermark in the last fetch response, which can be beyond the end of a lagging follower's log.
     pub(super) leader_high_watermark: Offset,
-    /// The end of the last append in this leadership period that was acknowledged without waiting for replication.
-    pub(super) early_ack_end: Offset,
     /// The assigned replicas and the ISR in the last metadata image.
     replicas: Vec<NodeId>,
     isr: Vec<NodeId>,
@@ -91,6 +89,8 @@ pub struct Partition {
     leader_epoch: AtomicI32,
     partition_epoch: AtomicI32,
     pub(super) high_watermark: AtomicI64,
+    /// The end of the last append in this leadership period that was acknowledged without waiting for replication.
+    pub(super) early_ack_end: AtomicI64,
     /// The log end offset when this broker last became the leader.
     epoch_start_offset: AtomicI64,
     /// The offset up to which the log is durable in the object store (see [`remote_dir`](super::remote_dir)).
@@ -139,7 +139,6 @@ impl Partition {
                 role: ReplicaRole::Following,
                 leadership_period: 0,
                 leader_high_watermark: 0,
-                early_ack_end: 0,
                 replicas: Vec::new(),
                 isr: Vec::new(),
             }),
@@ -147,6 +146,7 @@ impl Partition {
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),
             high_watermark: AtomicI64::new(high_watermark),
+            early_ack_end: AtomicI64::new(0),
             epoch_start_offset: AtomicI64::new(0),
             stored_end: AtomicI64::new(stored_end),
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
@@ -208,7 +208,7 @@ impl Partition {
                     let (leadership, effects) =
                         LeaderState::new(spec.local, &metadata, high_watermark, log_end, max_lag, now, eligible);
                     inner.role = ReplicaRole::Leading(Box::new(leadership));
-                    inner.early_ack_end = 0;
+                    self.early_ack_end.store(0, Ordering::Release);
                     effects
                 }
             }

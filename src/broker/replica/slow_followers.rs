@@ -6,6 +6,7 @@
 //! has asked to step aside.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -35,12 +36,6 @@ pub enum SlowFollowerPolicy {
     Evict,
     /// Leave them to `replica.lag.time.max.ms`.
     Keep,
-}
-
-/// A partition whose followers all lag.
-struct LaggingPartition {
-    /// Whether a new leader would discard records that were acknowledged with acks=0 or acks=1.
-    has_unreplicated_acks: bool,
 }
 
 impl SlowFollowers {
@@ -84,7 +79,7 @@ impl ReplicaManager {
     /// with the socket clock's monotonic time. Never waits for the disk.
     ///
     /// Returns a partition whose followers all lag, which suggests that this broker is slow. Returns `None` if the
-    /// followers of any such partition lack acknowledged records. Producers that do not wait for replication can outrun
+    /// followers of any partition lack acknowledged records. Producers that do not wait for replication can outrun
     /// healthy followers, and a new leader would discard their records.
     pub fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> Option<TopicPartition> {
         self.shared_state.slow_followers.release(|node| self.shared_state.is_eligible(node, -1), now);
@@ -92,9 +87,13 @@ impl ReplicaManager {
         let mut example = None;
         let mut has_unreplicated_acks = false;
         for partition in self.all_open() {
-            let has_uncommitted = partition.is_leader() && partition.high_watermark() < partition.log_end_offset();
-            if has_uncommitted && let Some(lagging) = partition.check_followers(policy, now) {
-                has_unreplicated_acks |= lagging.has_unreplicated_acks;
+            let high_watermark = partition.high_watermark();
+            if !partition.is_leader() || high_watermark >= partition.log_end_offset() {
+                continue;
+            }
+
+            has_unreplicated_acks |= partition.early_ack_end.load(Ordering::Acquire) > high_watermark;
+            if partition.check_followers(policy, now) {
                 example.get_or_insert_with(|| partition.id.clone());
             }
         }
@@ -118,16 +117,16 @@ impl ReplicaManager {
 }
 
 impl Partition {
-    fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> Option<LaggingPartition> {
+    /// Returns whether all followers lag.
+    fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> bool {
         // While an append holds the lock, followers cannot fetch either, so that time must not count against them.
-        let mut inner = self.inner.try_lock()?;
-        let has_unreplicated_acks = inner.early_ack_end > self.high_watermark();
-        let ReplicaRole::Leading(leadership) = &mut inner.role else { return None };
+        let Some(mut inner) = self.inner.try_lock() else { return false };
+        let ReplicaRole::Leading(leadership) = &mut inner.role else { return false };
 
         leadership.count_lag(&self.isr_eligibility());
-        let lagging = leadership.is_slow_leader().then_some(LaggingPartition { has_unreplicated_acks });
+        let is_slow_leader = leadership.is_slow_leader();
         if policy == SlowFollowerPolicy::Keep {
-            return lagging;
+            return is_slow_leader;
         }
 
         for node in leadership.slow_followers() {
@@ -138,6 +137,6 @@ impl Partition {
         drop(inner);
 
         self.apply_effects(effects);
-        lagging
+        is_slow_leader
     }
 }

@@ -1,6 +1,7 @@
 //! The leader's write path: appending batches, and waiting for the ISR to replicate them (acks=all).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -97,7 +98,7 @@ impl Partition {
         let replication =
             PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
         if !acks_all {
-            inner.early_ack_end = inner.early_ack_end.max(replication.offset);
+            self.early_ack_end.fetch_max(replication.offset, Ordering::AcqRel);
         }
         let pending_replication = |leadership: &LeaderState| {
             let is_committed = leadership.high_watermark() >= replication.offset;
