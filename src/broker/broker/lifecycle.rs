@@ -77,7 +77,7 @@ pub(super) struct BrokerLifecycle {
     is_recovering: AtomicBool,
     /// Whether the last response showed a handover that this broker has not applied yet.
     is_handing_over: AtomicBool,
-    /// The metadata offset that this broker must apply before it renews a lapsed lease, and when that offset is outdated.
+    /// The metadata offset that this broker must apply before it renews a lapsed lease, and when it is outdated.
     awaited_offset: Mutex<Option<(Offset, Duration)>>,
     /// The metadata log write that was pending at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,

@@ -251,7 +251,7 @@ fn disk_slow(node_health: &NodeHealth, context: &HealthCheckContext) -> Option<S
     let effect = if context.is_controller_only {
         "can delay metadata changes and elections"
     } else {
-        "delays every partition with a replica there"
+        "can delay every partition with a replica there"
     };
     Some(format!(
         "the disk of node {id} is slow: writes to {dir} repeatedly take about {millis} ms, which {effect}. Check the \

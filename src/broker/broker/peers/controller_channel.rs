@@ -6,8 +6,8 @@
 //! while a request is in flight may already have applied it, so requests may be delivered twice.
 //!
 //! A connection with a response outstanding for [`RESPONSE_TIMEOUT`] gets no further requests, and the broker's own
-//! requests are retried on a new connection. A short session cannot wait that long, so an overdue heartbeat is also sent on a
-//! new connection while the first attempt continues.
+//! requests are retried on a new connection. A short session cannot wait that long, so an overdue heartbeat is also
+//! sent on a new connection while the first attempt continues.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -267,10 +267,11 @@ impl ControllerChannel {
     ) -> Result<R::Response, ErrorCode> {
         let session = BrokerTimers::from_config(&self.node.values()).session_timeout;
         let hedge_delay = session / 4;
+        let hedged = self.hedge(request, &is_not_controller, hedge_delay);
         tokio::select! {
             biased;
             result = self.ask(request, &is_not_controller) => result,
-            response = self.hedge(request, &is_not_controller, hedge_delay), if hedge_delay < RESPONSE_TIMEOUT => Ok(response),
+            response = hedged, if hedge_delay < RESPONSE_TIMEOUT => Ok(response),
             never = self.metadata.controller.report_disconnection((session / 8).min(RESPONSE_TIMEOUT)) => match never {},
         }
     }
