@@ -1,8 +1,8 @@
 //! Broker config keys that are supported, or accepted without effect for a stated reason. Kafka keys that are not
 //! supported yet are in [`super::broker_unsupported`].
 //!
-//! Defaults match Kafka's, except that `node.id` and `process.roles` are optional. Kafka requires them, but a
-//! Strandline broker can start without any configuration.
+//! Defaults match Kafka's, except that the broker session's timers are shorter, and `node.id` and `process.roles` are
+//! optional. Kafka requires them, but a Strandline broker can start without any configuration.
 
 use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase, SpecialOrAtLeast, SpecialOrBetween};
@@ -458,10 +458,11 @@ keys! {
     REPLICATION_QUOTA_WINDOW_SIZE_SECONDS: Int = "replication.quota.window.size.seconds", (1), AtLeast(1), Low, Honoured;
     /// Socket receive buffer size for replication.
     REPLICA_SOCKET_RECEIVE_BUFFER_BYTES: Bytes = "replica.socket.receive.buffer.bytes", (64 * KIB), Any, High, RECEIVE_BUFFERS;
-    /// How often a broker sends a heartbeat to the controller.
-    BROKER_HEARTBEAT_INTERVAL_MS: IntMs = "broker.heartbeat.interval.ms", (2 * SECOND), Any, Medium, Honoured;
-    /// Time without a heartbeat before a broker is fenced and its partitions fail over.
-    BROKER_SESSION_TIMEOUT_MS: IntMs = "broker.session.timeout.ms", (9 * SECOND), Any, Medium, Honoured;
+    /// How often a broker sends a heartbeat to the controller. Defaults to 2000 if `broker.session.timeout.ms` is set.
+    BROKER_HEARTBEAT_INTERVAL_MS: IntMs = "broker.heartbeat.interval.ms", (250), Any, Medium, Honoured;
+    /// Time without a heartbeat before a broker is fenced and its partitions fail over. Defaults to 9000 if
+    /// `broker.heartbeat.interval.ms` is set.
+    BROKER_SESSION_TIMEOUT_MS: IntMs = "broker.session.timeout.ms", (2 * SECOND), Any, Medium, Honoured;
     /// How long a broker tries to register with the controller at startup.
     INITIAL_BROKER_REGISTRATION_TIMEOUT_MS: IntMs = "initial.broker.registration.timeout.ms", (60 * SECOND), Any, Medium, Honoured;
     /// Timeout for requests between nodes.

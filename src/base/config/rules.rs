@@ -7,7 +7,7 @@ use std::path::Path;
 use super::error::{ConfigError, ConfigRuleError};
 use super::key::ConfigScope;
 use super::listener::{ListenerRole, SecurityProtocol};
-use super::value::split_list;
+use super::value::{Value, split_list};
 use super::values::{ConfigLayer, ConfigValues};
 use super::{broker, bucket, client, client_metrics, group, listener, mirror, security, tiered, topic};
 
@@ -29,6 +29,18 @@ pub(super) fn check(values: &ConfigValues) -> Result<(), ConfigError> {
     match violation {
         None => Ok(()),
         Some(message) => Err(ConfigError::Conflict { owner: values.owner().clone(), message }),
+    }
+}
+
+/// Returns Kafka's default for one timer of the broker's session, if only the other one is set. A value that was chosen
+/// for Kafka's timers could otherwise make the session shorter than the heartbeat interval.
+pub(super) fn session_timer_defaults(values: &ConfigValues) -> ConfigLayer {
+    let interval = broker::BROKER_HEARTBEAT_INTERVAL_MS;
+    let timeout = broker::BROKER_SESSION_TIMEOUT_MS;
+    match (values.is_set(interval), values.is_set(timeout)) {
+        (true, false) => ConfigLayer::from([(timeout.name(), Value::Long(9_000))]),
+        (false, true) => ConfigLayer::from([(interval.name(), Value::Long(2_000))]),
+        _ => ConfigLayer::new(),
     }
 }
 

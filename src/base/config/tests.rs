@@ -49,6 +49,17 @@ fn every_default_is_valid_for_its_key() {
 }
 
 #[test]
+fn setting_either_session_timer_restores_kafkas_default_for_the_other() {
+    let timers = |pairs: &[(&str, &str)]| {
+        let values = broker_with(pairs);
+        (values.get(broker::BROKER_HEARTBEAT_INTERVAL_MS), values.get(broker::BROKER_SESSION_TIMEOUT_MS))
+    };
+    assert_eq!(timers(&[]), (250, 2_000));
+    assert_eq!(timers(&[("broker.heartbeat.interval.ms", "3000")]), (3_000, 9_000));
+    assert_eq!(timers(&[("broker.session.timeout.ms", "30000")]), (2_000, 30_000));
+}
+
+#[test]
 fn key_names_are_unique_within_scope() {
     for scope in SCOPES {
         let mut seen = HashSet::new();

@@ -190,10 +190,12 @@ impl ConfigValues {
 
         let layers = vec![(source, layer)];
         let mut values = ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners, base: None };
-        if scope == ConfigScope::Broker
-            && let Some(url) = bucket::url(&values)
-        {
-            values.layers.push((ConfigSource::Default, bucket::defaults(&url)));
+        if scope == ConfigScope::Broker {
+            let mut defaults = rules::session_timer_defaults(&values);
+            defaults.extend(bucket::url(&values).iter().flat_map(|url| bucket::defaults(url)));
+            if !defaults.is_empty() {
+                values.layers.push((ConfigSource::Default, defaults));
+            }
         }
 
         rules::check(&values)?;

@@ -41,7 +41,7 @@ use self::wires::{Link, Wires, client_port, controller_port, pass};
 use crate::{MIN_IN_SYNC, REPLICAS, TOPIC};
 
 const PARTITIONS: i32 = 6;
-/// Outage lengths, in milliseconds. For comparison, a broker session expires after 9 s and a request after 30 s. A
+/// Outage lengths, in milliseconds. For comparison, a broker session expires after 2 s and a request after 30 s. A
 /// follower may lag for 30 s, which its leader checks every 15 s.
 const OUTAGES: [usize; 6] = [1_000, 12_000, 33_000, 50_000, 50_000, 80_000];
 /// How long a cluster may take to heal, in seconds.

@@ -7,11 +7,11 @@ use strandline_common::soak::seed_range;
 use tokio::time::Instant;
 
 use super::wires::{Wires, pass};
-use super::{Cluster, NodeConfig, SHORT_TIMERS, simulate};
+use super::{Cluster, NodeConfig, simulate};
 use crate::REPLICAS;
 
 /// The settings of a node with a 2 s session.
-const SHORT_SESSION: NodeConfig = SHORT_TIMERS;
+const SHORT_SESSION: NodeConfig = &[];
 /// The timers of Apache Kafka and of earlier releases.
 const LONG_SESSION: NodeConfig = &[("broker.session.timeout.ms", "9000"), ("broker.heartbeat.interval.ms", "2000")];
 
