@@ -62,6 +62,7 @@ mod request_faults;
 mod request_log;
 pub mod schemas;
 mod shares;
+mod slow_brokers;
 mod snapshot;
 mod start;
 mod store_checkpoint;
@@ -70,6 +71,7 @@ mod takeover;
 mod telemetry;
 #[doc(hidden)]
 pub mod tiered;
+mod timers;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{Offset, Uuid};
 use strandline_config::broker as key;
 use strandline_metadata::ApiError;
 use strandline_metadata::plan::{self, NewBrokerRegistration};
@@ -39,6 +39,7 @@ use super::metadata::ClusterMetadata;
 use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 use super::peers::controller_channel::ControllerChannel;
+use super::timers::BrokerTimers;
 use super::{health, integrity};
 
 /// The backoff between registration attempts, for example while the previous incarnation's session is still alive.
@@ -47,7 +48,7 @@ const REGISTRATION_BACKOFF: Duration = Duration::from_millis(100);
 const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a broker waits for its own registration to appear in its metadata, before it asks to be fenced.
 const METADATA_WAIT: Duration = Duration::from_millis(500);
-/// The maximum heartbeat interval while one of the broker's partitions needs recovery.
+/// The maximum heartbeat interval while the broker is slow, or one of its partitions needs recovery.
 const RECOVERY_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a stopping broker waits for a controller to respond. An election takes up to half a second, but no
 /// controller remains if the whole cluster stops at the same time.
@@ -74,6 +75,10 @@ pub(super) struct BrokerLifecycle {
     is_full: AtomicBool,
     /// Whether a partition needed recovery at the last heartbeat.
     is_recovering: AtomicBool,
+    /// Whether the last response showed a handover that this broker has not applied yet.
+    is_handing_over: AtomicBool,
+    /// The metadata offset that this broker must apply before it renews a lapsed lease, and when it is outdated.
+    awaited_offset: Mutex<Option<(Offset, Duration)>>,
     /// The metadata log write that was pending at the last heartbeat, and when a heartbeat first saw it.
     awaited_write: Mutex<Option<(u64, Duration)>>,
 }
@@ -88,6 +93,8 @@ impl Broker {
     pub fn join(&self, endpoints: Vec<BrokerEndpoint>) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             self.lifecycle.join(endpoints).await?;
+            // With many partitions, the remaining steps can outlast the session.
+            self.node.shutdown.spawn(self.lifecycle.clone().run_heartbeats());
 
             // The image is now at least as new as this incarnation's registration.
             self.partitions.detect_lost_records();
@@ -100,7 +107,6 @@ impl Broker {
             self.health.count_strays().await;
 
             self.coordinators.load_all();
-            self.node.shutdown.spawn(self.lifecycle.clone().run_heartbeats());
             self.coordinators.transactions.producer_ids.start_prefetching().await;
             Ok(())
         })
@@ -121,6 +127,8 @@ impl BrokerLifecycle {
             is_leaving: AtomicBool::new(false),
             is_full: AtomicBool::new(partitions.disk_space.was_full()),
             is_recovering: AtomicBool::new(false),
+            is_handing_over: AtomicBool::new(false),
+            awaited_offset: Mutex::default(),
             awaited_write: Mutex::default(),
         }
     }
@@ -278,6 +286,12 @@ impl BrokerLifecycle {
             reports_log_ends: true,
             log_ends: if has_own_registration { self.log_ends() } else { Vec::new() },
             time_ms: self.node.socket_clock.now(),
+            session_timeout_ms: if self.metadata.has_other_brokers() {
+                self.timers().registered_session_ms()
+            } else {
+                0
+            },
+            slowness: self.node.slowness.lock().clone(),
             ..Default::default()
         };
 
@@ -294,6 +308,7 @@ impl BrokerLifecycle {
         match response.error_code {
             ErrorCode::NONE => {
                 self.start_repairs(damaged, &response.repairs);
+                self.update_handover(&response);
                 self.update_lease(&response, sent_at, is_local);
                 self.update_cluster_time(&response);
                 Ok(response)
@@ -327,8 +342,19 @@ impl BrokerLifecycle {
         });
     }
 
+    /// Returns the timers of this broker's session. A cluster's only broker cannot be replaced, so it gains nothing from
+    /// frequent heartbeats.
+    fn timers(&self) -> BrokerTimers {
+        let values = self.node.values();
+        if self.metadata.has_other_brokers() {
+            BrokerTimers::from_config(&values)
+        } else {
+            BrokerTimers::conservative(&values)
+        }
+    }
+
     fn session_timeout(&self) -> Duration {
-        Duration::from_millis(u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0))
+        self.timers().session_timeout
     }
 
     /// Renews or revokes the lease after a heartbeat response. `is_local` is set if this node sent the heartbeat to
@@ -340,6 +366,7 @@ impl BrokerLifecycle {
         }
         self.node.lease.set_fencing_confirmed(response.is_fenced);
         if response.is_fenced {
+            *self.awaited_offset.lock() = None;
             return self.node.lease.revoke();
         }
 
@@ -348,7 +375,11 @@ impl BrokerLifecycle {
             return;
         }
 
-        // A broker can be unfenced before it learns which partitions it lost, so stale metadata shortens the lease.
+        if !self.knows_its_partitions(response, sent_at) {
+            return;
+        }
+
+        // Stale metadata shortens the lease, because a controller of an earlier release reports no offset.
         let remaining = self.session_timeout().saturating_sub(contact.metadata_age);
         self.node.lease.renew(sent_at + remaining);
         if self.node.has_lease() {
@@ -356,10 +387,51 @@ impl BrokerLifecycle {
         }
     }
 
+    /// Returns whether this broker has applied every leader change from the time when it had no lease. A broker can be
+    /// fenced and unfenced before it learns which partitions it lost.
+    fn knows_its_partitions(&self, response: &BrokerHeartbeatResponse, sent_at: Duration) -> bool {
+        let now = self.node.socket_clock.monotonic();
+        let outdated_at = sent_at + self.session_timeout();
+        let mut awaited = self.awaited_offset.lock();
+
+        // A starting broker applies all metadata before it serves clients.
+        if self.metadata.has_joined() && !self.node.lease.is_unexpired(now) {
+            // A broker may always trail a busy controller, so keep the first offset until another fencing is possible.
+            awaited.take_if(|(_, outdated_at)| now >= *outdated_at);
+            let (offset, _) = *awaited.get_or_insert((response.metadata_offset, outdated_at));
+            if !self.metadata.has_published(offset) {
+                return false;
+            }
+        }
+        *awaited = None;
+        true
+    }
+
+    /// Applies the controller's decision about which slow broker steps aside.
+    fn update_handover(&self, response: &BrokerHeartbeatResponse) {
+        let slow_broker = Some(response.slow_broker_id).filter(|id| *id >= 0);
+        self.replicas.set_stepped_aside(slow_broker);
+
+        // A slow disk also delays the metadata, so this broker may not know yet which partitions it has lost.
+        let is_handing_over =
+            slow_broker == Some(self.node.id) && !self.metadata.has_published(response.handover_offset);
+        self.is_handing_over.store(is_handing_over, Ordering::Relaxed);
+        self.node.lease.set_handing_over(is_handing_over);
+        self.update_client_release();
+    }
+
+    fn update_client_release(&self) {
+        let releases = *self.node.disk_hangs.borrow() || self.is_handing_over.load(Ordering::Relaxed) && self.is_slow();
+        self.node.releases_clients.send_if_modified(|current| std::mem::replace(current, releases) != releases);
+    }
+
+    fn is_slow(&self) -> bool {
+        self.node.slowness.lock().is_some()
+    }
+
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
         // Keep the last reading while the peers are down, or until a new controller has heard from them.
-        let has_peers = self.metadata.read(|image| image.brokers().any(|broker| broker.id != self.node.id));
-        if response.cluster_time_ms != 0 || !has_peers {
+        if response.cluster_time_ms != 0 || !self.metadata.has_other_brokers() {
             self.node.update_cluster_time(response.cluster_time_ms);
         }
     }
@@ -402,6 +474,7 @@ impl BrokerLifecycle {
             let seconds = STALL_THRESHOLD.as_secs();
             tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");
         }
+        self.update_client_release();
         hangs
     }
 
@@ -422,12 +495,14 @@ impl BrokerLifecycle {
 
     async fn run_heartbeats(self: Arc<Self>) {
         loop {
-            let interval_ms = u64::try_from(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS)).unwrap_or(0);
+            let usual_interval = self.timers().heartbeat_interval.max(Duration::from_millis(1));
             // A fenced broker sends heartbeats faster, so that it is unfenced sooner.
             let is_fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
-            let mut interval =
-                if is_fenced { FAST_HEARTBEAT_INTERVAL } else { Duration::from_millis(interval_ms.max(1)) };
-            if self.is_recovering.load(Ordering::Relaxed) {
+            let mut interval = if is_fenced { FAST_HEARTBEAT_INTERVAL } else { usual_interval };
+            let awaits_handover = self.is_slow() || self.is_handing_over.load(Ordering::Relaxed);
+            if self.awaited_offset.lock().is_some() {
+                interval = FAST_HEARTBEAT_INTERVAL;
+            } else if awaits_handover || self.is_recovering.load(Ordering::Relaxed) {
                 interval = interval.min(RECOVERY_HEARTBEAT_INTERVAL);
             }
 

@@ -196,7 +196,8 @@ impl MetadataPublisher {
             }
         }
         if delta.brokers {
-            self.hurry_heartbeat_if_fenced();
+            // This broker may be fenced, or may need a shorter session because it has gained its first peer.
+            self.lifecycle.hurry_heartbeat();
         }
         if delta.features {
             self.coordinators.features_changed();
@@ -211,6 +212,7 @@ impl MetadataPublisher {
 
     /// Applies the entire image, at startup and after a snapshot has replaced the image.
     async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
+        let image_offset = self.metadata.controller.last_applied();
         self.note_full_disks();
         self.partitions.until_opened().await;
 
@@ -232,6 +234,7 @@ impl MetadataPublisher {
         self.configs_changed(ResourceType::Broker, "").await;
         self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
+        self.metadata.published.image_offset.store(image_offset, Ordering::Release);
     }
 
     /// Applies the configs of topics that have stopped mirroring. This must happen before a replica becomes the leader.
@@ -310,12 +313,6 @@ impl MetadataPublisher {
 
     fn note_full_disks(&self) {
         self.partitions.replicas.set_any_full(self.metadata.read(|image| image.brokers().any(|broker| broker.is_full)));
-    }
-
-    fn hurry_heartbeat_if_fenced(&self) {
-        if self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced)) {
-            self.lifecycle.hurry_heartbeat();
-        }
     }
 
     /// Cleans up after deleted topics. Requests see the image before this task does, so they may have opened partitions

@@ -89,6 +89,8 @@ pub struct Partition {
     leader_epoch: AtomicI32,
     partition_epoch: AtomicI32,
     pub(super) high_watermark: AtomicI64,
+    /// The end of the last append in this leadership period that was acknowledged without waiting for replication.
+    pub(super) early_ack_end: AtomicI64,
     /// The log end offset when this broker last became the leader.
     epoch_start_offset: AtomicI64,
     /// The offset up to which the log is durable in the object store (see [`remote_dir`](super::remote_dir)).
@@ -98,6 +100,8 @@ pub struct Partition {
     /// The last leader epoch in which a damaged replica may fetch ([`repair`](super::repair)).
     pub(super) max_fetch_epoch: Mutex<Option<LeaderEpoch>>,
     min_in_sync_replicas: AtomicI32,
+    /// Whether the leader's ISR is large enough to do without slow followers.
+    meets_isr_floor: AtomicBool,
     throttled_as_leader: AtomicBool,
     throttled_as_follower: AtomicBool,
     /// The requests that wait for the log to grow, and the fetch sessions that watch it.
@@ -142,9 +146,11 @@ impl Partition {
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),
             high_watermark: AtomicI64::new(high_watermark),
+            early_ack_end: AtomicI64::new(0),
             epoch_start_offset: AtomicI64::new(0),
             stored_end: AtomicI64::new(stored_end),
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
+            meets_isr_floor: AtomicBool::new(true),
             throttled_as_leader: AtomicBool::new(false),
             throttled_as_follower: AtomicBool::new(false),
             append_waiters: PartitionWaiters::default(),
@@ -202,6 +208,7 @@ impl Partition {
                     let (leadership, effects) =
                         LeaderState::new(spec.local, &metadata, high_watermark, log_end, max_lag, now, eligible);
                     inner.role = ReplicaRole::Leading(Box::new(leadership));
+                    self.early_ack_end.store(0, Ordering::Release);
                     effects
                 }
             }
@@ -266,6 +273,7 @@ impl Partition {
         if let ReplicaRole::Leading(leadership) = &inner.role {
             self.high_watermark.store(leadership.high_watermark(), Ordering::Release);
             self.partition_epoch.store(leadership.partition_epoch(), Ordering::Release);
+            self.meets_isr_floor.store(leadership.meets_isr_floor(), Ordering::Relaxed);
         }
     }
 
@@ -313,7 +321,14 @@ impl Partition {
 
     /// Returns a function that checks whether a broker may join the ISR.
     pub(super) fn isr_eligibility(&self) -> impl Fn(NodeId, i64) -> bool + '_ {
-        |node, epoch| self.shared_state.is_eligible(node, epoch) && !self.is_kept_out(node)
+        |node, epoch| {
+            self.shared_state.is_eligible(node, epoch) && !self.is_kept_out(node) && !self.is_on_probation(node)
+        }
+    }
+
+    /// Returns whether a follower must stay out of the ISR, because it is slow and the ISR does not need it.
+    fn is_on_probation(&self, node: NodeId) -> bool {
+        self.meets_isr_floor.load(Ordering::Relaxed) && self.shared_state.slow_followers.is_excluded(node)
     }
 
     /// Proposes removing lagging followers from the ISR.

@@ -19,6 +19,7 @@ mod recovery;
 mod repair;
 mod replicas;
 mod scram;
+mod slow_brokers;
 mod topics;
 
 pub use acls::{check_acl, create_acls, delete_acls};
@@ -39,12 +40,13 @@ pub use features::{
     supported_by_all, supported_features, update_features,
 };
 pub use full_disks::{DiskFullReplicas, report_room, shortage};
-pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat};
+pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat, register_session};
 pub use reassign::{ReassignmentTarget, reassign};
 pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, elect_last_leader, leaderless};
 pub use repair::{CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction};
 pub use replicas::add_replicas;
 pub use scram::{AlterScramResults, NewScramCredential, ScramCredentialChange, alter_scram, credential_record};
+pub use slow_brokers::{HandoverScope, check_stays_aside, step_aside};
 pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};
 
 use strandline_protocol::ErrorCode;

@@ -1,6 +1,7 @@
 //! The leader's write path: appending batches, and waiting for the ISR to replicate them (acks=all).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -96,6 +97,9 @@ impl Partition {
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
         let replication =
             PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
+        if !acks_all {
+            self.early_ack_end.fetch_max(replication.offset, Ordering::AcqRel);
+        }
         let pending_replication = |leadership: &LeaderState| {
             let is_committed = leadership.high_watermark() >= replication.offset;
             (!is_committed).then_some(replication)

@@ -10,6 +10,8 @@
 //! | recovery | within a minute after an outage, each ISR is full without any new traffic. Each partition then accepts a write |
 //! | monotonic reads | no response has a lower end offset than the previous response on its connection ([`clients`]) |
 //! | one acting leader | a replaced leader rejects writes and redirects its clients, but leaders keep serving without a controller ([`replaced_leaders`]) |
+//! | silent nodes | a silent broker is fenced within 2.5 s, but a shorter pause fences nobody ([`silent_nodes`]) |
+//! | slow nodes | a slow broker stops delaying writes within seconds, without breaking the minimum ISR or flapping ([`slow_nodes`]) |
 //! | no extra network requirements | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
 //!
 //! Brokers open their logs on other threads and draw their own random numbers, so a seed reproduces the faults but not
@@ -17,8 +19,11 @@
 
 mod addressing;
 mod clients;
+mod pauses;
 mod pod_networks;
 mod replaced_leaders;
+mod silent_nodes;
+mod slow_nodes;
 mod wires;
 
 use std::collections::BTreeSet;
@@ -36,7 +41,7 @@ use self::wires::{Link, Wires, client_port, controller_port, pass};
 use crate::{MIN_IN_SYNC, REPLICAS, TOPIC};
 
 const PARTITIONS: i32 = 6;
-/// Outage lengths, in milliseconds. For comparison, a broker session expires after 9 s and a request after 30 s. A
+/// Outage lengths, in milliseconds. For comparison, a broker session expires after 2 s and a request after 30 s. A
 /// follower may lag for 30 s, which its leader checks every 15 s.
 const OUTAGES: [usize; 6] = [1_000, 12_000, 33_000, 50_000, 50_000, 80_000];
 /// How long a cluster may take to heal, in seconds.
@@ -45,6 +50,11 @@ const HEALING: usize = 60;
 const CATCHING_UP: usize = 5_000;
 /// How long a leader may take to retry a failed ISR request, in milliseconds.
 const NEXT_CHECK: usize = 16_000;
+
+/// The names and values of a node's extra settings.
+type NodeConfig = &'static [(&'static str, &'static str)];
+
+const SHORT_TIMERS: NodeConfig = &[("broker.session.timeout.ms", "2000"), ("broker.heartbeat.interval.ms", "250")];
 
 fn simulate(scenario: impl Future<Output = Cluster>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -66,6 +76,7 @@ fn node_settings(wires: &Arc<Wires>, id: NodeId, voter_ids: &[NodeId]) -> Broker
     let voters: Vec<_> = voter_ids.iter().map(|id| format!("{id}@node-{id}:{}", controller_port(*id))).collect();
 
     let settings = BrokerSettings::new().in_cluster("outages").with_transport(wires.transport_for(id));
+    let settings = settings.with_clock(wires.paused.clock_for(id));
     let mut settings = settings.with_file_system(Arc::new(MemoryFs::new()));
     settings.set("process.roles", &roles.join(","));
     settings.set("listeners", &listeners.join(","));
@@ -87,10 +98,20 @@ impl Cluster {
         Cluster::start_on(Wires::new(seed), voter_ids).await
     }
 
-    /// Starts the brokers, and a dedicated controller for each other voter.
     async fn start_on(wires: Arc<Wires>, voter_ids: &[NodeId]) -> Cluster {
+        Cluster::start_with(wires, voter_ids, |_| &[]).await
+    }
+
+    /// Starts the brokers, and a dedicated controller for each other voter. `config` returns a node's extra settings.
+    async fn start_with(wires: Arc<Wires>, voter_ids: &[NodeId], config: impl Fn(NodeId) -> NodeConfig) -> Cluster {
         let ids: BTreeSet<NodeId> = REPLICAS.iter().chain(voter_ids).copied().collect();
-        let start = |id| Box::pin(RunningBroker::start(node_settings(&wires, id, voter_ids)));
+        let start = |id| {
+            let mut settings = node_settings(&wires, id, voter_ids);
+            for (name, value) in config(id) {
+                settings.set(name, value);
+            }
+            Box::pin(RunningBroker::start(settings))
+        };
         let brokers = join_all(ids.into_iter().map(start)).await.into_iter().map(Result::unwrap).collect();
         Client::connect(&wires, 0).await.create_topic(PARTITIONS).await;
         Cluster { wires, brokers }
@@ -102,6 +123,18 @@ impl Cluster {
             running.broker().controller().read(|image| image.topic(TOPIC).map(|topic| topic.partitions.to_vec()))
         };
         self.brokers.iter().map(|running| view(running).unwrap_or_default()).collect()
+    }
+
+    /// Returns the active controller and its term.
+    fn active_controller(&self) -> (NodeId, i32) {
+        let mut views = self.brokers.iter().map(|node| node.broker().controller().leader().borrow().clone());
+        let active = views.find(|view| view.is_us).expect("there is no active controller");
+        (active.leader.unwrap().id, active.epoch)
+    }
+
+    /// Returns a partition in the metadata of one node.
+    fn partition_at(&self, node: NodeId, index: usize) -> PartitionImage {
+        self.views()[node as usize][index].clone()
     }
 
     /// Waits until all brokers agree that each ISR is full. Returns the leader of each partition.
