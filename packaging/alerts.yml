@@ -18,7 +18,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready: {{ $labels.cause }}"
       - alert: NodeWarns
-        expr: strandline_node_problem{cause=~"log-damaged|log-repairing|log-lost|disk-slow|clock-skew|voter-silent|link-cut|two-voters|stray-folders|certificate-expires|certificate-unusable"} == 1
+        expr: strandline_node_problem{cause=~"log-damaged|log-repairing|log-lost|disk-slow|broker-slow|clock-skew|voter-silent|link-cut|two-voters|stray-folders|certificate-expires|certificate-unusable"} == 1
         for: 5m
         labels:
           severity: warning
