@@ -19,6 +19,7 @@ from strandline._jobs.topics import exists
 from strandline._sql.capture_state import FORMAT, CaptureState, topic_of
 from strandline.errors import JobError, PipelineError
 from strandline.postgres import _catalog as catalog, _source as source
+from strandline.postgres._capture_context import CaptureContext, CaptureProgress
 from strandline.postgres._database import DatabaseRunner, end_other_backends, one, quoted
 from strandline.postgres._micro_batch import CaptureWriter
 from strandline.postgres._session import Session
@@ -57,22 +58,14 @@ class CaptureRunner(DatabaseRunner):
         self._status_lock = threading.RLock()
 
         self.report(wal_bytes=0)
-        # The LSN at which a run with `until` ends, and the last checkpointed LSN.
-        self.stop_lsn: int | None = None
-        self.checkpoint_lsn: int | None = None
-
+        self._progress = CaptureProgress()
         self._has_slot = False
         self._measured_at = -math.inf
-        # The tables in the last checkpoint, and the LSN up to which all their topics are complete.
-        self.table_titles: list[str] = []
-        self.complete_lsn = 0
-        # The LSNs that callers of `catch_up` are waiting for.
-        self.awaited_lsns: list[int] = []
 
     def describe(self) -> Description:
         """Return the tables and their topics."""
         tables = [self.table_label(table) for table in self.spec.tables]
-        topics = [topic_of(self.name, title) for title in self.table_titles]
+        topics = [topic_of(self.name, title) for title in self._progress.table_titles]
         return self.description(tables, topics, slot=self.name, publication=self.spec.publication_name)
 
     def writes(self, name: str) -> bool:
@@ -94,7 +87,7 @@ class CaptureRunner(DatabaseRunner):
         """Return the measurements. The slot of a failed capture keeps growing, so it is measured on demand."""
         if self.final_state is not None:
             with suppress(psycopg.Error, PipelineError), self.connect() as db:
-                self.measure(db)
+                self._measure_slot(db)
         return self.own_gauges()
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
@@ -108,12 +101,12 @@ class CaptureRunner(DatabaseRunner):
                 except psycopg.OperationalError:
                     pause(RETRY)
 
-        self.awaited_lsns.append(goal)
+        self._progress.awaited_lsns.append(goal)
         try:
-            while self.complete_lsn < goal:
+            while self._progress.complete_lsn < goal:
                 pause(POLL)
         finally:
-            self.awaited_lsns.remove(goal)
+            self._progress.awaited_lsns.remove(goal)
 
     def run_attempts(self) -> None:
         """Run the capture, with a second thread that keeps measuring the slot even if a micro-batch is stuck."""
@@ -132,7 +125,7 @@ class CaptureRunner(DatabaseRunner):
             with suppress(psycopg.Error, PipelineError):
                 self.watch(done)
 
-    def lost(self, problem: str) -> JobError:
+    def _lost_changes_error(self, problem: str) -> JobError:
         """Return the error for changes that the capture can no longer retrieve."""
         return self.needs_reset(problem, "reread its tables and delete the keys that no longer exist")
 
@@ -153,15 +146,16 @@ class CaptureRunner(DatabaseRunner):
 
         source.check_can_create(db, self.spec)
 
-    def measure(self, db: Connection) -> source.Slot | None:
+    def _measure_slot(self, db: Connection) -> source.Slot | None:
         """Report the lag and the amount of WAL that the slot retains, and return the slot."""
         slot = source.slot(db, self.name)
         self._has_slot = slot is not None and not slot.is_lost
         if slot is not None:
             with self._status_lock:
-                position = self.checkpoint_lsn or slot.confirmed_lsn or slot.current_lsn
+                position = self._progress.checkpoint_lsn or slot.confirmed_lsn or slot.current_lsn
                 self.report(
-                    lag=max(0, (self.stop_lsn or slot.current_lsn) - position), wal_bytes=slot.retained_wal_bytes
+                    lag=max(0, (self._progress.stop_lsn or slot.current_lsn) - position),
+                    wal_bytes=slot.retained_wal_bytes,
                 )
                 self._measured_at = monotonic()
 
@@ -173,7 +167,7 @@ class CaptureRunner(DatabaseRunner):
         try:
             with self.connect() as db:
                 while not done.is_set():
-                    self.measure(db)
+                    self._measure_slot(db)
                     if (pid := one(db, _BLOCKER)) is not None:
                         self.log_once(f"backend {pid}", f"is waiting for the open transaction of backend {pid}")
                         descriptions["PostgreSQL"] = f"PostgreSQL backend {pid} to end its open transaction"
@@ -192,9 +186,9 @@ class CaptureRunner(DatabaseRunner):
 
     def saved_status(self) -> PipelineStatus:
         """Return a status with the lag of the checkpointed LSN and the amount of WAL that the slot retains."""
-        self.checkpoint_lsn = self._last_state().get("lsn")
+        self._progress.checkpoint_lsn = self._last_state().get("lsn")
         with self.explained(), self.connect() as db:
-            self.measure(db)
+            self._measure_slot(db)
         return self.status
 
     def prepare(self) -> None:
@@ -203,7 +197,7 @@ class CaptureRunner(DatabaseRunner):
             source.check_server(db, self.spec)
             state = self._last_state()
             if "run" in state:
-                self.measure(db)
+                self._measure_slot(db)
 
             tables = catalog.describe_all(db, self.spec)
             for table in tables:
@@ -233,6 +227,25 @@ class CaptureRunner(DatabaseRunner):
             advice = "the directory in SQLITE_TMPDIR or TMPDIR needs free space for two copies of a table"
             raise PipelineError(f"{self.title} cannot use its temporary file ({error}): {advice}") from error
 
+    def _new_context(self) -> CaptureContext:
+        return CaptureContext(
+            spec=self.spec,
+            job=self.job,
+            until=self.until,
+            run_id=self.id,
+            has_default_timeouts=self.has_default_timeouts,
+            progress=self._progress,
+            client=self.client,
+            ownership=self.ownership,
+            reporter=self,
+            watchdog=self.watchdog,
+            pause=self.pause,
+            connect=self.connect,
+            measure_slot=self._measure_slot,
+            publish_description=self.publisher.note_change,
+            lost_changes_error=self._lost_changes_error,
+        )
+
     def _attempt(self, db: Connection) -> None:
         limit_ms = longest_transaction(self.client)
         with self.ownership.new_log(transaction_timeout_ms=limit_ms, batch_size=_BATCH_BYTES) as log:
@@ -244,9 +257,11 @@ class CaptureRunner(DatabaseRunner):
 
             saved_publication = state.get("publication") or self.name
             if state.get("lsn") and saved_publication != self.spec.publication_name:
-                raise self.lost(f"its publication changed from {saved_publication} to {self.spec.publication_name}")
+                raise self._lost_changes_error(
+                    f"its publication changed from {saved_publication} to {self.spec.publication_name}"
+                )
 
-            writer = CaptureWriter(self, log, state)
+            writer = CaptureWriter(self._new_context(), log, state)
             try:
                 with closing(Session(writer, db)) as session:
                     session.run()

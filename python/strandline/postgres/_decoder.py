@@ -149,7 +149,9 @@ class Decoder:
 
         old, new = replication.rows(message)
         if old is None and kind != _INSERT:
-            raise self._writer.runner.lost(f"table {changes.table.title} was modified without REPLICA IDENTITY FULL")
+            raise self._writer.context.lost_changes_error(
+                f"table {changes.table.title} was modified without REPLICA IDENTITY FULL"
+            )
         changes.add(old, new, origin)
 
         # Add a per-column overhead: a null takes one byte in the message, but the event includes the column name.
@@ -247,7 +249,7 @@ class Decoder:
         title = read.table.title
         if not row_format.has_whole_rows:
             problem = f"found changes to table {title} without REPLICA IDENTITY FULL"
-            self._writer.runner.log_once(problem, f"{problem}, so it writes only the resulting rows")
+            self._writer.context.reporter.log_once(problem, f"{problem}, so it writes only the resulting rows")
 
         topic_spelling = self._writer.tables[title]["spelling"]
         has_new_spelling = topic_spelling is not None and topic_spelling != row_format.key_spelling
@@ -259,7 +261,7 @@ class Decoder:
 
         The Relation message alone is not enough, because `ALTER ... USING` to the same type leaves it unchanged.
         """
-        spec = self._writer.runner.spec
+        spec = self._writer.context.spec
         try:
             locked, _ = catalog.describe_locked(self._db, spec, table)
         except catalog.LOCK_ERRORS:
@@ -267,7 +269,7 @@ class Decoder:
 
         described = locked or catalog.describe(self._db, spec, table.given_name)
         if described.title != table.title:
-            raise self._writer.runner.lost(f"table {table.title} was replaced by a different table")
+            raise self._writer.context.lost_changes_error(f"table {table.title} was replaced by a different table")
         return _Definition(described, was_locked=locked is not None)
 
     def _truncate(self, oids: Iterable[int], origin: events.Origin) -> None:

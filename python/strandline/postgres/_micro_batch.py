@@ -15,16 +15,16 @@ from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
     from strandline._jobs.log import StateLog
-    from strandline.postgres._capture import CaptureRunner
+    from strandline.postgres._capture_context import CaptureContext
     from strandline.postgres._catalog import Table
 
 
 class CaptureWriter:
     """Holds one attempt's checkpoint state, including the changes made by the open micro-batch."""
 
-    def __init__(self, runner: CaptureRunner, log: StateLog[CaptureState], state: CaptureState) -> None:
+    def __init__(self, context: CaptureContext, log: StateLog[CaptureState], state: CaptureState) -> None:
         """Resume from a checkpoint."""
-        self.runner = runner
+        self.context = context
         self.log = log
         self.tables = saved_tables(state)
         # The lowest table LSN in the last checkpoint.
@@ -37,8 +37,8 @@ class CaptureWriter:
 
     def send(self, table: Table, records: pa.Table | None) -> None:
         """Write keys and values within the open micro-batch."""
-        runner = self.runner
-        runner.pause(0)
+        context = self.context
+        context.pause(0)
         if records is None or not records.num_rows:
             return
 
@@ -52,8 +52,8 @@ class CaptureWriter:
         ends = self.log.written_ends(table.topic)
         self.tables[table.title]["ends"] |= {str(partition): end for partition, end in ends.items()}
         self._record_count += records.num_rows
-        runner.count(read=records.num_rows)
-        runner.newest = newest_rows(records)
+        context.reporter.count(read=records.num_rows)
+        context.reporter.newest = newest_rows(records)
 
     def _rejected_event(self, table: Table, key: str, cause: BaseException | None) -> PipelineError:
         if isinstance(cause, errors.MessageTooLargeError):
@@ -63,24 +63,24 @@ class CaptureWriter:
             problem = f"was refused: {cause}"
 
         event = f"the event for key {key:.200} of table {table.title}"
-        return PipelineError(f"{self.runner.title} stopped because {event} {problem}")
+        return PipelineError(f"{self.context.reporter.title} stopped because {event} {problem}")
 
     def commit(self) -> None:
         """Write the checkpoint and commit the micro-batch."""
-        runner = self.runner
+        context = self.context
         self.lsn = min((table["lsn"] for table in self.tables.values()), default=self.lsn)
-        state = CaptureState(run=runner.id, lsn=self.lsn, tables=self.tables, publication=runner.spec.publication)
+        state = CaptureState(run=context.run_id, lsn=self.lsn, tables=self.tables, publication=context.spec.publication)
         if self.state_topic_id is not None:
             state["topic_id"] = self.state_topic_id
         self.log.commit(state)
 
-        runner.checkpoint_lsn = self.lsn
-        runner.count(written=self._record_count)
-        runner.table_titles = list(self.tables)
+        context.progress.checkpoint_lsn = self.lsn
+        context.reporter.count(written=self._record_count)
+        context.progress.table_titles = list(self.tables)
         if self.tables and not any(table["reading"] for table in self.tables.values()):
-            runner.complete_lsn = self.lsn
+            context.progress.complete_lsn = self.lsn
         if self._record_count:
-            runner.note_success()
+            context.reporter.note_success()
 
         self.saved_at = monotonic()
         self.began_at = None
@@ -89,9 +89,9 @@ class CaptureWriter:
     def abort(self) -> None:
         """Discard the open micro-batch's events, and roll back to the last checkpoint."""
         self.log.abort()
-        state = self.runner.ownership.load(self.log)
+        state = self.context.ownership.load(self.log)
         self.tables = saved_tables(state or {})
-        self.runner.count(read=-self._record_count)
+        self.context.reporter.count(read=-self._record_count)
         self.began_at = None
         self._record_count = 0
 
@@ -99,9 +99,9 @@ class CaptureWriter:
         """Save a table's new shape if it leaves the existing rows unchanged, and return whether it does."""
         saved = self.tables[table.title]
         if saved["oid"] != table.oid:
-            raise self.runner.lost(f"table {table.title} was replaced by a different table")
+            raise self.context.lost_changes_error(f"table {table.title} was replaced by a different table")
         if saved["key"] != table.key:
-            raise self.runner.lost(f"the primary key of table {table.title} has changed")
+            raise self.context.lost_changes_error(f"the primary key of table {table.title} has changed")
 
         if not table.has_rows_of(saved["shape"]):
             return False

@@ -58,7 +58,7 @@ class Read:
     def __init__(self, writer: CaptureWriter, db: Connection, table: Table) -> None:
         """Start by loading the topic."""
         self._writer = writer
-        self._runner = writer.runner
+        self._context = writer.context
         self._db = db
         self.table = table
         self.file = RowFile()
@@ -139,8 +139,8 @@ class Read:
         self._writer.send(self.table, new_events.take())
 
     def _load_topic(self) -> Iterator[bool]:
-        topic = self._runner.client.topic(self.table.topic)
-        topics.await_markers(topic, topics.ends(topic), self._runner.pause)
+        topic = self._context.client.topic(self.table.topic)
+        topics.await_markers(topic, topics.ends(topic), self._context.pause)
 
         last_offsets: dict[int, int] = {}
         scan = topic._job_scan(columns=["partition", "offset", "key", "value"], batch_rows=_LOADED_ROWS)
@@ -176,11 +176,11 @@ class Read:
         self._retry_at = monotonic() + RETRY
         if monotonic() >= since + SLOW:
             self.waits_for = f"{reason}, to read table {self.table.title}"
-            self._runner.log_once(self.waits_for, f"waits for {self.waits_for}")
+            self._context.reporter.log_once(self.waits_for, f"waits for {self.waits_for}")
         return False
 
     def _wait_for_lock(self, since: float) -> bool:
-        self.adopt_definition(catalog.describe(self._db, self._runner.spec, self.table.given_name))
+        self.adopt_definition(catalog.describe(self._db, self._context.spec, self.table.given_name))
         return self._schedule_retry(since, "a lock that another transaction holds")
 
     def _await_stream(self, marker: int) -> Iterator[bool]:
@@ -193,7 +193,7 @@ class Read:
         since = monotonic()
         while True:
             try:
-                self.table, _ = catalog.describe_locked(self._db, self._runner.spec, self.table)
+                self.table, _ = catalog.describe_locked(self._db, self._context.spec, self.table)
                 break
             except catalog.LOCK_ERRORS:
                 yield self._wait_for_lock(since)
@@ -223,7 +223,7 @@ class Read:
         return {transaction: pid for transaction, pid in current_writers.items() if transaction in writers}
 
     def _compare_pieces(self) -> Iterator[bool]:
-        pieces = Pieces(self._db, self._runner.spec)
+        pieces = Pieces(self._db, self._context.spec)
         since = monotonic()
         while not pieces.is_finished:
             try:

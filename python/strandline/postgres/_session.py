@@ -41,8 +41,8 @@ class Session:
         """Create the session without sending a request."""
         self.writer = writer
         self.db = db
-        self.runner = writer.runner
-        self.name = writer.runner.name
+        self.context = writer.context
+        self.name = writer.context.spec.name
         self.tables: dict[str, Table] = {}
         self.reads: dict[str, Read] = {}
         self._reconciled_at = monotonic()
@@ -57,21 +57,21 @@ class Session:
             read.file.close()
 
     def _set_obstacle(self, component: str, reason: str | None) -> None:
-        self.runner.watchdog.set_obstacle(component, None if reason is None else Obstacle(reason), monotonic())
+        self.context.watchdog.set_obstacle(component, None if reason is None else Obstacle(reason), monotonic())
 
     def _check_stream(self, stream: replication.Stream) -> None:
         """Report a stream that sends nothing, not even keepalives, and eventually reconnect."""
         is_overdue = stream.silent_seconds > 4 * replication.REPLY_INTERVAL
         self._set_obstacle("stream", "PostgreSQL's replication stream" if is_overdue else None)
-        if self.runner.has_default_timeouts and stream.silent_seconds > replication.SILENCE_LIMIT:
+        if self.context.has_default_timeouts and stream.silent_seconds > replication.SILENCE_LIMIT:
             raise psycopg.OperationalError(f"the replication stream was silent for {replication.SILENCE_LIMIT:g} s")
 
     def run(self) -> None:
         """Take ownership of the checkpoint, and follow the stream until the goal is reached."""
-        runner = self.runner
+        context = self.context
         self.writer.commit()
-        self.writer.log.settle(runner.job.state_topic)
-        runner.note_id_saved()
+        self.writer.log.settle(context.job.state_topic)
+        context.reporter.note_id_saved()
 
         end_other_backends(self.db)
         source.free_slot(self.db, self.name)
@@ -81,10 +81,10 @@ class Session:
         self._check_slot()
         self._reconcile()
 
-        runner.publisher.note_change()
-        runner.note_begun()
-        if runner.until is not None and runner.stop_lsn is None:
-            runner.stop_lsn = source.flushed_end(self.db)
+        context.publish_description()
+        context.reporter.note_begun()
+        if context.until is not None and context.progress.stop_lsn is None:
+            context.progress.stop_lsn = source.flushed_end(self.db)
 
         while not self._has_ended():
             try:
@@ -93,7 +93,7 @@ class Session:
                 self._reread(error.tables)
 
         self.writer.log.settle_all()
-        runner.measure(self.db)
+        context.measure_slot(self.db)
 
     def _reread(self, tables: list[Table]) -> None:
         """Abort the open micro-batch, and start a table read for each of these tables."""
@@ -106,7 +106,8 @@ class Session:
         self.writer.commit()
 
     def _has_ended(self) -> bool:
-        return self.runner.stop_lsn is not None and self.writer.lsn >= self.runner.stop_lsn and not self.reads
+        stop_lsn = self.context.progress.stop_lsn
+        return stop_lsn is not None and self.writer.lsn >= stop_lsn and not self.reads
 
     def _create_slot(self) -> None:
         """Create the publication before the slot, because a slot fails on changes that predate its publication."""
@@ -118,17 +119,19 @@ class Session:
         self.writer.commit()
 
     def _check_slot(self) -> None:
-        slot = self.runner.measure(self.db)
+        slot = self.context.measure_slot(self.db)
         if slot is None or not slot.is_in_this_database:
-            raise self.runner.lost(f"the database has no replication slot {self.name}")
+            raise self.context.lost_changes_error(f"the database has no replication slot {self.name}")
         if slot.is_lost:
-            raise self.runner.lost(f"the server has removed WAL that slot {self.name} needs (max_slot_wal_keep_size)")
+            raise self.context.lost_changes_error(
+                f"the server has removed WAL that slot {self.name} needs (max_slot_wal_keep_size)"
+            )
         if slot.confirmed_lsn is None or slot.confirmed_lsn > self.writer.lsn:
-            raise self.runner.lost(
+            raise self.context.lost_changes_error(
                 f"slot {self.name} is ahead of the capture's checkpoint, so changes are missing from its topics"
             )
         if slot.current_lsn < self.writer.lsn:
-            raise self.runner.lost("the server's WAL ends before the saved LSN, as after a restore")
+            raise self.context.lost_changes_error("the server's WAL ends before the saved LSN, as after a restore")
 
     def _handle_failover(self) -> None:
         """Record the topics' IDs in this cluster, and mark all tables for rereading after a failover.
@@ -137,13 +140,13 @@ class Session:
         checkpoint. The changes that remain in the slot are applied on top of whatever rows the topic contains.
         """
         writer = self.writer
-        client = self.runner.client
-        state_topic = self.runner.job.state_topic
+        client = self.context.client
+        state_topic = self.context.job.state_topic
         lineage = lineage_of_topic(client, state_topic)
         failed_over = state_topic if lineage.has_failed_over(writer.state_topic_id) else None
         writer.state_topic_id = lineage.saved_id
 
-        described = catalog.describe_all(self.db, self.runner.spec)
+        described = catalog.describe_all(self.db, self.context.spec)
         tables = [table for table in described if table.title in writer.tables]
         for table in tables:
             saved = writer.tables[table.title]
@@ -159,7 +162,7 @@ class Session:
         if failed_over is None or slot is None or slot.confirmed_lsn is None:
             return
 
-        self.runner.warn_of_failover(failed_over)
+        self.context.reporter.warn_of_failover(failed_over)
         writer.lsn = slot.confirmed_lsn
         for saved in writer.tables.values():
             saved["lsn"] = slot.confirmed_lsn
@@ -173,13 +176,13 @@ class Session:
     def _published_tables(self) -> list[Table]:
         """Return the tables, after ensuring that the publication covers all their changes."""
         db = self.db
-        spec = self.runner.spec
+        spec = self.context.spec
         tables = catalog.describe_all(db, spec)
         if spec.publication is None:
             options = source.publication(db, self.name)
             is_complete = options is not None and source.has_all_changes(options) and options.get("pubgencols") != "n"
             if self.writer.lsn and not is_complete:
-                raise self.runner.lost(f"publication {self.name} was dropped or altered")
+                raise self.context.lost_changes_error(f"publication {self.name} was dropped or altered")
             if statements := source.statements_to_publish(db, self.name, tables):
                 # This commit fails if another run, which may capture different tables, has taken over.
                 self.writer.commit()
@@ -193,7 +196,7 @@ class Session:
     def _reconcile(self) -> bool:
         """Reconcile the checkpoint with the catalog and the topics, and return whether to restart the stream."""
         writer = self.writer
-        self.runner.ownership.check_topic()
+        self.context.ownership.check_topic()
 
         previous_titles = set(self.tables)
         self.tables = {table.title: table for table in self._published_tables()}
@@ -220,7 +223,7 @@ class Session:
         return needs_restart
 
     def _warn_of_omissions(self, table: Table) -> None:
-        log_once = self.runner.log_once
+        log_once = self.context.reporter.log_once
         unsent = [
             column.name
             for column in columns_of(table.shape, "unsent")
@@ -239,23 +242,23 @@ class Session:
 
     def _has_same_topic(self, table: Table) -> bool:
         """Create a table's topic if needed, and return whether it is the topic that the checkpoint describes."""
-        client = self.runner.client
+        client = self.context.client
         if not topics.exists(client, table.topic):
             self.writer.log.forget(table.topic)
         self.writer.log.create(table.topic, partitions=1, configs=_TOPIC_CONFIGS)
 
         if (saved := self.writer.tables.get(table.title)) is None:
             return False
-        scan = topics.once_known(lambda: client.topic(table.topic).scan(columns=["offset"]), self.runner.pause)
+        scan = topics.once_known(lambda: client.topic(table.topic).scan(columns=["offset"]), self.context.pause)
         return saved["topic_id"] is None or saved["topic_id"].rpartition("/")[2] == topic_id(scan)
 
     def _add_table(self, table: Table) -> None:
         """Add a table to the checkpoint, assuming nothing about the contents of its topic."""
         writer = self.writer
-        client = self.runner.client
+        client = self.context.client
         self._end_read(table.title)
         writer.log.forget(table.topic)
-        ends = topics.once_known(lambda: topics.ends(client.topic(table.topic)), self.runner.pause)
+        ends = topics.once_known(lambda: topics.ends(client.topic(table.topic)), self.context.pause)
 
         writer.tables[table.title] = SavedTable(
             oid=table.oid,
@@ -290,18 +293,18 @@ class Session:
         self._has_runnable_read = False
         for title, read in sorted(self.reads.items(), key=lambda item: item[1].is_loaded):
             while not self._has_runnable_read and read.advance():
-                self.runner.pause(0)
+                self.context.pause(0)
                 self._has_runnable_read = monotonic() >= deadline
             if not self.writer.tables[title]["reading"]:
                 self._end_read(title)
 
         waits_for = next((read.waits_for for read in self.reads.values() if read.waits_for), None)
-        self.runner.report(waits_for=waits_for)
-        self._set_obstacle("read", self.runner.status.waits_for)
+        self.context.reporter.report(waits_for=waits_for)
+        self._set_obstacle("read", self.context.reporter.status.waits_for)
 
     def _stream_changes(self) -> None:
         """Stream from the lowest LSN until the goal is reached or the stream must be restarted."""
-        runner = self.runner
+        context = self.context
         writer = self.writer
         # A small topic finishes loading here, so its table does not have to be excluded from the stream.
         self._advance_reads()
@@ -311,15 +314,16 @@ class Session:
         source.free_slot(self.db, self.name)
         self._check_slot()
 
-        with runner.connect(replication="database") as db:
-            stream = replication.Stream(db, self.name, runner.spec.publication_name, writer.lsn)
+        with context.connect(replication="database") as db:
+            stream = replication.Stream(db, self.name, context.spec.publication_name, writer.lsn)
             # If another reader had just advanced the slot, the server would silently skip to the slot's LSN.
             self._check_slot()
-            decoder = Decoder(writer, self.db, stream, followed, self.reads, None if self.reads else runner.stop_lsn)
+            stop_lsn = None if self.reads else context.progress.stop_lsn
+            decoder = Decoder(writer, self.db, stream, followed, self.reads, stop_lsn)
             while not self._has_ended():
                 self._run_micro_batch(decoder, stream)
                 if not self.reads:
-                    runner.note_success()
+                    context.reporter.note_success()
                 if monotonic() >= self._reconciled_at + CHORES and self._reconcile():
                     return
                 if self.reads:
@@ -330,15 +334,16 @@ class Session:
     def _run_micro_batch(self, decoder: Decoder, stream: replication.Stream) -> None:
         """Decode whole transactions until a commit or a table read is due, and then commit if necessary."""
         writer = self.writer
-        runner = self.runner
-        awaited = (
-            [read.awaited for read in self.reads.values()] if self.reads else [runner.stop_lsn, *runner.awaited_lsns]
-        )
+        context = self.context
+        if self.reads:
+            awaited = [read.awaited for read in self.reads.values()]
+        else:
+            awaited = [context.progress.stop_lsn, *context.progress.awaited_lsns]
         target_lsns = [lsn for lsn in awaited if lsn is not None and lsn > decoder.committed_lsn]
         due_at = (monotonic() if self._has_runnable_read else writer.saved_at) + MICRO_BATCH_SECONDS
 
         while True:
-            runner.pause(0)
+            context.pause(0)
             is_due = monotonic() >= due_at
             should_yield = self._has_runnable_read and decoder.origin is None
             has_messages = decoder.read(0 if should_yield else MICRO_BATCH_SECONDS / 2, stops_at_commit=is_due)

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
-from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.arrivals import Arrivals
-from strandline._jobs.cursor import ONLY_RETAINED, InputCursor
 from strandline._jobs.origins import lineage_of_topic
 from strandline._sql import table_source
 from strandline._sql.missing_inputs import first_missing
@@ -20,7 +17,8 @@ from strandline._sql.tables import NotReady
 from strandline.postgres import _replica as replicas, _sink_state as states, _target as targets
 from strandline.postgres._database import SCHEMA_OF, DatabaseRunner, end_other_backends, one, table_name
 from strandline.postgres._preflight import check_permissions
-from strandline.postgres._sink_state import Checkpoint, Claim, Saved
+from strandline.postgres._sink_context import SinkContext
+from strandline.postgres._sink_state import Checkpoint, Saved
 from strandline.postgres._sink_table import TableMicroBatchLoop, bookmark_of
 from strandline.postgres._sink_topic import TopicMicroBatchLoop, describe_target
 
@@ -28,16 +26,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from strandline._base.clients import Connected
-    from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.description import Description
     from strandline._jobs.status import PipelineStatus
     from strandline._jobs.watchdog import Obstacle
     from strandline.postgres._database import Connection
     from strandline.postgres._specs import SinkSpec
     from strandline.postgres._target import Target
-
-# How often an idle sink checks whether it still owns its checkpoint, in seconds.
-_CLAIM_CHECK_INTERVAL = 5.0
 
 
 class SinkRunner(DatabaseRunner):
@@ -48,14 +42,14 @@ class SinkRunner(DatabaseRunner):
     def __init__(self, spec: SinkSpec, client: Connected, until: str | None) -> None:
         """Create the runner without sending a request."""
         super().__init__(spec.name, spec.url, client, until, start=spec.start)
-        self.spec = spec
-        self.claim = Claim(self)
-        # The offsets at which a run with `until` ends.
-        self.stop_offsets: dict[int, int] | None = None
-        self._start = spec.start
+        self._context = SinkContext(spec, self)
         self._input_topic = spec.topic
         self._source_table: TableSource | None = None
-        self._claim_checked_at = monotonic()
+
+    @property
+    def spec(self) -> SinkSpec:
+        """The sink's arguments, with the formats that its micro-batches have detected."""
+        return self._context.spec
 
     def describe(self) -> Description:
         """Return the description shown in the job's status."""
@@ -73,31 +67,6 @@ class SinkRunner(DatabaseRunner):
         if self._source_table is not None:
             self._source_table.await_written(pause)
 
-    def new_cursor(self, saved_id: str | None = None) -> InputCursor:
-        """Return a cursor on the source topic."""
-
-        def error_for(discontinuity: Discontinuity) -> Exception:
-            advice = discontinuity.advice(f"{self.rebuild_advice()} ({ONLY_RETAINED})")
-            return self.job.error(f"{self.title} cannot continue, because {discontinuity.problem}: {advice}")
-
-        return InputCursor(self.job, self.client, self.spec.topic, error_for, saved_id=saved_id)
-
-    def rebuild_advice(self) -> str:
-        """Return how a topic sink can start over without duplicating its rows."""
-        table = self.spec.table
-        with self.connect() as db:
-            target = targets.describe_all(db, self.spec)
-            has_foreign_rows = target is not None and states.has_earlier_rows(db, target)
-        if has_foreign_rows:
-            return f"delete only the sink's rows from table {table}, which also has other rows, and call reset()"
-        return f"call reset(clear=True) to delete all rows of table {table}, whoever wrote them, and start over"
-
-    def first_checkpoint(self, start: Any = None) -> Checkpoint:
-        """Return a checkpoint in the source topic at `start`, by default at the sink's own start position."""
-        cursor = self.new_cursor()
-        offsets = cursor.offsets_at(self._start if start is None else start)
-        return Checkpoint(self.spec.topic, cursor.id_to_save, offsets, time.time())
-
     def _is_table(self) -> bool | None:
         """Return whether the source is a table, or `None` if it does not exist."""
         with suppress(errors.UnknownTopicOrPartitionError):
@@ -107,12 +76,6 @@ class SinkRunner(DatabaseRunner):
     def _table_source(self) -> TableSource:
         table_source.reject_options(self, self.spec.topic, self.spec.topic_options())
         return TableSource(self, self.spec.topic, self.spec.columns, self.spec.key)
-
-    def check_claim(self, db: Connection, target: Target) -> None:
-        """Stop an idle sink if another run has taken over."""
-        if monotonic() > self._claim_checked_at + _CLAIM_CHECK_INTERVAL:
-            self.claim.check(db, target)
-            self._claim_checked_at = monotonic()
 
     def is_retriable(self, error: Exception) -> bool:
         """Return whether the error may be transient. The next attempt detects records deleted during a read."""
@@ -136,9 +99,9 @@ class SinkRunner(DatabaseRunner):
 
     def _await_source(self) -> bool:
         """Wait for a source that does not exist yet, unless the run has `until`. Return whether it is a table."""
-        if isinstance(self._start, str) and self._start == "latest":
+        if isinstance(self._context.start_position, str) and self._context.start_position == "latest":
             # If the topic is created later, all of its records are new.
-            self._start = "earliest"
+            self._context.start_position = "earliest"
 
         if self.until is None:
             return table_source.await_source(self, self.spec.topic)
@@ -147,7 +110,7 @@ class SinkRunner(DatabaseRunner):
     def _check_database(self, *, has_topic_source: bool) -> None:
         with self.connect() as db:
             if has_topic_source:
-                check_permissions(db, self.spec, describe_target(self, db))
+                check_permissions(db, self.spec, describe_target(self._context, db))
 
     def attempt(self) -> None:
         """Resume from the checkpoint on a new connection."""
@@ -155,9 +118,9 @@ class SinkRunner(DatabaseRunner):
             self._input_topic = self._source_table.await_current().table.topic
         with self.connect() as db, closing(Arrivals(self.client, self.pause, on_idle=self.note_progress)) as arrivals:
             if self._source_table is None:
-                TopicMicroBatchLoop(self, db).run(arrivals)
+                TopicMicroBatchLoop(self._context, db).run(arrivals)
             else:
-                with closing(TableMicroBatchLoop(self, db, self._source_table)) as loop:
+                with closing(TableMicroBatchLoop(self._context, db, self._source_table)) as loop:
                     loop.run(arrivals)
 
     def _state_schema(self, db: Connection) -> str:
@@ -171,7 +134,7 @@ class SinkRunner(DatabaseRunner):
         """Return the lag of the checkpoint in the database."""
         is_table = self._is_table()
         with self.explained(), self.connect() as db:
-            schema = describe_target(self, db).schema if is_table is False else self._state_schema(db)
+            schema = describe_target(self._context, db).schema if is_table is False else self._state_schema(db)
             saved = states.load(db, schema, self.name)
             layout = replicas.load_layout(db, schema, self.name)
         checkpoint = None if saved is None else saved.checkpoint
@@ -190,14 +153,14 @@ class SinkRunner(DatabaseRunner):
     def _topic_status(self, checkpoint: Checkpoint | None) -> PipelineStatus:
         topic = self.spec.topic
         lineage = lineage_of_topic(self.client, topic)
-        checkpoint = checkpoint or self.first_checkpoint()
+        checkpoint = checkpoint or self._context.first_checkpoint()
         waits_for = None
 
         if not lineage.continues(checkpoint.topic_id):
             waits_for = lineage.remedy(topic) if checkpoint.topic == topic else None
-            checkpoint = self.first_checkpoint("earliest")
+            checkpoint = self._context.first_checkpoint("earliest")
 
-        cursor = self.new_cursor(checkpoint.topic_id)
+        cursor = self._context.new_cursor(checkpoint.topic_id)
         lag = topics.unread_records(cursor.log(), cursor.rewound(checkpoint.offsets))
         return self.status._with(lag=lag, waits_for=waits_for)
 
@@ -205,7 +168,7 @@ class SinkRunner(DatabaseRunner):
         """Replace the checkpoint in one transaction, which stops the run that owns it."""
         if start is not None and self._is_table():
             table_source.reject_options(self, self.spec.topic, ["start"])
-        restart = None if start is None else self.first_checkpoint(start)
+        restart = None if start is None else self._context.first_checkpoint(start)
 
         with self.explained(), self.connect() as db:
             schema = self._state_schema(db)
@@ -220,7 +183,7 @@ class SinkRunner(DatabaseRunner):
                     deleted_rows = self._clear_target(db, target, saved)
                 if restart is not None:
                     states.create_tables(db, schema)
-                    states.insert(db, schema, self.name, Saved("", describe_target(self, db).oid, restart))
+                    states.insert(db, schema, self.name, Saved("", describe_target(self._context, db).oid, restart))
 
         if deleted_rows:
             problem = f"deleted all rows from table {self.spec.table} ({deleted_rows:,} in total)"

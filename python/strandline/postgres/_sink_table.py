@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from strandline._sql.table_source import TableSource
     from strandline._sql.table_version import Changes, TableVersion
     from strandline.postgres._database import Connection
-    from strandline.postgres._sink import SinkRunner
+    from strandline.postgres._sink_context import SinkContext
     from strandline.postgres._sink_state import Saved
     from strandline.postgres._target import Column, Target
 
@@ -47,10 +47,10 @@ class _Counts(NamedTuple):
 class TableMicroBatchLoop:
     """The micro-batch loop for one database connection."""
 
-    def __init__(self, runner: SinkRunner, db: Connection, source: TableSource) -> None:
+    def __init__(self, context: SinkContext, db: Connection, source: TableSource) -> None:
         """Create the loop without sending a request."""
-        self._runner = runner
-        self._spec = runner.spec
+        self._context = context
+        self._spec = context.spec
         self._db = db
         self._source = source
         self._values = Values()
@@ -65,7 +65,7 @@ class TableMicroBatchLoop:
 
     def run(self, arrivals: Arrivals) -> None:
         """Replicate each new version until the run stops."""
-        runner = self._runner
+        context = self._context
         pace = MicroBatchPace()
         last_written = None
 
@@ -77,27 +77,27 @@ class TableMicroBatchLoop:
                 last_written = version
                 pace.note_micro_batch(started_at, monotonic())
             elif self._target is not None:
-                runner.check_claim(self._db, self._target)
+                context.check_claim(self._db, self._target)
 
-            runner.note_success()
+            context.reporter.note_success()
             self._source.note_written(version)
-            if runner.until is not None:
+            if context.until is not None:
                 return
 
             if seconds := pace.rest(monotonic()):
-                runner.pause(seconds)
+                context.pause(seconds)
             else:
                 arrivals.wait(self._source.seen_ends)
 
     def _error(self, problem: str, statement: str | None) -> PipelineError:
         advice = "change the table or the source row" if statement is None else f"run {statement}"
-        action = f"{self._runner.title} cannot write {self._spec.topic} to table {self._spec.table}"
+        action = f"{self._context.reporter.title} cannot write {self._spec.topic} to table {self._spec.table}"
         return PipelineError(f"{action}, because {problem}: {advice}")
 
     def _prepare_target(self, version: TableVersion, types: dict[str, str]) -> Target:
         """Return the table, after checking its columns and claiming the checkpoint."""
         db = self._db
-        runner = self._runner
+        context = self._context
         target = targets.describe_all(db, self._spec)
         if target is None:
             raise self._error("the table does not exist", ddl.create_table(db, self._spec.table, version, types))
@@ -110,55 +110,57 @@ class TableMicroBatchLoop:
         if is_new_table:
             check_permissions(db, self._spec, target, replicas.TABLES)
             states.create_tables(db, target.schema, replicas.TABLES)
-            self._checkpoint = runner.claim.acquire(db, target, partial(self._resume, version, target))
+            self._checkpoint = context.claim.acquire(db, target, partial(self._resume, version, target))
         self._check_columns(target, types)
 
         if target != self._target:
             targets.create_stage(db, target)
             self._target = target
             for message in cautions(db, self._spec, target):
-                runner.log_once(message, message)
+                context.reporter.log_once(message, message)
             if version.key and (statement := targets.missing_index(db, target)) is not None:
-                runner.log_once(statement, f"may scan table {self._spec.table} for each change: run {statement}")
+                context.reporter.log_once(
+                    statement, f"may scan table {self._spec.table} for each change: run {statement}"
+                )
 
-        runner.note_begun()
+        context.reporter.note_begun()
         return target
 
     def _resume(self, version: TableVersion, target: Target, saved: Saved | None) -> Checkpoint:
         db = self._db
-        runner = self._runner
-        layout = replicas.load_layout(db, target.schema, runner.name)
+        context = self._context
+        layout = replicas.load_layout(db, target.schema, context.name)
 
         if saved is not None:
             self._check_site(version, saved.checkpoint)
             if saved.table_oid != target.oid and replicas.is_empty(db, target):
                 saved = None
             else:
-                runner.claim.check_table(db, target, saved)
+                context.claim.check_table(db, target, saved)
 
         if layout is None or (saved is None and layout["table_oid"] != target.oid):
-            replicas.forget(db, target.schema, runner.name)
+            replicas.forget(db, target.schema, context.name)
             layout = Layout(table_oid=target.oid, file=None, columns={}, key=[], digest=None)
         layout["table_oid"] = target.oid
         if saved is None:
             layout["digest"] = None
-        replicas.save_layout(db, target.schema, runner.name, layout)
+        replicas.save_layout(db, target.schema, context.name, layout)
         self._layout = layout
 
         if saved is not None and saved.checkpoint.topic == version.table.topic:
             return saved.checkpoint
         if saved is not None and layout["digest"] is not None:
             previous = f"previously replicated the table in topic {saved.checkpoint.topic}"
-            runner.log_once("new source", f"{previous}, and is replacing those rows with {version.name}")
+            context.reporter.log_once("new source", f"{previous}, and is replacing those rows with {version.name}")
         return Checkpoint(version.table.topic, version.cursor.id_to_save, dict.fromkeys(version.ends, 0), time.time())
 
     def _check_site(self, version: TableVersion, checkpoint: Checkpoint) -> None:
         """Fail if this cluster is no longer the primary after a failover."""
         lineage = version.cursor.lineage
         if lineage.continues(checkpoint.topic_id):
-            lineage.check_failovers(self._runner.job, f"table {self._spec.table}", failovers_in(checkpoint.topic_id))
+            lineage.check_failovers(self._context.job, f"table {self._spec.table}", failovers_in(checkpoint.topic_id))
             if lineage.has_failed_over(checkpoint.topic_id):
-                self._runner.warn_of_failover(version.table.topic)
+                self._context.reporter.warn_of_failover(version.table.topic)
 
     def _retired_columns(self, target: Target, types: dict[str, str]) -> list[str]:
         """Return the columns that the sink has written, but that the source has dropped since."""
@@ -205,11 +207,11 @@ class TableMicroBatchLoop:
             # A lossy type may be intentional if the table was created that way, but a migration must not introduce one.
             if previous_source_type is not None and not ddl.is_lossy(column, previous_source_type):
                 raise self._error(problem, statement)
-        self._runner.log_once(statement, f"found that {problem}. To match the source, run {statement}")
+        self._context.reporter.log_once(statement, f"found that {problem}. To match the source, run {statement}")
 
     def _replicate(self, version: TableVersion) -> None:
         db = self._db
-        runner = self._runner
+        context = self._context
         types = self._values.types(db, version)
         target = self._prepare_target(version, types)
 
@@ -227,11 +229,11 @@ class TableMicroBatchLoop:
 
         try:
             with db.transaction():
-                runner.claim.save(db, target, checkpoint)
-                replicas.save_layout(db, target.schema, runner.name, layout)
+                context.claim.save(db, target, checkpoint)
+                replicas.save_layout(db, target.schema, context.name, layout)
                 db.execute("SET CONSTRAINTS ALL DEFERRED")
                 read, written = self._write(version, target, changes, self._retired_columns(target, types))
-                runner.claim.count_on_commit(checkpoint, read=read, written=written)
+                context.claim.count_on_commit(checkpoint, read=read, written=written)
         except (psycopg.DataError, psycopg.IntegrityError) as error:
             problem = f"PostgreSQL rejected a row ({reason(error)})"
             raise self._error(problem, ddl.remedy(db, target, types, error)) from error
@@ -240,12 +242,12 @@ class TableMicroBatchLoop:
 
         self._checkpoint = checkpoint
         self._layout = layout
-        runner.claim.note_committed(checkpoint)
+        context.claim.note_committed(checkpoint)
 
     def _write(self, version: TableVersion, target: Target, changes: Changes | None, retired: list[str]) -> _Counts:
         """Apply the changes, or a snapshot if they are `None`."""
-        runner = self._runner
-        replica = Replica(self._db, runner.name, target)
+        context = self._context
+        replica = Replica(self._db, context.name, target)
         written = 0
 
         if changes is not None and changes.deleted_keys is not None:
@@ -257,10 +259,10 @@ class TableMicroBatchLoop:
 
         records = version.snapshot() if changes is None else changes.upserts
         for texts in self._values.rows(version, target, records):
-            runner.pause(0)
+            context.pause(0)
             replica.stage(texts)
             written += texts.num_rows
-            runner.newest = newest_rows(texts)
+            context.reporter.newest = newest_rows(texts)
 
         if changes is not None:
             replica.upsert_staged(retired)
@@ -271,5 +273,5 @@ class TableMicroBatchLoop:
         if self._layout["digest"] is None and (count := replica.other_rows()) > 0:
             kept = f"keeps the rows of table {self._spec.table} that {version.name} lacks ({count:,} found)"
             advice = f"If they are stale, stop the sink and run TRUNCATE {quoted(target.schema, target.name)}"
-            runner.log_once("other rows", f"{kept}, because it has not written them. {advice}")
+            context.reporter.log_once("other rows", f"{kept}, because it has not written them. {advice}")
         return _Counts(records_read=written, rows_written=written)

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from strandline._jobs.topics import Ranges
     from strandline._sql.upstream import Upstream
     from strandline.postgres._database import Connection
-    from strandline.postgres._sink import SinkRunner
+    from strandline.postgres._sink_context import SinkContext
     from strandline.postgres._sink_state import Checkpoint, Saved
     from strandline.postgres._target import Target
     from strandline.typing import ValueReading
@@ -74,19 +74,19 @@ def _advice(problem: str) -> str:
     return f"Change the table, or pass {reject}"
 
 
-def _upstream(runner: SinkRunner) -> Upstream | None:
-    if runner.spec.value_format != "debezium":
+def _upstream(context: SinkContext) -> Upstream | None:
+    if context.spec.value_format != "debezium":
         return None
-    return upstream_of(runner.client, runner.spec.topic, runner.pause)
+    return upstream_of(context.client, context.spec.topic, context.pause)
 
 
-def _source_columns(runner: SinkRunner) -> list[str]:
+def _source_columns(context: SinkContext) -> list[str]:
     """Return the columns that the sink would write, or an empty list if they are unknown."""
-    spec = runner.spec
+    spec = context.spec
     if spec.columns:
         return list(spec.columns)
 
-    upstream = _upstream(runner)
+    upstream = _upstream(context)
     if upstream is not None and upstream.columns:
         return upstream.columns
 
@@ -94,74 +94,74 @@ def _source_columns(runner: SinkRunner) -> list[str]:
     if spec.value_format == "debezium":
         metadata_columns += ["op", "source_time"]
     with suppress(errors.KafkaError, ValueError):
-        scan = runner.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format))
+        scan = context.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format))
         return [name.removeprefix("value.") for name in scan.columns if name not in metadata_columns]
     return []
 
 
-def describe_target(runner: SinkRunner, db: Connection) -> Target:
+def describe_target(context: SinkContext, db: Connection) -> Target:
     """Return the sink's table. If it is missing, the error outlines a `CREATE TABLE` statement."""
-    spec = runner.spec
+    spec = context.spec
     if (target := targets.describe(db, spec)) is not None:
         return target
 
-    definitions = [f"{quoted(name)} <type>" for name in _source_columns(runner)] or ["<column> <type>"]
+    definitions = [f"{quoted(name)} <type>" for name in _source_columns(context)] or ["<column> <type>"]
     if spec.key:
         definitions.append(f"PRIMARY KEY ({', '.join(map(quoted, spec.key))})")
     statement = targets.create_statement(db, spec.table, definitions)
-    raise PipelineError(f"table {spec.table} of {runner.title} does not exist: complete and run {statement}")
+    raise PipelineError(f"table {spec.table} of {context.reporter.title} does not exist: complete and run {statement}")
 
 
 class TopicMicroBatchLoop:
     """The micro-batch loop for one database connection."""
 
-    def __init__(self, runner: SinkRunner, db: Connection) -> None:
+    def __init__(self, context: SinkContext, db: Connection) -> None:
         """Verify the checkpoint, and take ownership of it."""
-        self._runner = runner
+        self._context = context
         self._db = db
-        self._target = describe_target(runner, db)
-        self._checkpoint = runner.claim.acquire(db, self._target, self._resume)
+        self._target = describe_target(context, db)
+        self._checkpoint = context.claim.acquire(db, self._target, self._resume)
         targets.create_stage(db, self._target)
 
     def _needs_reset(self, problem: str) -> PipelineError:
-        advice = f"call reset() to start over and keep the existing rows, or {self._runner.rebuild_advice()}"
-        return PipelineError(f"{self._runner.title} cannot continue, because {problem}: {advice}")
+        advice = f"call reset() to start over and keep the existing rows, or {self._context.rebuild_advice()}"
+        return PipelineError(f"{self._context.reporter.title} cannot continue, because {problem}: {advice}")
 
     def _resume(self, saved: Saved | None) -> Checkpoint:
-        runner = self._runner
-        topic = runner.spec.topic
-        checkpoint = runner.first_checkpoint() if saved is None else saved.checkpoint
+        context = self._context
+        topic = context.spec.topic
+        checkpoint = context.first_checkpoint() if saved is None else saved.checkpoint
         if checkpoint.topic != topic:
             raise self._needs_reset(f"its topic changed from {checkpoint.topic} to {topic}")
 
         if saved is not None:
-            runner.claim.check_table(self._db, self._target, saved)
-        elif not runner.spec.key:
+            context.claim.check_table(self._db, self._target, saved)
+        elif not context.spec.key:
             self._warn_of_existing_rows()
 
-        cursor = self._cursor = runner.new_cursor(checkpoint.topic_id)
-        cursor.lineage.check_failovers(runner.job, f"table {runner.spec.table}", failovers_in(checkpoint.topic_id))
+        cursor = self._cursor = context.new_cursor(checkpoint.topic_id)
+        cursor.lineage.check_failovers(context.job, f"table {context.spec.table}", failovers_in(checkpoint.topic_id))
         if cursor.has_failed_over:
-            runner.warn_of_failover(topic)
+            context.reporter.warn_of_failover(topic)
 
         cursor.positions = cursor.rewound(checkpoint.offsets)
-        replicas.forget(self._db, self._target.schema, runner.name)
+        replicas.forget(self._db, self._target.schema, context.name)
         return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions)
 
     def _warn_of_existing_rows(self) -> None:
         is_readable = one(self._db, "SELECT has_table_privilege($1::oid, 'SELECT')", self._target.oid)
         if is_readable and not replicas.is_empty(self._db, self._target):
-            problem = f"has no checkpoint, and appends to table {self._runner.spec.table}, which already contains rows"
-            self._runner.log_once("existing rows", f"{problem}. {AFTER_RENAME}")
+            problem = f"has no checkpoint, and appends to table {self._context.spec.table}, which already contains rows"
+            self._context.reporter.log_once("existing rows", f"{problem}. {AFTER_RENAME}")
 
     def run(self, arrivals: Arrivals) -> None:
         """Write micro-batches until the run is stopped, or has reached `until`."""
-        runner = self._runner
+        context = self._context
         cursor = self._cursor
         milestone = _Milestone(time.time(), cursor.checked_log().positions)
-        for message in cautions(self._db, runner.spec, self._target):
-            runner.log_once(message, message)
-        runner.note_begun()
+        for message in cautions(self._db, context.spec, self._target):
+            context.reporter.log_once(message, message)
+        context.reporter.note_begun()
 
         pace = MicroBatchPace()
         while True:
@@ -172,47 +172,47 @@ class TopicMicroBatchLoop:
                 self._checkpoint = self._checkpoint._replace(unread_since=milestone.time)
                 milestone = _Milestone(now, ends)
 
-            if runner.until is not None:
-                ends = runner.stop_offsets = runner.stop_offsets or ends
+            if context.until is not None:
+                ends = context.stop_offsets = context.stop_offsets or ends
             if unread := cursor.unread(ends):
                 self._run_micro_batch(unread, milestone)
                 pace.note_micro_batch(started_at, monotonic())
-            elif runner.until is None:
-                runner.check_claim(self._db, self._target)
-            runner.note_success()
+            elif context.until is None:
+                context.check_claim(self._db, self._target)
+            context.reporter.note_success()
 
             if cursor.unread(ends):
-                runner.pause(0)
-            elif runner.until is not None:
-                runner.report(lag=0)
+                context.pause(0)
+            elif context.until is not None:
+                context.reporter.report(lag=0)
                 return
             elif seconds := pace.rest(monotonic()):
-                runner.pause(seconds)
+                context.pause(seconds)
             else:
-                arrivals.wait({(runner.spec.topic, partition): end for partition, end in ends.items()})
+                arrivals.wait({(context.spec.topic, partition): end for partition, end in ends.items()})
 
     def _check_same_table(self, oid: int | None) -> None:
         if oid != self._target.oid:
-            raise self._needs_reset(f"table {self._runner.spec.table} was recreated")
+            raise self._needs_reset(f"table {self._context.spec.table} was recreated")
 
     def _run_micro_batch(self, unread: Ranges, milestone: _Milestone) -> None:
-        runner = self._runner
+        context = self._context
         db = self._db
-        target = describe_target(runner, db)
+        target = describe_target(context, db)
         if target != self._target:
             self._check_same_table(target.oid)
             self._target = target
             targets.create_stage(db, target)
 
-        if runner.spec.key:
+        if context.spec.key:
             self._cursor.check_tombstones(unread, self._checkpoint.unread_since)
-        limit = runner.spec.batch_rows
+        limit = context.spec.batch_rows
         share = max(1, limit // len(unread))
         partitions = list(unread.items())[:limit]
         ranges = {partition: (first, min(end, first + share)) for partition, (first, end) in partitions}
 
-        runner.spec = with_formats(runner.spec, partial(self._cursor.scan, ranges))
-        reader = Reader(runner.spec, target, self._cursor.scan)
+        context.spec = with_formats(context.spec, partial(self._cursor.scan, ranges))
+        reader = Reader(context.spec, target, self._cursor.scan)
         rows, count, ends = reader.read(ranges)
         self._check_fields(reader)
 
@@ -221,33 +221,33 @@ class TopicMicroBatchLoop:
             checkpoint = checkpoint._replace(unread_since=milestone.time)
 
         with db.transaction():
-            runner.claim.save(db, target, checkpoint)
+            context.claim.save(db, target, checkpoint)
             # A deferred constraint would fail at commit, where the offending row cannot be identified.
             db.execute("SET CONSTRAINTS ALL IMMEDIATE")
             rejected = len(self._write(db, target, rows)) if rows.num_rows else 0
-            self._check_same_table(targets.oid_of(db, runner.spec.table))
-            runner.claim.count_on_commit(checkpoint, read=count, written=rows.num_rows - rejected, rejected=rejected)
+            self._check_same_table(targets.oid_of(db, context.spec.table))
+            context.claim.count_on_commit(checkpoint, read=count, written=rows.num_rows - rejected, rejected=rejected)
 
         self._checkpoint = checkpoint
         self._cursor.positions = checkpoint.offsets
         if rows.num_rows:
             names = [column.name for column in target.written]
-            runner.newest = pa.table(newest_rows(rows).columns[: len(names)], names)
-        runner.claim.note_committed(checkpoint)
+            context.reporter.newest = pa.table(newest_rows(rows).columns[: len(names)], names)
+        context.claim.note_committed(checkpoint)
 
     def _check_selected_columns(self) -> bool:
         """Fail if `columns` names a field that the captured table lacks. Return whether that could be checked."""
-        if self._runner.spec.columns is None or (upstream := _upstream(self._runner)) is None:
+        if self._context.spec.columns is None or (upstream := _upstream(self._context)) is None:
             return False
-        if missing := [field for field in chosen_fields(self._runner.spec) if field not in upstream.columns]:
+        if missing := [field for field in chosen_fields(self._context.spec) if field not in upstream.columns]:
             problem = f"the captured table {upstream.title} has no column {missing[0]!r}"
             advice = f"if it was dropped or renamed, change columns=. Its columns are {', '.join(upstream.columns)}"
-            raise PipelineError(f"{self._runner.title} has stopped, because {problem}: {advice}")
+            raise PipelineError(f"{self._context.reporter.title} has stopped, because {problem}: {advice}")
         return True
 
     def _check_fields(self, reader: Reader) -> None:
         """Fail before a micro-batch that would lose a field, or write nulls for a column that no longer exists."""
-        if self._runner.spec.columns is None:
+        if self._context.spec.columns is None:
             if lacking := self._without_dropped(reader.unmapped_fields):
                 raise reader.lacks_columns(lacking)
         elif not self._check_selected_columns() and reader.unmapped_fields:
@@ -255,24 +255,24 @@ class TopicMicroBatchLoop:
             for field in sorted(reader.empty_fields):
                 others = ", ".join(reader.unmapped_fields[:10])
                 message = f"found no value for the field {field!r} of columns=, but the records have {others}"
-                self._runner.log_once(f"field {field}", f"{message}. It writes null, so check the name")
+                self._context.reporter.log_once(f"field {field}", f"{message}. It writes null, so check the name")
 
     def _without_dropped(self, fields: list[str]) -> list[str]:
         """Exclude the fields that the captured table has dropped, because later events replace those rows."""
-        while fields and self._runner.spec.key and (upstream := _upstream(self._runner)) is not None:
+        while fields and self._context.spec.key and (upstream := _upstream(self._context)) is not None:
             needed = [field for field in fields if field in upstream.columns]
             if needed or not upstream.reading:
-                self._runner.report(waits_for=None)
+                self._context.reporter.report(waits_for=None)
                 return needed
-            if self._runner.until is not None:
+            if self._context.until is not None:
                 break
-            self._runner.wait_for(f"the capture to read table {upstream.title}")
+            self._context.wait_for(f"the capture to read table {upstream.title}")
         return fields
 
     def _write(self, db: Connection, target: Target, rows: pa.Table) -> list[Rejection]:
         """Write the valid rows and return the invalid ones. Without ``errors="reject"``, raise on the first."""
         is_invalid = rows["reason"].is_valid()
-        stops_on_error = self._runner.spec.errors == "raise"
+        stops_on_error = self._context.spec.errors == "raise"
         invalid = rows.select(["partition", "offset", "reason"]).filter(is_invalid)
         if invalid.num_rows and stops_on_error:
             first_invalid = pc.index(is_invalid, True).as_py()
@@ -293,9 +293,9 @@ class TopicMicroBatchLoop:
         return rejected
 
     def _cannot_write(self, partition: int, offset: int, problem: str) -> PipelineError:
-        spec = self._runner.spec
+        spec = self._context.spec
         record = f"the record at offset {offset} of {spec.topic}-{partition}"
-        action = f"{self._runner.title} cannot write {record} to table {spec.table}"
+        action = f"{self._context.reporter.title} cannot write {record} to table {spec.table}"
         return PipelineError(f"{action}: {problem}. {_advice(problem)}")
 
     def _write_valid_rows(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
@@ -308,7 +308,7 @@ class TopicMicroBatchLoop:
         staged = 0
 
         while first < rows.num_rows:
-            self._runner.pause(0)
+            self._context.pause(0)
             chunk_rows = max(1, (suspect_end - first) // 2) if first < suspect_end else size
             chunk = rows.slice(first, chunk_rows)
 
@@ -332,7 +332,7 @@ class TopicMicroBatchLoop:
                 suspect_end = after_invalid = first
 
     def _write_rejected(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
-        runner = self._runner
+        context = self._context
         table = quoted(target.schema, "strandline_rejected")
 
         problems_by_partition: dict[int, dict[int, str]] = {}
@@ -342,10 +342,10 @@ class TopicMicroBatchLoop:
         with db.cursor().copy(f'COPY {table} (name, topic, partition, "offset", reason, value) FROM STDIN') as copy:
             for partition, problems in sorted(problems_by_partition.items()):
                 for offset, value in self._original_values(partition, sorted(problems)):
-                    copy.write_row([runner.name, runner.spec.topic, partition, offset, problems[offset], value])
+                    copy.write_row([context.name, context.spec.topic, partition, offset, problems[offset], value])
 
         _, _, first_problem = rejected[0]
-        runner.log_once("rejected", f"wrote a rejected record to {table}: {first_problem}")
+        context.reporter.log_once("rejected", f"wrote a rejected record to {table}: {first_problem}")
 
     def _original_values(self, partition: int, offsets: list[int]) -> Iterator[tuple[int, bytes | None]]:
         """Yield these sorted offsets with their values, or `None` if compaction has removed a record.
