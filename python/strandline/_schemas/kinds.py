@@ -88,7 +88,7 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
         return of_annotation(arguments[0], path, (*notes, *constraints), around)
     if origin in (Union, types.UnionType):
         branches = [inner(argument) for argument in arguments if argument is not type(None)]
-        return _union(branches, type(None) in arguments)
+        return _union(branches, allows_none=type(None) in arguments)
     if origin is Literal or isinstance(hint, enum.EnumMeta):
         members = arguments if origin is Literal else hint
         is_flag = isinstance(hint, type) and issubclass(hint, enum.Flag)
@@ -124,7 +124,7 @@ def _of_choices(values: list[Any], convert: abc.Callable[[type], Kind], *, is_fl
     for value in values:
         if value is not None:
             branches.append(replace(convert(type(value)), choices=(value,) if is_listed else ()))
-    return _union(branches, None in values)
+    return _union(branches, allows_none=None in values)
 
 
 def _of_decimal(notes: tuple[Any, ...]) -> Kind:
@@ -158,24 +158,47 @@ def _is_json_scalar(value: Any) -> bool:
     return type(value) in (str, bool, int) or (type(value) is float and math.isfinite(value))
 
 
-def _union(branches: list[Kind], is_nullable: bool) -> Kind:
-    flat = [part for branch in branches for part in (branch.parts if branch.word == "union" else [branch])]
-    is_nullable = is_nullable or any(branch.is_nullable for branch in branches)
-    if {branch.word for branch in flat} == {"int64", "float64"}:
-        flat = [replace(branch, word="float64") for branch in flat]
+def _union(branches: list[Kind], *, allows_none: bool) -> Kind:
+    """Return the simplest type that accepts the values of every branch."""
+    flat_branches: list[Kind] = []
+    for branch in branches:
+        flat_branches += branch.parts if branch.word == "union" else [branch]
 
-    # Merge the branches that differ only in their choices.
-    plain = [replace(branch, is_nullable=False, choices=()) for branch in flat]
-    merged = []
-    for index, kind in enumerate(plain):
-        if kind in plain[:index]:
-            continue
-        choices = [branch.choices for branch, other in zip(flat, plain, strict=True) if other == kind]
-        all_choices = tuple(dict.fromkeys(chain(*choices))) if all(choices) else ()
-        merged.append(replace(kind, choices=all_choices))
+    # A union of only integers and floats is a float.
+    if {branch.word for branch in flat_branches} == {"int64", "float64"}:
+        flat_branches = [replace(branch, word="float64") for branch in flat_branches]
 
+    merged = _merge_same_types(flat_branches)
     union = merged[0] if len(merged) == 1 else Kind("union", parts=tuple(merged))
+    is_nullable = allows_none or any(branch.is_nullable for branch in branches)
     return replace(union, is_nullable=is_nullable)
+
+
+def _merge_same_types(branches: list[Kind]) -> list[Kind]:
+    """Merge the branches that differ only in their choices or nullability. No resulting branch is nullable."""
+    # A `Kind` can contain an unhashable default, so it cannot be a dict key.
+    base_types: list[Kind] = []
+    for branch in branches:
+        if _base_type(branch) not in base_types:
+            base_types.append(_base_type(branch))
+
+    merged = []
+    for base_type in base_types:
+        same_type = [branch for branch in branches if _base_type(branch) == base_type]
+        merged.append(replace(base_type, choices=_combined_choices(same_type)))
+    return merged
+
+
+def _base_type(kind: Kind) -> Kind:
+    return replace(kind, is_nullable=False, choices=())
+
+
+def _combined_choices(branches: list[Kind]) -> tuple[Any, ...]:
+    """Return the distinct choices in order, or none if a branch allows any value."""
+    if any(not branch.choices for branch in branches):
+        return ()
+    choices = chain.from_iterable(branch.choices for branch in branches)
+    return tuple(dict.fromkeys(choices))
 
 
 def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | None:
