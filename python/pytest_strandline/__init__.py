@@ -78,13 +78,13 @@ class _Run:
         self.clusters = clusters
         self.listening = listening
         # The topics that existed before the current test.
-        self.before: set[str] = set()
+        self.topics_before_test: set[str] = set()
         self.factories: dict[str, list[TopicFactory]] = {}
         # The spec of the cached `kafka_cluster` fixture value, and a callback that tears the fixture down. The spec is
         # `None` if the cluster belongs to a single test.
-        self.kept: tuple[ClusterSpec | None, Callable[[], None]] | None = None
+        self.cached_fixture: tuple[ClusterSpec | None, Callable[[], None]] | None = None
         # Active user fixtures with a scope wider than one test that depend on the cluster, and so may hold clients.
-        self.lasting: set[str] = set()
+        self.long_lived_fixtures: set[str] = set()
         self.has_failed = False
 
     def running(self, spec: ClusterSpec) -> Cluster | None:
@@ -97,13 +97,13 @@ class _Run:
         """Return the cluster that tests with this spec share, starting it if necessary."""
         if not self.listening or self.listening.spec != spec:
             return self.clusters.get(spec)
-        if self.listening.is_own:
+        if self.listening.owns_cluster:
             self.clusters._watch(self.listening.cluster())
         return self.listening.cluster()
 
     def shared(self) -> Cluster | None:
         """Return `kafka_cluster` if it is set up and shared between tests."""
-        return self.running(self.kept[0]) if self.kept and self.kept[0] else None
+        return self.running(self.cached_fixture[0]) if self.cached_fixture and self.cached_fixture[0] else None
 
     def is_listening(self, cluster: Cluster) -> bool:
         """Return whether this is the cluster configured by `strandline_listen`."""
@@ -111,8 +111,8 @@ class _Run:
 
     def forget(self) -> None:
         """Tear down `kafka_cluster` and the fixtures that depend on it."""
-        if kept := self.kept:
-            self.kept = None
+        if kept := self.cached_fixture:
+            self.cached_fixture = None
             kept[1]()
 
 
@@ -188,9 +188,9 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
     # A class-scoped fixture may keep the brokers down. In that case, reuse the previous test's topic list.
     if not (cluster and _uses_kafka(item)):
-        run.before = set()
+        run.topics_before_test = set()
     elif not is_down(cluster):
-        run.before = set(cluster.admin().list_topics())
+        run.topics_before_test = set(cluster.admin().list_topics())
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -201,10 +201,10 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> It
         yield
         return
 
-    uses_cluster = (_CLUSTER_FIXTURES | run.lasting).intersection(fixturedef.argnames)
+    uses_cluster = (_CLUSTER_FIXTURES | run.long_lived_fixtures).intersection(fixturedef.argnames)
     if uses_cluster and fixturedef.argname not in _CLUSTER_FIXTURES:
-        run.lasting.add(fixturedef.argname)
-        request.addfinalizer(lambda: run.lasting.discard(fixturedef.argname))
+        run.long_lived_fixtures.add(fixturedef.argname)
+        request.addfinalizer(lambda: run.long_lived_fixtures.discard(fixturedef.argname))
 
     if not run.clusters.are_up():
         yield
@@ -260,18 +260,18 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
     if run and cluster and not run.is_listening(cluster):
         from pytest_strandline._leftovers import Leftovers
 
-        leftovers = Leftovers(cluster, keeps_older=bool(run.lasting))
+        leftovers = Leftovers(cluster, keeps_older=bool(run.long_lived_fixtures))
 
     with ExitStack() as closing:
         yield closing
         run = _RUNS.get(pytestconfig)
-        if run and run.kept and run.kept[0] is None:
+        if run and run.cached_fixture and run.cached_fixture[0] is None:
             run.forget()
         if run and should_heal:
             run.clusters.heal()
 
     # A wider-scoped fixture's client may join its group in the background, or keep a transaction open across tests.
-    if run and leftovers and run.shared() and (run.has_failed or not run.lasting):
+    if run and leftovers and run.shared() and (run.has_failed or not run.long_lived_fixtures):
         leftovers.end()
 
 
@@ -284,7 +284,7 @@ def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iter
     def finish() -> None:
         untyped_request._fixturedef.finish(untyped_request)
 
-    _kafka_run.kept = (None, finish)
+    _kafka_run.cached_fixture = (None, finish)
 
     test = _TESTS[request.config]
     spec = _options.spec(test)
@@ -293,9 +293,9 @@ def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iter
             yield cluster
     else:
         cluster = _kafka_run.start(spec)
-        _kafka_run.kept = spec, finish
+        _kafka_run.cached_fixture = spec, finish
         yield cluster
-    _kafka_run.kept = None
+    _kafka_run.cached_fixture = None
 
 
 def _own_cluster(spec: ClusterSpec, session: pytest.Session, run: _Run) -> Cluster:
@@ -399,7 +399,7 @@ def _topic_report(item: pytest.Item, run: _Run) -> str:
         admin = cluster.admin()
         if is_down(cluster):
             return "could not be read: no broker is running"
-        topics += sorted(set(admin.list_topics()) - run.before)
+        topics += sorted(set(admin.list_topics()) - run.topics_before_test)
     except KafkaError as error:
         return f"could not be listed: {error}"
     return report(cluster, topics)

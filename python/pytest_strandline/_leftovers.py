@@ -17,9 +17,9 @@ class Leftovers:
     def __init__(self, cluster: Cluster, keeps_older: bool) -> None:
         """Start tracking. With `keeps_older`, existing members and transactions belong to a fixture and are kept."""
         self._cluster = cluster
-        self._members, self._transactions = self._open() if keeps_older else (set(), set())
+        self._kept_members, self._kept_transactions = self._find_open() if keeps_older else (set(), set())
 
-    def _open(self) -> tuple[set[tuple[str, str]], set[str]]:
+    def _find_open(self) -> tuple[set[tuple[str, str]], set[str]]:
         admin = self._cluster.admin()
         members = set()
         for group in admin.list_groups():
@@ -31,9 +31,9 @@ class Leftovers:
 
     def end(self) -> None:
         """Remove the leftover group members and abort the leftover transactions."""
-        members, transactions = self._open()
-        for group_id, member_id in members - self._members:
+        members, transactions = self._find_open()
+        for group_id, member_id in members - self._kept_members:
             with suppress(GroupIdNotFoundError, UnknownMemberIdError):
                 self._cluster.end_session(group_id, member_id)
-        for transactional_id in transactions - self._transactions:
+        for transactional_id in transactions - self._kept_transactions:
             self._cluster.admin().abort_transaction(transactional_id)

@@ -38,12 +38,12 @@ class Listening:
         self.spec = ClusterSpec().but(_options.pairs(config, "strandline_config"))
         served = os.environ.get(_SERVED, "")
         is_served = bool(served) and _port(served) == _port(address)
-        self.is_own = not is_served and os.environ.get(_STARTED) != address
+        self.owns_cluster = not is_served and os.environ.get(_STARTED) != address
 
         self._address = address
-        self._closing = ExitStack()
+        self._resources = ExitStack()
         self._cluster: Any = None
-        config.add_cleanup(self._closing.close)
+        config.add_cleanup(self._resources.close)
 
         if is_served and self.spec.config:
             message = (
@@ -52,19 +52,19 @@ class Listening:
             )
             config.issue_config_time_warning(pytest.PytestConfigWarning(message), stacklevel=2)
 
-        if not self.is_own:
+        if not self.owns_cluster:
             # Read the environment variables once, because a test may change them.
             self._address = served if is_served else os.environ["KAFKA_BOOTSTRAP_SERVERS"]
-            self._registry = os.environ.get("SCHEMA_REGISTRY_URL")
+            self._registry_url = os.environ.get("SCHEMA_REGISTRY_URL")
             return
 
         try:
             self._address = self.cluster().bootstrap_servers
         except (OSError, sl.KafkaError) as error:
             raise pytest.UsageError(f"cannot start a broker at {address} (strandline_listen): {error}") from None
-        self._registry = self.cluster().schema_registry_url
+        self._registry_url = self.cluster().schema_registry_url
 
-        patch = self._closing.enter_context(pytest.MonkeyPatch.context())
+        patch = self._resources.enter_context(pytest.MonkeyPatch.context())
         patch.setenv(_STARTED, address)
         patch.setenv("KAFKA_BOOTSTRAP_SERVERS", self._address)
         patch.setenv("SCHEMA_REGISTRY_URL", self.registry)
@@ -72,12 +72,12 @@ class Listening:
     @property
     def registry(self) -> str:
         """The URL of the broker's schema registry."""
-        if self._registry is None:
+        if self._registry_url is None:
             option = "--override schema.registry.listener=http://127.0.0.1:8081"
             raise pytest.UsageError(
                 f"the broker started by `strandline serve` has no schema registry: restart it with {option}"
             )
-        return self._registry
+        return self._registry_url
 
     def running(self) -> Cluster | None:
         """Return the cluster if it is open, without starting it."""
@@ -86,7 +86,7 @@ class Listening:
     def cluster(self) -> Cluster:
         """Return the cluster, or a `Client` with the methods that fixtures need if another process owns the broker."""
         if self.running() is None:
-            self._cluster = self._closing.enter_context(self._start() if self.is_own else self._connect())
+            self._cluster = self._resources.enter_context(self._start() if self.owns_cluster else self._connect())
         return cast("Cluster", self._cluster)
 
     def _start(self) -> Any:
@@ -97,4 +97,4 @@ class Listening:
         return sl.Cluster(listen=self._address, schema_registry=True, config=config)
 
     def _connect(self) -> Any:
-        return sl.connect(self._address, schema_registry=self._registry)
+        return sl.connect(self._address, schema_registry=self._registry_url)

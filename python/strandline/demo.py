@@ -115,7 +115,7 @@ class Screen:
     def __init__(self, out: TextIO) -> None:
         """Write to `out`."""
         self.out = out
-        self.live = out.isatty()
+        self.is_terminal = out.isatty()
 
     def line(self, text: str = "") -> None:
         """Write one line."""
@@ -126,7 +126,7 @@ class Screen:
         """Time a step, and print a summary line when it ends."""
         step = Step(self, name)
         yield step
-        if self.live:
+        if self.is_terminal:
             self.out.write("\r\x1b[K")
         self.line(step.summary())
 
@@ -145,18 +145,18 @@ class Step:
 
     screen: Screen
     name: str
-    what: str = ""
+    description: str = ""
     records: int = 0
     size: int = 0
-    began: float = field(default_factory=monotonic)
-    _drawn: float = 0.0
+    began_at: float = field(default_factory=monotonic)
+    _drawn_at: float = 0.0
 
     def progress(self, done: int, total: int) -> None:
         """Draw the progress, at most ten times a second, and only on a terminal."""
         now = monotonic()
-        if self.screen.live and now - self._drawn > 0.1:
-            self._drawn = now
-            self.screen.bar(self.name, done, total, now - self.began)
+        if self.screen.is_terminal and now - self._drawn_at > 0.1:
+            self._drawn_at = now
+            self.screen.bar(self.name, done, total, now - self.began_at)
 
     def track(self, items: Iterable[_T], total: int) -> Iterator[_T]:
         """Yield the items, and draw the progress."""
@@ -167,8 +167,8 @@ class Step:
 
     def summary(self) -> str:
         """Return the step's summary line."""
-        seconds = monotonic() - self.began
-        what = self.what or f"{self.records:,} records"
+        seconds = monotonic() - self.began_at
+        what = self.description or f"{self.records:,} records"
         size = f"{self.size / 1e6:7.1f} MB" if self.size else " " * 10
         rate = f"  {self.size / 1e6 / seconds:5.0f} MB/s {self.records / seconds:>11,.0f} /s" if self.size else ""
         return f"  {self.name:<24} {what:<20} {size} {seconds:8.2f} s{rate}"
@@ -187,11 +187,13 @@ class Check:
         for flight in sent:
             expected[flight.carrier].append(flight)
         self.total = len(sent)
-        self.coming: dict[bytes | None, Iterator[Flight]] = {key: iter(flights) for key, flights in expected.items()}
+        self.expected_by_carrier: dict[bytes | None, Iterator[Flight]] = {
+            key: iter(flights) for key, flights in expected.items()
+        }
         self.count = 0
         self.size = 0
         self.faults: list[str] = []
-        self._counting = threading.Lock()
+        self._count_lock = threading.Lock()
 
     @property
     def complete(self) -> bool:
@@ -200,7 +202,7 @@ class Check:
 
     def take(self, messages: Iterable[sl.Message]) -> None:
         """Compare these messages with the source."""
-        coming = self.coming
+        coming = self.expected_by_carrier
         nothing: Iterator[Flight] = iter(())
         count = size = 0
         for message in messages:
@@ -219,7 +221,7 @@ class Check:
             if len(self.faults) >= 10:
                 break
 
-        with self._counting:
+        with self._count_lock:
             self.count += count
             self.size += size
 
@@ -248,7 +250,7 @@ class Victim:
 
     def __init__(self, cluster: sl.Cluster, half: int) -> None:
         """Choose the leader of the first partition, to be killed before flight number `half`."""
-        self.half = half
+        self.flight_number = half
         self.broker: sl.Broker | None = None
         if len(cluster.brokers) > 1:
             leader = cluster.admin().describe_topics([TOPIC])[0].partitions[0].leader
@@ -257,7 +259,7 @@ class Victim:
     def watch(self, flights: Iterable[Flight]) -> Iterator[Flight]:
         """Yield the flights, killing the broker midway."""
         for number, flight in enumerate(flights):
-            if number == self.half and self.broker is not None:
+            if number == self.flight_number and self.broker is not None:
                 self.broker.kill()
             yield flight
 
@@ -290,9 +292,10 @@ class Reading:
         self.counts = [0, 0]
         self.failures: list[BaseException] = []
         # The barrier's third party is the thread that calls `join`.
-        self.together = threading.Barrier(3)
+        self.assignment_barrier = threading.Barrier(3)
         self.threads = [
-            threading.Thread(target=self._guarded, args=(index,), name=f"consumer-{index + 1}") for index in range(2)
+            threading.Thread(target=self._run_consumer, args=(index,), name=f"consumer-{index + 1}")
+            for index in range(2)
         ]
         for thread in self.threads:
             thread.start()
@@ -300,13 +303,13 @@ class Reading:
     def join(self, step: Step) -> None:
         """Wait until both consumers have been assigned their partitions."""
         try:
-            self.together.wait(2 * self.PATIENCE)
+            self.assignment_barrier.wait(2 * self.PATIENCE)
         except threading.BrokenBarrierError:
             self.finish(step)  # raises the error of the failed consumer
             raise
         except BaseException:
             # After Ctrl-C the consumers must not wait for this thread.
-            self.together.abort()
+            self.assignment_barrier.abort()
             raise
 
     def finish(self, step: Step) -> list[int]:
@@ -319,21 +322,21 @@ class Reading:
             raise self.failures[0]
         return self.counts
 
-    def _guarded(self, index: int) -> None:
+    def _run_consumer(self, index: int) -> None:
         try:
             # A member learns from its heartbeat that the other has joined, so shorten the default three-second
             # interval.
             with self.cluster.consumer(group_id=GROUP, start="earliest", heartbeat_interval_ms=50) as consumer:
-                self._share(consumer, index)
-                self.together.wait(self.PATIENCE)
+                self._await_assignment(consumer, index)
+                self.assignment_barrier.wait(self.PATIENCE)
                 self._read(consumer, index)
         except threading.BrokenBarrierError:
             pass  # the other consumer reports the error
         except BaseException as error:
             self.failures.append(error)
-            self.together.abort()
+            self.assignment_barrier.abort()
 
-    def _share(self, consumer: sl.Consumer, index: int) -> None:
+    def _await_assignment(self, consumer: sl.Consumer, index: int) -> None:
         # Neither consumer starts to read while the other is still joining the group.
         consumer.subscribe([TOPIC], on_assign=consumer.pause)
         deadline = monotonic() + self.PATIENCE
@@ -459,7 +462,7 @@ def _create_topic(cluster: sl.Cluster, brokers: int, step: Step) -> sl.Topic:
         retention_ms=-1,
         min_insync_replicas=max(1, replicas - 1),
     )
-    step.what = f"{PARTITIONS} partitions" + (f", {replicas} replicas" if brokers > 1 else "")
+    step.description = f"{PARTITIONS} partitions" + (f", {replicas} replicas" if brokers > 1 else "")
     if brokers > 1:
         cluster.wait_healthy()
     return topic
@@ -470,7 +473,7 @@ def _consume(screen: Screen, cluster: sl.Cluster, check: Check) -> list[int]:
     with screen.step("two consumers, one group") as step:
         reading = Reading(cluster, check)
         reading.join(step)
-        step.what = f"{PARTITIONS // 2} partitions each"
+        step.description = f"{PARTITIONS // 2} partitions each"
     with screen.step("consume and check") as step:
         counts = reading.finish(step)
         step.records = check.count
@@ -486,7 +489,7 @@ def _check_view(screen: Screen, cluster: sl.Cluster, found: dict[str, Delay]) ->
 
     with screen.step("materialize a view") as step:
         rows = viewed(cluster)
-        step.what = plural(rows, "carrier")
+        step.description = plural(rows, "carrier")
     return compared("the view", rows, found)
 
 
@@ -503,11 +506,11 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
     with screen.step("read the source") as step:
         path = source()
         sent = list(step.track(flights(path), 336_776))
-        step.what = f"{len(sent):,} flights"
+        step.description = f"{len(sent):,} flights"
 
     with screen.step("start the brokers" if is_replicated else "start the broker") as step:
         cluster = sl.Cluster(arguments.data_dir, brokers=arguments.brokers, listen=arguments.listen)
-        step.what = f"{arguments.brokers} brokers" if is_replicated else cluster.bootstrap_servers
+        step.description = f"{arguments.brokers} brokers" if is_replicated else cluster.bootstrap_servers
 
     with ExitStack() as outage, cluster:
         with screen.step("create the topic") as step:
@@ -520,7 +523,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             produce(cluster, sent, step, victim)
         if victim.broker is not None:
             screen.line(
-                f"  broker {victim.broker.id} was killed before flight {victim.half:,}; the others kept serving"
+                f"  broker {victim.broker.id} was killed before flight {victim.flight_number:,}; the others kept serving"
             )
 
         check = Check(sent)
@@ -539,7 +542,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             with screen.step("restart the broker") as step:
                 victim.broker.start()
                 cluster.wait_healthy()
-                step.what = "all in sync"
+                step.description = "all in sync"
 
         check.faults += _check_view(screen, cluster, found)
 

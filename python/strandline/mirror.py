@@ -96,7 +96,7 @@ class _Runner(BaseRunner[MirrorStatus]):
     def __init__(self, mirror: Mirror, until: str | None) -> None:
         super().__init__(mirror.name, mirror._client, until, _status({}, 0))
         self._mirror = mirror
-        self._progress = (0, 0.0, 0)
+        self._last_progress = (0, 0.0, 0)
         self._progressed_at = monotonic()
 
     @property
@@ -105,8 +105,8 @@ class _Runner(BaseRunner[MirrorStatus]):
 
     def _check_progress(self) -> None:
         progress = (self._native.last_round(), self._native.last_transfer(), self.status.written)
-        if progress != self._progress:
-            self._progress = progress
+        if progress != self._last_progress:
+            self._last_progress = progress
             self._progressed_at = monotonic()
             self.note_success()
         elif self.health.error is None and monotonic() - self._progressed_at > _STALL_TIMEOUT:
@@ -208,7 +208,7 @@ class Mirror(BaseJob[MirrorStatus]):
 
         self._target = client
         self._source = source
-        self._address = source if isinstance(source, str) else source.bootstrap_servers
+        self._source_address = source if isinstance(source, str) else source.bootstrap_servers
         self._topics = None if topics is None else convert.topics("topics", topics)
         self._options: tuple[Any, Any, tuple[bool, bool, bool]] = (
             start,
@@ -219,7 +219,7 @@ class Mirror(BaseJob[MirrorStatus]):
     @property
     def name(self) -> str:
         """The source's address, followed by the selected topics."""
-        return self._address if self._topics is None else f"{self._address}/{','.join(self._topics)}"
+        return self._source_address if self._topics is None else f"{self._source_address}/{','.join(self._topics)}"
 
     @property
     def _client(self) -> Cluster | Client:

@@ -192,9 +192,9 @@ class TaskEnd:
         """Watch a running task."""
         self.task = weakref.ref(task)
         self.has_returned = False
-        task.add_done_callback(self._note)
+        task.add_done_callback(self._note_outcome)
 
-    def _note(self, task: asyncio.Task[Any]) -> None:
+    def _note_outcome(self, task: asyncio.Task[Any]) -> None:
         # Calling `task.exception()` would suppress asyncio's "exception was never retrieved" log message.
         has_result = task.done() and not task.cancelled() and getattr(task, "_exception", True) is None
         self.has_returned = has_result and not _is_cancelling(task)
@@ -202,7 +202,7 @@ class TaskEnd:
     def is_here_or_has_returned(self) -> bool:
         """Return whether the task is the current task or returned normally. A cancelled task is neither."""
         if (task := self.task()) is not None:
-            self._note(task)
+            self._note_outcome(task)
             if _is_cancelling(task):
                 return False
         return self.has_returned or task_end() is self

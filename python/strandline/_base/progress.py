@@ -100,14 +100,14 @@ class StatusLine:
 
     def __init__(self) -> None:
         """Start the timer."""
-        self._due = monotonic() + _QUIET
+        self._next_draw_at = monotonic() + _QUIET
         self._width = 0
 
     def show(self, text: str) -> None:
         """Replace the text, if an update is due."""
-        if monotonic() < self._due:
+        if monotonic() < self._next_draw_at:
             return
-        self._due = monotonic() + _UPDATE
+        self._next_draw_at = monotonic() + _UPDATE
         if _is_interactive():
             self._width = max(self._width, len(text))
             _draw(f"\r{text.ljust(self._width)}")

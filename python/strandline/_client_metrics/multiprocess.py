@@ -54,14 +54,14 @@ class Publisher:
         self._counters: dict[ClientMetric, Counter] = {}
         self._gauges: dict[ClientMetric, Gauge] = {}
         # The clients to publish, and the gauge series that each has set.
-        self._clients: dict[Client, set[_Series]] = {}
+        self._series_by_client: dict[Client, set[_Series]] = {}
         # The counter values published so far. They outlast `remove`, so that a re-added client is not counted twice.
-        self._totals: WeakKeyDictionary[Client, dict[ClientMetric, float]] = WeakKeyDictionary()
+        self._published_totals: WeakKeyDictionary[Client, dict[ClientMetric, float]] = WeakKeyDictionary()
 
     def add(self, client: Client) -> None:
         """Publish a client now, and then periodically."""
         with self._lock:
-            self._clients.setdefault(client, set())
+            self._series_by_client.setdefault(client, set())
             self._publish(client)
             # The thread tries again, and logs the error.
             with suppress(OSError, KeyError):
@@ -73,14 +73,14 @@ class Publisher:
     def remove(self, client: Client) -> None:
         """Publish a client's final counters, and clear its gauges."""
         with self._lock:
-            if client in self._clients:
+            if client in self._series_by_client:
                 self._publish(client)
-                self._clear(self._clients.pop(client))
+                self._reset_gauges(self._series_by_client.pop(client))
 
     def remove_all(self) -> None:
         """Remove every client, at exit."""
         with self._lock:
-            for client in list(self._clients):
+            for client in list(self._series_by_client):
                 self.remove(client)
 
     def before_fork(self) -> None:
@@ -96,18 +96,18 @@ class Publisher:
         self._lock = threading.RLock()
         self._thread = None
         self._process_lock = None
-        self._clients = {}
+        self._series_by_client = {}
 
     def _run(self) -> None:
         is_failing = False
         while True:
             time.sleep(INTERVAL)
             with self._lock:
-                if not self._clients:
+                if not self._series_by_client:
                     self._thread = None
                     return
                 try:
-                    for client in list(self._clients):
+                    for client in list(self._series_by_client):
                         self._publish(client)
                     self._lock_process().remove_dead_gauges()
                 except Exception:
@@ -124,7 +124,7 @@ class Publisher:
         return self._process_lock
 
     def _publish(self, client: Client) -> None:
-        totals = self._totals.setdefault(client, {})
+        totals = self._published_totals.setdefault(client, {})
         current = set()
         for sample in samples_of(client):
             metric = sample.metric
@@ -136,10 +136,10 @@ class Publisher:
                 self._gauge(sample).set(sample.value)
                 current.add((metric, tuple(sample.labels.values())))
 
-        self._clear(self._clients[client] - current)
-        self._clients[client] = current
+        self._reset_gauges(self._series_by_client[client] - current)
+        self._series_by_client[client] = current
 
-    def _clear(self, series: set[_Series]) -> None:
+    def _reset_gauges(self, series: set[_Series]) -> None:
         """Reset gauges that have no value anymore, such as a revoked partition's lag. Files cannot drop a series."""
         for metric, label_values in series:
             self._gauges[metric].labels(*label_values).set(math.nan if _gauge_mode(metric) == "liveall" else 0.0)

@@ -50,7 +50,7 @@ class BaseJob(ABC, Generic[StatusT]):
     def _delete_from_database(self, listed: ListedJob | None) -> None:
         """Delete the job's state from its external database. `listed` is the job's registry entry, if any."""
 
-    def _stop_earlier(self) -> None:
+    def _stop_earlier_run(self) -> None:
         """Stop any earlier run of this job in this process, for example when a notebook cell is rerun."""
         if (earlier := running_here(self._client, JobId(self._kind, self.name))) is not None:
             halt([earlier])
@@ -83,7 +83,7 @@ class BaseJob(ABC, Generic[StatusT]):
     def _run(self, until: str | None, *, lists_failure: bool) -> StatusT:
         from strandline._jobs import upstream
 
-        self._stop_earlier()
+        self._stop_earlier_run()
         runner = self._new_runner(until)
         runner.lists_failure = lists_failure
         status = runner.run()
@@ -100,7 +100,7 @@ class BaseJob(ABC, Generic[StatusT]):
         Run
             A handle to monitor and stop the job. It is a context manager, and displays live progress in notebooks.
         """
-        self._stop_earlier()
+        self._stop_earlier_run()
         return Run(self._new_runner(None))
 
     def status(self) -> StatusT:

@@ -178,7 +178,7 @@ class Run(Generic[StatusT]):
 
         def work() -> None:
             try:
-                for run in self._with_upstream(set()):
+                for run in self._runs_in_dependency_order(set()):
                     run._catch_up(cancelled)
                 upstream.check_inputs(runner.client, runner.job, runner.describe().inputs, must_be_current=True)
                 result.set_result(None)
@@ -198,14 +198,14 @@ class Run(Generic[StatusT]):
         result.result()
         return self.status()
 
-    def _with_upstream(self, visited: set[Run[Any]]) -> list[Run[Any]]:
+    def _runs_in_dependency_order(self, visited: set[Run[Any]]) -> list[Run[Any]]:
         """Return the runs in this process that feed this one, in dependency order, followed by this one."""
         visited.add(self)
         inputs = self._runner.describe().inputs
         ordered = []
         for (address, _), run in list(_RUNNING.items()):
             if address == self._key[0] and run not in visited and any(map(run._runner.writes, inputs)):
-                ordered += run._with_upstream(visited)
+                ordered += run._runs_in_dependency_order(visited)
         return [*ordered, self]
 
     def _catch_up(self, cancelled: threading.Event) -> None:

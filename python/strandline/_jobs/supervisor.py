@@ -49,23 +49,23 @@ class Supervisor:
         self._has_upstream = has_upstream
         self._stall_timeout = stall_timeout
 
-        self._delay = FIRST_DELAY
+        self._restart_delay = FIRST_DELAY
         self._restart_at: float | None = None
-        self._own_runs: set[str] = set()
+        self._own_run_ids: set[str] = set()
 
         # Whether the job has appeared in the cluster's job listing, and the run that owned it at that time.
         self._was_listed = False
-        self._predecessor: str | None = None
+        self._predecessor_run_id: str | None = None
         # The run ID and state in the latest listing, and when that pair was first observed.
-        self._observed: tuple[str, str] | None = None
-        self._observed_at = 0.0
+        self._listed_state: tuple[str, str] | None = None
+        self._listed_state_since = 0.0
         # Whether the job has finished or been deleted.
         self.is_done = False
 
-        job._stop_earlier()
-        self.run = self._start(None)
+        job._stop_earlier_run()
+        self.run = self._start_run(None)
 
-    def _start(self, previous: Run[Any] | None) -> Run[Any]:
+    def _start_run(self, previous: Run[Any] | None) -> Run[Any]:
         runner = self._job._new_runner(None)
         runner.lists_failure = True
         runner.service_started_at = self._service_started_at
@@ -79,10 +79,10 @@ class Supervisor:
             counts = previous._runner.status
             runner.report(read=counts.read, written=counts.written, rejected=counts.rejected)
 
-        self._own_runs.add(runner.id)
+        self._own_run_ids.add(runner.id)
         self._started_at = monotonic()
         self._restart_at = None
-        self._observed = None
+        self._listed_state = None
         return Run(runner, is_cancelled=lambda: True)
 
     def check(self) -> None:
@@ -93,7 +93,7 @@ class Supervisor:
             self._schedule_restart()
         elif monotonic() >= self._restart_at:
             if self._may_restart():
-                self.run = self._start(self.run)
+                self.run = self._start_run(self.run)
             else:
                 self._restart_at = monotonic() + FIRST_DELAY
 
@@ -102,16 +102,16 @@ class Supervisor:
         first = runner.publisher.first
         if not self._was_listed and first is not None and first.outcome != "foreign":
             self._was_listed = True
-            self._predecessor = first.owner
+            self._predecessor_run_id = first.owner
 
         if runner.was_replaced:
             self._restart_at = monotonic() + FIRST_DELAY
         elif runner.state == "failed":
             if (runner.health.last_success or 0) > self._started_at + MAX_DELAY:
-                self._delay = FIRST_DELAY
-            LOG.warning("%s will restart in %g s", runner.title, self._delay)
-            self._restart_at = monotonic() + self._delay
-            self._delay = min(2 * self._delay, MAX_DELAY)
+                self._restart_delay = FIRST_DELAY
+            LOG.warning("%s will restart in %g s", runner.title, self._restart_delay)
+            self._restart_at = monotonic() + self._restart_delay
+            self._restart_delay = min(2 * self._restart_delay, MAX_DELAY)
         else:
             self.is_done = True
 
@@ -144,17 +144,17 @@ class Supervisor:
     def _may_replace(self, listed: ListedJob) -> bool:
         """Return whether a new run may replace the run in the cluster's job listing."""
         runner = self.run._runner
-        if (listed["run"], listed["state"]) != self._observed:
-            self._observed = listed["run"], listed["state"]
-            self._observed_at = monotonic()
-        unchanged_for = monotonic() - self._observed_at
+        if (listed["run"], listed["state"]) != self._listed_state:
+            self._listed_state = listed["run"], listed["state"]
+            self._listed_state_since = monotonic()
+        unchanged_for = monotonic() - self._listed_state_since
 
-        if listed["run"] in self._own_runs:
+        if listed["run"] in self._own_run_ids:
             # A sink's checkpoint is in its database, where a run on another cluster can claim it.
             if runner.was_replaced and unchanged_for >= TAKEBACK_DELAY:
                 self._stand_by("failed", "was taken over by a process that this cluster does not list")
             return not runner.was_replaced
-        if listed["kind"] != runner.kind or self._is_older(listed):
+        if listed["kind"] != runner.kind or self._predates_service(listed):
             return True
 
         if listed["state"] in ("running", "waiting", "retrying"):
@@ -170,10 +170,10 @@ class Supervisor:
         LOG.warning("%s is resuming, because no other process runs it", runner.title)
         return True
 
-    def _is_older(self, listed: ListedJob) -> bool:
+    def _predates_service(self, listed: ListedJob) -> bool:
         """Return whether the listed run belongs to a process that started before this service."""
         if listed["service_age_ms"] is None:
-            return bool(self._predecessor) and listed["run"] == self._predecessor
+            return bool(self._predecessor_run_id) and listed["run"] == self._predecessor_run_id
         return listed["service_age_ms"] / 1000 > monotonic() - self._service_started_at + _SAME_AGE
 
     def _stand_by(self, state: str, reason: str) -> None:

@@ -20,32 +20,32 @@ def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
         data_type = to_arrow(field_kind, has_notes=has_notes)
         return pa.field(name, data_type, metadata=_field_metadata(field_kind) if has_notes else None)
 
-    if kind.word in ("uuid", "union"):
+    if kind.type_name in ("uuid", "union"):
         return pa.string()
-    if kind.word == "struct":
-        stored = [child for child in kind.parts if not (child.of_model and child.of_model.is_computed)]
+    if kind.type_name == "struct":
+        stored = [child for child in kind.parts if not (child.model_field and child.model_field.is_computed)]
         return pa.struct([to_field(child, child.name) for child in stored])
-    if kind.word == "list_":
+    if kind.type_name == "list_":
         return pa.list_(to_field(kind.parts[0], "item"))
 
     children = [to_arrow(child, has_notes=has_notes) for child in kind.parts]
-    return getattr(pa, kind.word)(*kind.arguments, *children)
+    return getattr(pa, kind.type_name)(*kind.arguments, *children)
 
 
 def _field_metadata(kind: Kind) -> dict[str, str] | None:
     metadata = {}
-    if kind.choices and kind.word in ("string", "int64"):
+    if kind.choices and kind.type_name in ("string", "int64"):
         metadata["strandline.choices"] = json.dumps([str(choice) for choice in kind.choices])
 
-    if (field := kind.of_model) is None:
+    if (field := kind.model_field) is None:
         return metadata or None
 
-    for path in field.sources:
+    for path in field.validation_aliases:
         if len(path) > 1:
             problem = f"field {field.name} has the alias path {'.'.join(map(str, path))}, which scans do not support"
             warnings.warn(f"{problem}: declare the enclosing object and select the path with columns=", stacklevel=1)
 
-    sources = [path[0] for path in field.sources if len(path) == 1]
+    sources = [path[0] for path in field.validation_aliases if len(path) == 1]
     names = [*dict.fromkeys([*sources, field.alias or field.name, field.name])]
     if names != [field.name]:
         metadata["strandline.names"] = json.dumps(names)

@@ -27,9 +27,9 @@ _LISTS = (list, set, frozenset, abc.Sequence, abc.Set)
 
 @dataclass(frozen=True)
 class Kind:
-    """A data type. `word` is the name of its pyarrow factory function, or "union"."""
+    """A data type. `type_name` is the name of its pyarrow factory function, or "union"."""
 
-    word: str
+    type_name: str
     # Type parameters: the time unit and zone, or the decimal precision and scale.
     arguments: tuple[Any, ...] = ()
     # The fields of a struct, the items of a list, the keys and values of a map, or the branches of a union.
@@ -44,7 +44,7 @@ class Kind:
     # The remaining attributes apply only to fields. `default` is set only if a schema can express the value.
     name: str = ""
     default: object = REQUIRED
-    of_model: ModelField | None = None
+    model_field: ModelField | None = None
 
     @property
     def has_fixed_size(self) -> bool:
@@ -66,7 +66,7 @@ _PLAIN = {
 }
 # pydantic annotations that are not subclasses of their underlying types.
 _PYDANTIC_TYPES = {"EmailStr": str, "NaiveDatetime": dt.datetime, "AwareDatetime": dt.datetime, "PastDate": dt.date}
-# The `Kind.word` of each Arrow type whose name differs from it.
+# The `Kind.type_name` of each Arrow type whose name differs from it.
 _ARROW_WORDS = {"bool": "bool_", "halffloat": "float32", "float": "float32", "double": "float64", "date64": "date32"}
 
 
@@ -162,11 +162,11 @@ def _union(branches: list[Kind], *, allows_none: bool) -> Kind:
     """Return the simplest type that accepts the values of every branch."""
     flat_branches: list[Kind] = []
     for branch in branches:
-        flat_branches += branch.parts if branch.word == "union" else [branch]
+        flat_branches += branch.parts if branch.type_name == "union" else [branch]
 
     # A union of only integers and floats is a float.
-    if {branch.word for branch in flat_branches} == {"int64", "float64"}:
-        flat_branches = [replace(branch, word="float64") for branch in flat_branches]
+    if {branch.type_name for branch in flat_branches} == {"int64", "float64"}:
+        flat_branches = [replace(branch, type_name="float64") for branch in flat_branches]
 
     merged = _merge_same_types(flat_branches)
     union = merged[0] if len(merged) == 1 else Kind("union", parts=tuple(merged))
@@ -204,13 +204,13 @@ def _combined_choices(branches: list[Kind]) -> tuple[Any, ...]:
 def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | None:
     """Convert a model field. Keep a default that JSON can express. A nullable field without one defaults to null."""
     try:
-        kind = of_annotation(field.hint, f"{path}.{field.name}".lstrip("."), field.notes, around)
+        kind = of_annotation(field.hint, f"{path}.{field.name}".lstrip("."), field.constraints, around)
     except TypeError:
         if field.is_computed or field.is_excluded:
             return None
         raise
 
-    kind = replace(kind, name=field.name, of_model=field)
+    kind = replace(kind, name=field.name, model_field=field)
     if field.is_computed:
         # Only an instance can compute it, so a dict may lack it.
         return replace(kind, is_nullable=True, default=None)
@@ -218,8 +218,8 @@ def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | Non
     default = field.default.value if isinstance(field.default, enum.Enum) else field.default
     is_number = isinstance(default, int | float) and type(default) in (int, float) and math.isfinite(default)
     is_empty = type(default) in (list, dict) and not default
-    is_plain = type(default) in (bool, str) and kind.word in ("bool_", "string")
-    if (is_number and kind.word != "decimal128") or is_empty or is_plain:
+    is_plain = type(default) in (bool, str) and kind.type_name in ("bool_", "string")
+    if (is_number and kind.type_name != "decimal128") or is_empty or is_plain:
         return replace(kind, default=default)
 
     has_none = default is None or default is dataclasses.MISSING
@@ -263,11 +263,11 @@ def spelled(kind: Kind) -> str:
     """Return the pyarrow source code for a type. The outermost struct is written as a dict."""
 
     def inner(part: Kind) -> str:
-        return f"pa.struct({spelled(part)})" if part.word == "struct" else spelled(part)
+        return f"pa.struct({spelled(part)})" if part.type_name == "struct" else spelled(part)
 
-    if kind.word == "struct":
+    if kind.type_name == "struct":
         return "{" + ", ".join(f"{field.name!r}: {inner(field)}" for field in kind.parts) + "}"
-    return f"pa.{kind.word}({', '.join([*map(repr, kind.arguments), *map(inner, kind.parts)])})"
+    return f"pa.{kind.type_name}({', '.join([*map(repr, kind.arguments), *map(inner, kind.parts)])})"
 
 
 def of_value(value: object, depth: int = 0) -> Kind:

@@ -19,14 +19,14 @@ class ModelField:
     name: str
     hint: Any = dataclasses.field(repr=False)
     # The field's constraints.
-    notes: tuple[Any, ...] = dataclasses.field(default=(), repr=False)
+    constraints: tuple[Any, ...] = dataclasses.field(default=(), repr=False)
     # `MISSING` if there is no default, or if a factory may produce a different value for each record.
     default: object = dataclasses.field(default_factory=lambda: MISSING, repr=False)
     is_required: bool = False
     # The name that `model_dump_json` writes, if it differs from `name`.
     alias: str | None = None
     # The aliases or alias paths that `model_validate_json` tries before `name`.
-    sources: tuple[tuple[str | int, ...], ...] = ()
+    validation_aliases: tuple[tuple[str | int, ...], ...] = ()
     is_excluded: bool = False
     is_computed: bool = False
 
@@ -54,11 +54,11 @@ def fields_of(model: Any) -> list[ModelField]:
         field = ModelField(
             name,
             info.annotation,
-            notes=tuple(info.metadata),
+            constraints=tuple(info.metadata),
             default=default,
             is_required=info.is_required(),
             alias=written_alias(model, name, info.serialization_alias),
-            sources=sources,
+            validation_aliases=sources,
             is_excluded=info.exclude is True,
         )
         fields.append(field)

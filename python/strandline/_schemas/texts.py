@@ -46,7 +46,7 @@ def as_written(kind: Kind, form: str | None) -> Kind:
     """Rename fields to their serialization aliases where the format allows, and drop unsupported computed fields."""
     parts = []
     for part in (as_written(child, form) for child in kind.parts):
-        field = part.of_model
+        field = part.model_field
         if field is not None and field.is_computed and (problem := _problem(part, form)):
             warnings.warn(f"the computed field {field.name} is not written: {problem}", stacklevel=1)
         elif field is not None and field.alias and (form not in ("avro", "protobuf") or _NAME.fullmatch(field.alias)):
@@ -69,12 +69,12 @@ def _problem(field: Kind, form: str | None) -> str | None:
 
 
 def _written(record: Kind) -> list[Kind]:
-    return [field for field in record.parts if not (field.of_model and field.of_model.is_excluded)]
+    return [field for field in record.parts if not (field.model_field and field.model_field.is_excluded)]
 
 
 def _python_name(field: Kind) -> str | None:
     """Return a field's Python name if the field is written under an alias."""
-    return field.of_model.name if field.of_model and field.of_model.name != field.name else None
+    return field.model_field.name if field.model_field and field.model_field.name != field.name else None
 
 
 def _unsupported_error(language: str, field: str, what: str) -> ValueError:
@@ -92,9 +92,9 @@ def _checked(name: str, language: str) -> str:
 
 def _time(kind: Kind) -> str:
     """Return the Avro logical type name for a timestamp, or the analogous name for a time or duration."""
-    is_local = kind.word == "timestamp" and kind.arguments[1] is None
+    is_local = kind.type_name == "timestamp" and kind.arguments[1] is None
     prefix = "local-" if is_local else ""
-    base_name = kind.word.rstrip("2346")
+    base_name = kind.type_name.rstrip("2346")
     return f"{prefix}{base_name}-{_UNITS[kind.arguments[0]]}"
 
 
@@ -104,28 +104,28 @@ def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
     parts = kind.parts
 
     avro_type: Any
-    if kind.word == "union":
+    if kind.type_name == "union":
         avro_type = [avro(branch, defined, field) for branch in parts]
-    elif kind.word == "struct":
+    elif kind.type_name == "struct":
         avro_type = _record(kind, defined)
-    elif kind.word == "list_":
+    elif kind.type_name == "list_":
         avro_type = {"type": "array", "items": avro(parts[0], defined, field)}
-    elif kind.word == "map_":
+    elif kind.type_name == "map_":
         avro_type = {"type": "map", "values": avro(parts[1], defined, field)}
-    elif kind.word == "timestamp":
+    elif kind.type_name == "timestamp":
         avro_type = {"type": "long", "logicalType": _time(kind)}
-    elif kind.word == "decimal128":
+    elif kind.type_name == "decimal128":
         precision, scale = kind.arguments
         avro_type = {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": scale}
-    elif kind.word in _AVRO:
-        avro_type = _AVRO[kind.word]
+    elif kind.type_name in _AVRO:
+        avro_type = _AVRO[kind.type_name]
     else:
         raise _unsupported_error("Avro", field, "durations")
 
     if not kind.is_nullable:
         return avro_type
     # A union's default must match its first branch.
-    branches = avro_type if kind.word == "union" else [avro_type]
+    branches = avro_type if kind.type_name == "union" else [avro_type]
     return ["null", *branches] if kind.default is None or kind.default is REQUIRED else [*branches, "null"]
 
 
@@ -159,7 +159,7 @@ def _name(kind: Kind, defined: set[tuple[str, str]], language: str) -> tuple[str
 
 def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
     """Return a `.proto` file whose first message is `root`, and the field defaults. Fields are numbered in order."""
-    if root.word != "struct":
+    if root.type_name != "struct":
         raise ValueError("a Protobuf schema must have fields: declare a model or an Arrow schema")
 
     file = _ProtobufFile()
@@ -172,7 +172,7 @@ class _ProtobufFile:
 
     def __init__(self) -> None:
         self.defaults: dict[str, object] = {}
-        self._defined: set[tuple[str, str]] = set()
+        self._defined_structs: set[tuple[str, str]] = set()
         self._messages: dict[str, str] = {}
 
     def text(self) -> str:
@@ -185,7 +185,7 @@ class _ProtobufFile:
 
     def add_message(self, struct: Kind) -> str:
         """Define a message unless it is already defined, and return its name."""
-        name, is_new = _name(struct, self._defined, "Protobuf")
+        name, is_new = _name(struct, self._defined_structs, "Protobuf")
         if not is_new:
             return name
 
@@ -202,9 +202,9 @@ class _ProtobufFile:
         return name
 
     def _field_type(self, field: Kind) -> str:
-        if field.word == "list_":
+        if field.type_name == "list_":
             return f"repeated {self._element_type(field.parts[0], field.name)}"
-        if field.word == "map_":
+        if field.type_name == "map_":
             key_type = self._element_type(field.parts[0], field.name)
             value_type = self._element_type(field.parts[1], field.name)
             return f"map<{key_type}, {value_type}>"
@@ -213,20 +213,20 @@ class _ProtobufFile:
         return f"optional {type_name}" if field.is_nullable else type_name
 
     def _element_type(self, kind: Kind, field_name: str) -> str:
-        if kind.word == "struct":
+        if kind.type_name == "struct":
             return self.add_message(kind)
-        if kind.word not in _PROTOBUF:
+        if kind.type_name not in _PROTOBUF:
             names = {"list_": "a list in a list or map", "map_": "a map in a list or map", "union": "several types"}
-            raise _unsupported_error("Protobuf", field_name, names.get(kind.word, f"the type {kind.word}"))
-        return _PROTOBUF[kind.word]
+            raise _unsupported_error("Protobuf", field_name, names.get(kind.type_name, f"the type {kind.type_name}"))
+        return _PROTOBUF[kind.type_name]
 
 
 def _numbered(message: Kind) -> list[tuple[int, Kind]]:
     """Return the written fields with their field numbers. An excluded field's number stays unused."""
-    computed = [field for field in message.parts if field.of_model and field.of_model.is_computed]
+    computed = [field for field in message.parts if field.model_field and field.model_field.is_computed]
     stored = message.parts[: len(message.parts) - len(computed)]
     numbered = [*enumerate(stored, 1), *enumerate(computed, max(_COMPUTED, len(stored) + 1))]
-    return [(number, field) for number, field in numbered if not (field.of_model and field.of_model.is_excluded)]
+    return [(number, field) for number, field in numbered if not (field.model_field and field.model_field.is_excluded)]
 
 
 def model(root: Kind) -> dict[str, Any]:
@@ -238,8 +238,8 @@ def _property(field: Kind, has_notes: bool) -> dict[str, Any]:
     schema = _described(field, has_notes)
     if field.default is not REQUIRED:
         schema["default"] = field.default
-    if has_notes and field.of_model is not None:
-        schema |= {"strandline.name": _python_name(field), "strandline.default": field.of_model.default_json()}
+    if has_notes and field.model_field is not None:
+        schema |= {"strandline.name": _python_name(field), "strandline.default": field.model_field.default_json()}
     return schema
 
 
@@ -249,17 +249,17 @@ def json_schema(root: Kind) -> dict[str, Any]:
 
 
 def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
-    if kind.word == "union":
+    if kind.type_name == "union":
         branches = [_described(part, has_notes) for part in kind.parts]
         if kind.is_nullable:
             branches.append({"type": "null"})
         return {"anyOf": branches}
 
-    if kind.word == "struct":
+    if kind.type_name == "struct":
         schema = _object_schema(kind, has_notes)
-    elif kind.word == "list_":
+    elif kind.type_name == "list_":
         schema = {"type": "array", "items": _described(kind.parts[0], has_notes)}
-    elif kind.word == "map_":
+    elif kind.type_name == "map_":
         schema = _map_schema(kind, has_notes)
     else:
         schema = _scalar_schema(kind)
@@ -282,7 +282,7 @@ def _object_schema(struct: Kind, has_notes: bool) -> dict[str, Any]:
     if required:
         schema["required"] = required
     if has_notes:
-        excluded = [field for field in struct.parts if field.of_model and field.of_model.is_excluded]
+        excluded = [field for field in struct.parts if field.model_field and field.model_field.is_excluded]
         schema["strandline.excluded"] = [name for field in excluded for name in (field.name, _python_name(field))]
     return schema
 
@@ -290,19 +290,19 @@ def _object_schema(struct: Kind, has_notes: bool) -> dict[str, Any]:
 def _map_schema(kind: Kind, has_notes: bool) -> dict[str, Any]:
     keys, values = kind.parts
     schema = {"type": "object", "additionalProperties": _described(values, has_notes), _EXACT: "map"}
-    if keys.word == "string" and keys.choices:
+    if keys.type_name == "string" and keys.choices:
         schema["propertyNames"] = _described(keys)
     return schema
 
 
 def _scalar_schema(kind: Kind) -> dict[str, Any]:
-    if kind.word in _JSON_SCALARS:
-        return dict(_JSON_SCALARS[kind.word])
-    if kind.word == "decimal128":
+    if kind.type_name in _JSON_SCALARS:
+        return dict(_JSON_SCALARS[kind.type_name])
+    if kind.type_name == "decimal128":
         precision, scale = kind.arguments
         return {"type": "number", _EXACT: f"decimal({precision},{scale})"}
 
-    if match := re.fullmatch(r"(?P<unsigned>u?)int(?P<bits>\d+)", kind.word):
+    if match := re.fullmatch(r"(?P<unsigned>u?)int(?P<bits>\d+)", kind.type_name):
         value_count = 2 ** int(match["bits"])
         minimum = 0 if match["unsigned"] else -value_count // 2
         return {"type": "integer", "minimum": minimum, "maximum": minimum + value_count - 1}

@@ -45,8 +45,8 @@ class _Dispatcher(threading.Thread):
         self.producer_id = producer_id
         self.completions = DeliveryCompletions()
         # The callbacks that have not started, by ticket, and the ticket of the one that is running.
-        self.pending: dict[int, tuple[Delivery, Callable[[Delivery], object]]] = {}
-        self.running: int | None = None
+        self.pending_callbacks: dict[int, tuple[Delivery, Callable[[Delivery], object]]] = {}
+        self.running_ticket: int | None = None
         monkey = imported("gevent.monkey")
         self._is_greenlet = monkey is not None and monkey.is_module_patched("threading")
 
@@ -57,7 +57,7 @@ class _Dispatcher(threading.Thread):
                 self._run_callback(ticket)
 
             with _changed:
-                if not tickets and not self.pending:
+                if not tickets and not self.pending_callbacks:
                     if _dispatchers.get(self.producer_id) is self:
                         del _dispatchers[self.producer_id]
                     return
@@ -70,26 +70,26 @@ class _Dispatcher(threading.Thread):
 
     def _run_callback(self, ticket: int) -> None:
         with _changed:
-            if ticket not in self.pending:
+            if ticket not in self.pending_callbacks:
                 # The exit hook has taken over.
                 return
-            self.running = ticket
-            delivery, callback = self.pending.pop(ticket)
+            self.running_ticket = ticket
+            delivery, callback = self.pending_callbacks.pop(ticket)
 
         # Even `SystemExit` must not end this thread, because later callbacks would never run.
         _call(callback, delivery, BaseException)
         with _changed:
-            self.running = None
+            self.running_ticket = None
             _changed.notify_all()
 
     def wait(self, timeout: float | None) -> bool:
         """Wait for the callbacks of the deliveries that are done now. The caller holds the lock."""
-        awaited = [ticket for ticket, (delivery, _) in self.pending.copy().items() if delivery.done()]
-        if self.running is not None:
-            awaited.append(self.running)
+        awaited = [ticket for ticket, (delivery, _) in self.pending_callbacks.copy().items() if delivery.done()]
+        if self.running_ticket is not None:
+            awaited.append(self.running_ticket)
 
         def have_ended() -> bool:
-            while awaited and awaited[-1] not in self.pending and awaited[-1] != self.running:
+            while awaited and awaited[-1] not in self.pending_callbacks and awaited[-1] != self.running_ticket:
                 awaited.pop()
             return not awaited
 
@@ -112,7 +112,7 @@ def add(producer_id: int, delivery: Delivery, callback: Callable[[Delivery], obj
             _dispatchers[producer_id] = dispatcher
         # In this order, an interrupt cannot leave a callback that `flush` would wait for forever.
         dispatcher.completions.watch(delivery, ticket)
-        dispatcher.pending[ticket] = (delivery, callback)
+        dispatcher.pending_callbacks[ticket] = (delivery, callback)
 
 
 def wait(producer_id: int, timeout: float | None) -> bool:
@@ -149,9 +149,9 @@ def _finish_at_exit() -> None:
     remaining: list[tuple[Delivery, Callable[[Delivery], object]]] = []
     with _changed:
         for dispatcher in _dispatchers.values():
-            remaining.extend(dispatcher.pending.values())
-            dispatcher.pending.clear()
-        _changed.wait_for(lambda: all(thread.running is None for thread in _dispatchers.values()), EXIT_TIMEOUT)
+            remaining.extend(dispatcher.pending_callbacks.values())
+            dispatcher.pending_callbacks.clear()
+        _changed.wait_for(lambda: all(thread.running_ticket is None for thread in _dispatchers.values()), EXIT_TIMEOUT)
 
     skipped = 0
     for delivery, callback in remaining:

@@ -137,7 +137,7 @@ def suggestion(value: object, argument: str = "schema") -> str:
     if kinds.is_model(type(value)) or hasattr(value, "SerializeToString"):
         return f"{argument}={type(value).__name__}"
     kind = kinds.of_value(value)
-    if kind.word == "struct":
+    if kind.type_name == "struct":
         return f"{argument}=pa.schema({kinds.spelled(kind)})"
     return f"{argument}={kinds.spelled(kind)}"
 

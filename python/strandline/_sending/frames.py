@@ -58,7 +58,7 @@ _DICT_METADATA = {"strandline.dicts": ""}
 class _Columns:
     """The role of each column (see `exported`), and metadata collected while converting the columns."""
 
-    whole: list[str]
+    record_part_columns: list[str]
     timestamp: str | None
     keys: list[str]
     is_json: bool
@@ -67,18 +67,18 @@ class _Columns:
     headers: str | None
     is_for_query: bool
     json_columns: list[str] = field(default_factory=list)
-    notes: dict[str, str] = field(default_factory=dict)
+    cell_notes: dict[str, str] = field(default_factory=dict)
 
     def is_field(self, name: str) -> bool:
         """Return whether a column is only a field of the value."""
-        return name not in (*self.whole, self.timestamp, *self.keys)
+        return name not in (*self.record_part_columns, self.timestamp, *self.keys)
 
     def table(self, columns: Sequence[Any], names: Sequence[str], of_dicts: bool = False) -> pyarrow.Table:
         """Build a table from these columns. `of_dicts` means that the rows were passed as dicts."""
         import pyarrow as pa
 
         origin = _DICT_METADATA if of_dicts else {}
-        notes = [{_CELLS: self.notes[name]} | origin if name in self.notes else None for name in names]
+        notes = [{_CELLS: self.cell_notes[name]} | origin if name in self.cell_notes else None for name in names]
         fields = [
             pa.field(name, column.type, metadata=note) for name, column, note in zip(names, columns, notes, strict=True)
         ]
@@ -86,17 +86,17 @@ class _Columns:
 
     def of_objects(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
         """Convert a column of Python objects."""
-        column = self._converted(cells, name, of_pandas)
+        column = self._convert_cells(cells, name, of_pandas)
         if name in self.keys:
             warn_of_widened_keys(cells, column, name)
         return column
 
-    def _converted(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
+    def _convert_cells(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
         import pyarrow as pa
 
         if name == self.headers:
             return _headers(cells, name)
-        if name in (*self.whole, self.timestamp):
+        if name in (*self.record_part_columns, self.timestamp):
             return _whole_cells(cells, name, of_pandas, name in self.keys, name == self.timestamp)
 
         if of_pandas and self.is_json and self.is_field(name):
@@ -105,7 +105,7 @@ class _Columns:
         is_typed = not self.is_field(name) or self.is_for_query
         if is_typed and self.is_field(name) and self.value_format == "avro" and groups_of(cells) == {Decimal, int}:
             # In pandas, the sum of no decimals is the integer 0.
-            self.notes[name] = _MAY_BE_TEXT
+            self.cell_notes[name] = _MAY_BE_TEXT
             return Typed(False, of_pandas).column(cells)
         if is_typed and self.is_field(name) and self.value_format is not None:
             # A struct would merge the keys of different dicts, so each dict would be written with the others' keys.
@@ -134,7 +134,7 @@ class _Columns:
         with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
             column = single(cells, True)
             if not self.is_json and column.type.num_fields:
-                self.notes.setdefault(name, "objects")
+                self.cell_notes.setdefault(name, "objects")
             return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
         return None
 
@@ -142,15 +142,15 @@ class _Columns:
         """Convert a field for a writer with a schema, preserving each cell's own type."""
         import pyarrow as pa
 
-        if name not in self.notes and (vectors := as_vectors(cells)) is not None:
-            self.notes[name] = "objects"
+        if name not in self.cell_notes and (vectors := as_vectors(cells)) is not None:
+            self.cell_notes[name] = "objects"
             return vectors
         if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
             cells = [cell.as_py() if isinstance(cell, pa.Scalar) else cell for cell in cells]
 
         try:
             # At this point, only special polars columns already have a note.
-            is_mixed = not self.is_json and (name in self.notes or not has_one_type(cells, True, wider=any_size))
+            is_mixed = not self.is_json and (name in self.cell_notes or not has_one_type(cells, True, wider=any_size))
             column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
         except (pa.ArrowException, TypeError, ValueError) as error:
             if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
@@ -160,7 +160,7 @@ class _Columns:
             return pa.array(self.texts(cells, name), pa.large_string())
 
         is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
-        self.notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
+        self.cell_notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
         return column
 
     def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
@@ -267,7 +267,7 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
     """Convert dicts, whose fields may differ, to a table."""
     pa = needs("pyarrow", "send_table of a list")
     if not rows:
-        names = [*columns.whole, *filter(None, [columns.timestamp]), *columns.keys, *values, "value"]
+        names = [*columns.record_part_columns, *filter(None, [columns.timestamp]), *columns.keys, *values, "value"]
         return pa.table({name: pa.nulls(0) for name in names})
 
     arrays = {}
@@ -416,7 +416,7 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
         # NumPy floats are the only dtypes for which NaN is the sole way to represent a missing value.
         has_nan = dtype in ("float32", "float64") and position in arrays and arrays[position].null_count
         if has_nan and columns.is_field(names[position]):
-            columns.notes[names[position]] = "nan"
+            columns.cell_notes[names[position]] = "nan"
             if columns.allow_nan:
                 arrays[position] = arrays[position].fill_null(math.nan)
 
@@ -562,7 +562,7 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
     import polars as pl
 
     special = _special_columns(frame.schema)
-    for name in {*special} & {*columns.whole}:
+    for name in {*special} & {*columns.record_part_columns}:
         raise ValueError(
             f"column {name!r} is {frame[name].dtype}: convert it to text, bytes or numbers of up to 64 bits"
         )
@@ -570,7 +570,7 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
         return frame
 
     if columns.value_format != "json" and not columns.is_for_query:
-        columns.notes |= dict.fromkeys(filter(columns.is_field, special), _MAY_BE_TEXT)
+        columns.cell_notes |= dict.fromkeys(filter(columns.is_field, special), _MAY_BE_TEXT)
         # polars has no unions.
         arrays = [
             columns.of_objects(series.to_list(), series.name, False) if series.name in special else series.to_arrow()

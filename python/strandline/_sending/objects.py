@@ -235,7 +235,7 @@ class Typed:
     nan_is_null: bool
     # Whether the cells are nested in dicts or lists. A nested NaN is kept separate, because its meaning depends on the
     # field.
-    is_inner: bool = False
+    is_nested: bool = False
 
     def column(self, cells: Sequence[Any], may_be_text: bool = False) -> pyarrow.Array:
         """Convert cells of mixed types.
@@ -246,16 +246,18 @@ class Typed:
 
         groups = groups_of(cells)
         if Decimal in groups and any(map(_is_special_decimal, cells)):
-            nan = None if groups == {Decimal} and not self.is_inner else math.nan
+            nan = None if groups == {Decimal} and not self.is_nested else math.nan
             cleaned = [(nan if cell.is_nan() else float(cell)) if _is_special_decimal(cell) else cell for cell in cells]
             return self.column(cleaned, may_be_text)
 
         has_floats = bool(groups & NUMBERS - {int})
-        sets_nan_apart = has_floats and self.is_inner and not self.is_json
+        sets_nan_apart = has_floats and self.is_nested and not self.is_json
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
         if is_simple and not (sets_nan_apart and any(map(operator.ne, cells, cells))):
             try:
-                return self._single(cells, nan_is_null=self.nan_is_null or self.is_json or float not in groups)
+                return self._single_type_array(
+                    cells, nan_is_null=self.nan_is_null or self.is_json or float not in groups
+                )
             except OverflowError:
                 pass
 
@@ -274,7 +276,9 @@ class Typed:
 
         if len(rows) == 1 and special.keys() <= {"null"} and not may_be_text:
             nulls = set(special.get("null", ()))
-            return self._of_kind(next(iter(rows)), [None if row in nulls else cell for row, cell in enumerate(cells)])
+            return self._array_of_kind(
+                next(iter(rows)), [None if row in nulls else cell for row, cell in enumerate(cells)]
+            )
         if not rows and special.keys() <= {"null"}:
             return pa.nulls(len(cells))
 
@@ -309,7 +313,7 @@ class Typed:
         children: list[_UnionChild] = []
         if len(rows) <= _CHILDREN:
             for kind, child_rows in rows.items():
-                children.append(("one", child_rows, self._of_kind(kind, [cells[row] for row in child_rows])))
+                children.append(("one", child_rows, self._array_of_kind(kind, [cells[row] for row in child_rows])))
             return children
 
         row_groups = list(rows.values())
@@ -319,7 +323,7 @@ class Typed:
             children.append(("several", child_rows, self.column([cells[row] for row in child_rows])))
         return children
 
-    def _of_kind(self, kind: object, cells: list[Any]) -> pyarrow.Array:
+    def _array_of_kind(self, kind: object, cells: list[Any]) -> pyarrow.Array:
         import pyarrow as pa
 
         if kind is object:
@@ -330,17 +334,17 @@ class Typed:
             return pa.array(cells, pa.uint64())
 
         mask = pa.array([cell is None for cell in cells])
-        inner = Typed(self.is_json, nan_is_null=True, is_inner=True)
+        inner = Typed(self.is_json, nan_is_null=True, is_nested=True)
         if isinstance(kind, tuple) and kind[0] is dict:
             for name in _doubled_names(kind):
                 raise ValueError(f"a dict has the name {name!r} both as text and as bytes: rename one of them")
-            parts = [*inner._fields(kind[1:], cells)]
+            parts = [*inner._field_arrays(kind[1:], cells)]
             if not parts:
                 return pa.array([None if cell is None else {} for cell in cells], pa.struct([]))
             return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
 
         if kind not in (list, dict):
-            return self._single(cells, self.nan_is_null)
+            return self._single_type_array(cells, self.nan_is_null)
 
         present = [cell for cell in cells if cell is not None]
         ends = [0]
@@ -356,14 +360,14 @@ class Typed:
             for array in present
         )
         if are_arrays:
-            items = pa.concat_arrays([self._single(cell, True) for cell in present])
+            items = pa.concat_arrays([self._single_type_array(cell, True) for cell in present])
             if items.null_count and pa.types.is_floating(items.type) and not self.is_json:
                 items = _with_nan_apart(items)
         else:
             items = inner.column([item for cell in present for item in cell])
         return pa.LargeListArray.from_arrays(ends, items, mask=mask)
 
-    def _fields(self, names: Sequence[object], dicts: list[Any]) -> Iterator[pyarrow.Array]:
+    def _field_arrays(self, names: Sequence[object], dicts: list[Any]) -> Iterator[pyarrow.Array]:
         """Convert each field to an array. All dicts that are missing a field share one converted `Absent` cell."""
         import pyarrow as pa
 
@@ -384,7 +388,7 @@ class Typed:
             present_values = self.column([Absent(), *(dicts[row][name] for row in rows)])
             yield present_values.take(pa.Array.from_buffers(pa.int32(), len(dicts), [None, pa.py_buffer(indexes)]))
 
-    def _single(self, cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
+    def _single_type_array(self, cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
         import pyarrow as pa
 
         try:

@@ -25,10 +25,10 @@ class Tables(NamedTuple):
     """The tables that a query reads, keyed by lowercase name."""
 
     # DataFrames and scans passed as keyword arguments.
-    given: dict[Name, Any]
+    keyword_tables: dict[Name, Any]
     # Each topic, and whether the name selects only the latest record for each key.
     topics: dict[Name, tuple[Topic | DataDirTopic, bool]]
-    of_jobs: dict[Name, Found]
+    job_tables: dict[Name, Found]
 
 
 def resolve(

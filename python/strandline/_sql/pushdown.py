@@ -102,7 +102,7 @@ class Pushdown:
                 continue
 
             is_time = content == "timestamp"
-            values = [self._integer(operand, is_time) for operand in operands]
+            values = [self._evaluate_integer(operand, is_time) for operand in operands]
             constants = [value for value in values if value is not None]
             if len(constants) < len(values):
                 continue
@@ -127,17 +127,17 @@ class Pushdown:
             case [] if select is self._trees[-1]:
                 rows = self._limit
             case [{"type": "LIMIT_MODIFIER"} as limit] if limit.get("limit_type", "ROW_COUNT") == "ROW_COUNT":
-                limit_rows = self._count(limit["limit"])
-                offset_rows = self._count(limit["offset"]) if limit.get("offset") else 0
+                limit_rows = self._evaluate_row_count(limit["limit"])
+                offset_rows = self._evaluate_row_count(limit["offset"]) if limit.get("offset") else 0
                 rows = None if limit_rows is None or offset_rows is None else limit_rows + offset_rows
             case _:
                 return None
         return rows if rows is not None and self._is_row_by_row(select["select_list"]) else None
 
-    def _count(self, expression: Node | None) -> int | None:
+    def _evaluate_row_count(self, expression: Node | None) -> int | None:
         if expression is None or not _is_constant(expression):
             return None
-        number = self._integer(expression, False)
+        number = self._evaluate_integer(expression, False)
         return number if number is not None and 0 <= number < 2**62 else None
 
     def _is_row_by_row(self, expressions: list[Node]) -> bool:
@@ -154,7 +154,7 @@ class Pushdown:
             _SCALARS.update([name for (name,) in self._connection.execute(query).fetchall()])
         return functions <= _SCALARS
 
-    def _integer(self, expression: Node, is_time: bool) -> int | None:
+    def _evaluate_integer(self, expression: Node, is_time: bool) -> int | None:
         """Evaluate a constant expression as an integer (whole milliseconds for a time), or return `None`."""
         execute = self._connection.execute
         params = syntax.params_of(expression, self._params)

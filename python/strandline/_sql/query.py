@@ -63,15 +63,15 @@ def sql(
 
     known = client.topics(internal=True)
     resolved = names.resolve(duckdb, connection, client, read, given, known, job_tables.find_when_ready)
-    if resolved.of_jobs and end is not None:
-        name = ".".join(next(iter(resolved.of_jobs)))
+    if resolved.job_tables and end is not None:
+        name = ".".join(next(iter(resolved.job_tables)))
         raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
 
-    stale.warn(client, resolved.of_jobs, known)
+    stale.warn(client, resolved.job_tables, known)
     changelogs.warn(client, resolved, given, known)
     with Display():
         topics = resolved.topics
-        tables = resolved.given | _scans(topics, start, end, options)
+        tables = resolved.keyword_tables | _scans(topics, start, end, options)
         referenced = syntax.column_names(duckdb, query, read)
         for key, table in tables.items():
             if isinstance(table, Scan):
@@ -80,7 +80,7 @@ def sql(
                     referenced if is_topic else query_columns.headers_of_given_scan(key, resolved, read, referenced)
                 )
                 tables[key] = _with_query_columns(table, referenced, headers)
-        for key, job_table in resolved.of_jobs.items():
+        for key, job_table in resolved.job_tables.items():
             tables[key] = job_tables.relation(connection, client, job_table, read.columns)
 
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}

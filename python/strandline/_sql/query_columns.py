@@ -41,8 +41,8 @@ def headers_of_given_scan(
     if not headers:
         return []
 
-    own_columns = _lowercase_columns(resolved.given[table])
-    given_columns = set().union(*map(_lowercase_columns, resolved.given.values()))
+    own_columns = _lowercase_columns(resolved.keyword_tables[table])
+    given_columns = set().union(*map(_lowercase_columns, resolved.keyword_tables.values()))
     qualified = _qualified_columns(table, read)
 
     added = []

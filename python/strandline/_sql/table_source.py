@@ -116,7 +116,7 @@ class TableSource:
         # checkpoint.
         self.seen_ends: dict[tuple[str, int], int] = {}
         # The version that the target contains, and when it was last known to be current.
-        self._written: tuple[TableVersion, float] | None = None
+        self._written_version: tuple[TableVersion, float] | None = None
         self._looked_up_at = 0.0
 
     def current(self) -> TableVersion:
@@ -156,13 +156,13 @@ class TableSource:
 
     def note_written(self, version: TableVersion) -> None:
         """Note that the target contains the version that `await_current` last returned."""
-        self._written = version, self._looked_up_at
+        self._written_version = version, self._looked_up_at
 
     def await_written(self, pause: Callable[[float], object]) -> None:
         """Wait, in another thread, until the target is current. Offsets alone would miss a change of columns."""
         started_at = monotonic()
         while True:
-            if (written := self._written) is not None:
+            if (written := self._written_version) is not None:
                 version, looked_up_at = written
                 with suppress(NotReady):
                     if looked_up_at > started_at or self.current().is_same(version):

@@ -73,7 +73,7 @@ class TableVersion:
         self.table = found.table
         self.cursor = InputCursor(job, client, self.table.topic, _source_changed, saved_id=self.table.saved_id)
         self._job = job
-        self._records = found.live_records
+        self._live_records = found.live_records
         self._log = self.cursor.log()
         self.ends = self.cursor.rewound(dict.fromkeys(self._log._ranges, 0) | dict(self.table.ends))
 
@@ -137,7 +137,7 @@ class TableVersion:
 
     def snapshot(self) -> NativeScan:
         """Return the current record of each row. Only the keys are read."""
-        return latest.at_checkpoint(self._records)
+        return latest.at_checkpoint(self._live_records)
 
     def _records_since(self, bookmark: Bookmark | None) -> NativeScan | None:
         """Return the records after a bookmark, or `None` if this version is not a continuation of the bookmark."""
@@ -158,7 +158,7 @@ class TableVersion:
     def lag(self, bookmark: Bookmark | None) -> int:
         """Return the number of records that a replica must read to reach this version."""
         records = self._records_since(bookmark)
-        return (self._records if records is None else records).count()
+        return (self._live_records if records is None else records).count()
 
     def changes_since(self, bookmark: Bookmark | None) -> Changes | None:
         """Return the changes after a bookmark, or `None` if the replica needs a snapshot."""

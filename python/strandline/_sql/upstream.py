@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 
 class Upstream(NamedTuple):
-    """A captured table. While `reading` is set, its topic may contain columns that are not in `columns` yet."""
+    """A captured table. While `is_reading_table` is set, its topic may contain columns not yet in `columns`."""
 
     title: str
     columns: list[str]
-    reading: bool
+    is_reading_table: bool
 
 
 def is_captured(client: Connected, topic: str) -> bool:

@@ -183,7 +183,7 @@ def explore(
             fill(seeded, seed)
 
         launcher.wait_ready()
-        rules = Rules(timeout, 10 * timeout, done, seeded=offsets.filled_topics(seeded))
+        rules = Rules(timeout, 10 * timeout, done, seeded_topics=offsets.filled_topics(seeded))
         return Explorer(seeded, launcher, directory, rules, options).explore()
 
 
@@ -271,7 +271,7 @@ def replay(
         if rewind:
             offsets.rewind(recorded.admin())
 
-        rules = Rules(timeout, math.inf, done, traces=False, seeded=offsets.filled_topics(recorded))
+        rules = Rules(timeout, math.inf, done, is_traced=False, seeded_topics=offsets.filled_topics(recorded))
         forks = {name: stack.enter_context(recorded.fork()) for name in programs}
         written_topics: set[str] = set()
         read_topics: set[str] = set()
@@ -282,8 +282,8 @@ def replay(
                     reset(trial.run)
                 for _ in trial.play(()):
                     time.sleep(TICK)
-            if trial.stuck:
-                raise ExplorationError(f"the {name} version does not finish even without faults: {trial.stuck}")
+            if trial.stuck_reason:
+                raise ExplorationError(f"the {name} version does not finish even without faults: {trial.stuck_reason}")
 
             written_topics.update(trial.traffic.written())
             read_topics.update(trial.traffic.topics().difference(trial.traffic.written()))

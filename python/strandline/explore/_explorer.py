@@ -74,7 +74,7 @@ class Explorer:
 
     def __init__(self, seeded: Cluster, launcher: Launcher, directory: Path, rules: Rules, options: Options) -> None:
         """Set up an exploration whose runs store their files under `directory`."""
-        self._seeded = seeded
+        self._seeded_cluster = seeded
         self._launcher = launcher
         self._directory = directory
         self._rules = rules
@@ -82,25 +82,25 @@ class Explorer:
 
         self._habits = Habits()
         # Closing a cluster in the test's thread would delay the other runs.
-        self._closer = ThreadPoolExecutor(options.workers, "strandline-explore")
+        self._close_executor = ThreadPoolExecutor(options.workers, "strandline-explore")
 
         self._report = Report(options.expect)
-        self._expected: list[object] = []
+        self._expected_work: list[object] = []
         self._is_outcome_a_set = False
         # Traced lines by event type: "function" (in a called function), "line" (executed) and "idle".
-        self._lines: dict[str, set[tuple[str, int]]] = defaultdict(set)
+        self._lines_by_event: dict[str, set[tuple[str, int]]] = defaultdict(set)
         # After a run loses or duplicates work, how many seconds to wait for concurrent runs, which may be stuck.
-        self._patience = 0.0
+        self._concurrent_run_timeout = 0.0
 
     def explore(self) -> Report:
         """Run the program without faults, and then with each schedule."""
         started_at = monotonic()
-        with self._closer:
+        with self._close_executor:
             points = self._run_baseline()
             if self._options.schedule is None:
                 self._search(points)
             else:
-                self._repeat_one(self._options.schedule)
+                self._repeat_given_schedule(self._options.schedule)
         self._add_caveats(points)
         self._report.seconds = monotonic() - started_at
         return self._report
@@ -116,28 +116,28 @@ class Explorer:
             while (waiting or running) and (tick_start := monotonic()) < deadline:
                 if waiting and len(running) < self._options.workers:
                     index, schedule = waiting.pop(0)
-                    running[index] = stack.enter_context(closing(self._play(schedule)))
+                    running[index] = stack.enter_context(closing(self._run_schedule(schedule)))
                 for index in list(running):
                     if (played := next(running[index])) is None:
                         continue
                     del running[index]
                     finished[index] = played
-                    if until_failure and self._fails(played.result):
+                    if until_failure and self._is_failure(played.result):
                         # Let runs that have already started finish, so that the same failure is reported every time.
                         waiting.clear()
-                        if not played.trial.stuck:
-                            deadline = monotonic() + self._patience
+                        if not played.trial.stuck_reason:
+                            deadline = monotonic() + self._concurrent_run_timeout
                 time.sleep(max(tick_start + TICK - monotonic(), 0))
         return [finished[index] for index in sorted(finished)]
 
     @contextmanager
-    def _trial(self) -> Iterator[Trial]:
+    def _new_trial(self) -> Iterator[Trial]:
         with (
             tempfile.TemporaryDirectory(dir=self._directory, ignore_cleanup_errors=True) as directory,
             ExitStack() as stack,
         ):
-            cluster = self._seeded.fork()
-            stack.callback(self._closer.submit, cluster.close)
+            cluster = self._seeded_cluster.fork()
+            stack.callback(self._close_executor.submit, cluster.close)
             trial = Trial(cluster, self._launcher, Path(directory), self._rules, self._habits)
             stack.callback(trial.close)
             if self._options.reset is not None:
@@ -147,30 +147,34 @@ class Explorer:
     def _work_at_start(self) -> list[object]:
         """Return the outcome before the program has started, or an empty list if it cannot be read."""
         if self._options.outcome is not None:
-            with self._trial() as trial, suppress(Exception):
-                return self._work(trial)
+            with self._new_trial() as trial, suppress(Exception):
+                return self._collect_work(trial)
         return []
 
-    def _play(self, schedule: Schedule) -> Generator[_Played | None, None, None]:
+    def _run_schedule(self, schedule: Schedule) -> Generator[_Played | None, None, None]:
         """Yield `None` for each tick of a run, and then its result."""
-        with self._trial() as trial:
+        with self._new_trial() as trial:
             yield from trial.play(schedule)
             # If all the work is done, only a commit is missing. Reading the outcome of a stuck run may fail.
             with suppress(Exception):
-                if trial.has_yielded and not verdicts.without(self._expected, self._work(trial)):
-                    trial.stuck = ""
-            work = self._expected if trial.stuck else self._work(trial)
+                if trial.has_stopped_on_request and not verdicts.without(
+                    self._expected_work, self._collect_work(trial)
+                ):
+                    trial.stuck_reason = ""
+            work = self._expected_work if trial.stuck_reason else self._collect_work(trial)
 
         for event in (event for instance in trial.instances for event in instance.events):
             if "line" in event:
-                self._lines[event["event"]].add((event["file"], event["line"]))
+                self._lines_by_event[event["event"]].add((event["file"], event["line"]))
 
-        lost = verdicts.without(self._expected, work)
-        doubled = verdicts.without(work, self._expected)
-        verdict = verdicts.verdict_of(self._expected, work, is_stuck=bool(trial.stuck), is_reached=not trial.pending)
-        yield _Played(trial, work, Result(name_of(schedule), verdict, lost, doubled, trial.story(), trial.stuck))
+        lost = verdicts.without(self._expected_work, work)
+        doubled = verdicts.without(work, self._expected_work)
+        verdict = verdicts.verdict_of(
+            self._expected_work, work, is_stuck=bool(trial.stuck_reason), is_reached=not trial.pending_faults
+        )
+        yield _Played(trial, work, Result(name_of(schedule), verdict, lost, doubled, trial.story(), trial.stuck_reason))
 
-    def _work(self, trial: Trial) -> list[object]:
+    def _collect_work(self, trial: Trial) -> list[object]:
         if (outcome := self._options.outcome) is None:
             messages = (message for topic in trial.traffic.written() for message in trial.run.messages(topic))
             return [Written(message.topic, message.key, message.value) for message in messages]
@@ -184,7 +188,7 @@ class Explorer:
 
     def _add_caveats(self, points: search.Points) -> None:
         """Add to the report what no run covered, and warnings that a clean result may be misleading."""
-        if lines := search.unreached(self._lines["function"] - self._lines["line"]):
+        if lines := search.unreached(self._lines_by_event["function"] - self._lines_by_event["line"]):
             self._report.not_tried.append(f"{some(lines)}, which no run reached")
         self._report.not_tried.append(_OUT_OF_SCOPE)
 
@@ -212,24 +216,24 @@ class Explorer:
         for count in (1, 2):
             started_at = monotonic()
             baseline += self._run_schedules([()] * count)
-            self._patience = 4 * (monotonic() - started_at)
+            self._concurrent_run_timeout = 4 * (monotonic() - started_at)
             trials = [played.trial for played in baseline]
-            if stuck := [trial.stuck for trial in trials if trial.stuck]:
+            if stuck := [trial.stuck_reason for trial in trials if trial.stuck_reason]:
                 raise ExplorationError(f"the program does not finish even without faults: {stuck[0]}")
-            points = search.common([trial.points() for trial in trials], self._lines["idle"])
+            points = search.common([trial.points() for trial in trials], self._lines_by_event["idle"])
             self._habits = Habits(trials, points.steady if count == 2 else ())
 
-        self._expected = baseline[0].work
+        self._expected_work = baseline[0].work
         for played in baseline[1:]:
-            missing = verdicts.without(self._expected, played.work)
-            extra = verdicts.without(played.work, self._expected)
+            missing = verdicts.without(self._expected_work, played.work)
+            extra = verdicts.without(played.work, self._expected_work)
             if missing or extra:
                 raise ExplorationError(
                     f"two runs without faults have different outcomes: only one contains {verdicts.listed(missing)}, "
                     f"and only the other {verdicts.listed(extra)}. Pass an outcome= that excludes timestamps and "
                     "random IDs, and reset= if the program stores data outside run.folder"
                 )
-        if not self._expected:
+        if not self._expected_work:
             raise ExplorationError(
                 "the outcome of a run without faults is empty, so data loss cannot be detected: write the program's "
                 "input with seed=, and pass outcome= if the program does not write its results to topics"
@@ -237,7 +241,7 @@ class Explorer:
 
         remaining_work = self._work_at_start()
         stale = verdicts.without(remaining_work, initial_work)
-        if not stale and not verdicts.without(self._expected, remaining_work):
+        if not stale and not verdicts.without(self._expected_work, remaining_work):
             stale = remaining_work
         if stale:
             self._report.warnings.append(
@@ -263,7 +267,8 @@ class Explorer:
             not_tried.append("pairs of faults; pass faults=2 to test them")
         else:
             first_faults = [
-                (trial.schedule, search.named(trial.points(), points.files, points.steady)) for trial in passed
+                (trial.schedule, search.named(trial.points(), points.short_file_names, points.steady))
+                for trial in passed
             ]
             self._test_schedules(search.pairs(first_faults, options.kinds, points.working), "pairs of faults")
 
@@ -290,7 +295,7 @@ class Explorer:
                 break
             ended = self._run_schedules(waiting, until_failure=not options.find_all)
             tried |= {played.trial.schedule: played for played in ended}
-            self._confirm([played for played in ended if self._fails(played.result)])
+            self._confirm_failures([played for played in ended if self._is_failure(played.result)])
 
         report.results += [played.result for played in tried.values()]
         if skipped := sum(schedule not in tried for schedule in schedules):
@@ -299,16 +304,18 @@ class Explorer:
             report.not_tried.append(f"{skipped} of {len(schedules)} {description}, because {reason}")
             if not is_found and len(schedules[0]) == 1:
                 report.warnings.append(f"max_runs={options.max_runs} skips {skipped} single faults")
-        return [trial for trial, _, result in tried.values() if not trial.pending and not self._fails(result)]
+        return [
+            trial for trial, _, result in tried.values() if not trial.pending_faults and not self._is_failure(result)
+        ]
 
-    def _confirm(self, suspects: list[_Played]) -> None:
+    def _confirm_failures(self, suspects: list[_Played]) -> None:
         """Repeat failed runs to confirm them.
 
         Without `find_all`, report only the first that fails every time, or else the most reproducible one.
         """
         found = []
-        for trial, _, result in sorted(suspects, key=lambda played: bool(played.trial.stuck)):
-            finding = self._finding(trial.schedule, result, self._repeats(trial.schedule))
+        for trial, _, result in sorted(suspects, key=lambda played: bool(played.trial.stuck_reason)):
+            finding = self._build_finding(trial.schedule, result, self._run_repeatedly(trial.schedule))
             if not finding.failed or self._is_allowed(finding):
                 self._report.doubts.append(finding)
                 continue
@@ -321,8 +328,8 @@ class Explorer:
         elif found:
             self._report.findings.append(max(found, key=lambda candidate: candidate.failed))
 
-    def _repeat_one(self, schedule: Schedule) -> None:
-        results = self._repeats(schedule)
+    def _repeat_given_schedule(self, schedule: Schedule) -> None:
+        results = self._run_repeatedly(schedule)
         reached = [result for result in results if result.verdict != "not reached"]
         if not reached:
             raise ExplorationError(
@@ -330,31 +337,31 @@ class Explorer:
                 "numbers have changed, explore it without schedule="
             )
 
-        finding = self._finding(schedule, next(filter(self._fails, reached), reached[0]), results)
+        finding = self._build_finding(schedule, next(filter(self._is_failure, reached), reached[0]), results)
         self._report.results.append(finding.result)
         if finding.failed:
             findings = self._report.doubts if self._is_allowed(finding) else self._report.findings
             findings.append(finding)
         self._report.not_tried.append("all other schedules, because schedule= is given")
 
-    def _repeats(self, schedule: Schedule) -> list[Result]:
+    def _run_repeatedly(self, schedule: Schedule) -> list[Result]:
         return [played.result for played in self._run_schedules([schedule] * self._options.repeats)]
 
-    def _fails(self, result: Result) -> bool:
+    def _is_failure(self, result: Result) -> bool:
         return result.verdict == "stuck" or verdicts.breaks(self._options.expect, result.lost, result.doubled)
 
     def _is_allowed(self, finding: Finding) -> bool:
         return finding.result.verdict == "stuck" and self._options.allow_stuck
 
-    def _finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
+    def _build_finding(self, schedule: Schedule, result: Result, repeats: list[Result]) -> Finding:
         """Build the finding for a failed run.
 
         Any failed repeat confirms it. It is reported as stuck only if all the failures were stuck runs.
         """
         expect = self._options.expect
-        failures = list(filter(self._fails, repeats))
+        failures = list(filter(self._is_failure, repeats))
         result = min([result, *failures], key=lambda candidate: candidate.verdict == "stuck")
 
-        summary = verdicts.summarize(expect, self._expected, result.lost, result.doubled) or "the program is stuck"
+        summary = verdicts.summarize(expect, self._expected_work, result.lost, result.doubled) or "the program is stuck"
         is_loss = bool(result.lost) and expect != "at_most_once"
         return Finding(result, summary, len(failures), len(repeats), hint(schedule, result, is_loss))

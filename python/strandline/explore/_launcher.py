@@ -106,10 +106,10 @@ class Launcher:
         self.is_command = not callable(program)
 
         directory.mkdir()
-        self._output = directory / "output"
+        self._output_path = directory / "output"
         self._is_ready = False
         self._pipe, other_end = Pipe()
-        with other_end, self._output.open("wb") as output:
+        with other_end, self._output_path.open("wb") as output:
             self._server = subprocess.Popen(
                 [sys.executable, "-u", "-c", _SERVE],
                 stdin=other_end.fileno(),
@@ -136,7 +136,7 @@ class Launcher:
         """Raise an error if the server has exited."""
         if (code := self._server.poll()) is not None:
             raise ExplorationError(
-                f"the process that imports the program ended with {code}:\n{_tail(self._output, 30)}"
+                f"the process that imports the program ended with {code}:\n{_tail(self._output_path, 30)}"
             )
 
     def send(self, message: object) -> None:
@@ -161,23 +161,23 @@ class Instance:
         """Start the process. `since` is the last request made before it started."""
         self._launcher = launcher
         self.launch = launch
-        self.since = since
+        self.started_after_request = since
         for name in ("events", "output", "stack", "work"):
             launch.file(name).touch()
 
-        self._read = 0
+        self._events_offset = 0
         self.is_stopped = False
         self.exit_code: int | None = None
         self.events: list[dict[str, Any]] = []
         # The latest event of each kind.
-        self.latest: dict[str, dict[str, Any]] = {}
+        self.latest_events: dict[str, dict[str, Any]] = {}
 
         launcher.send(launch)
 
     @property
     def gets_sigterm(self) -> bool:
         """Whether `stop` sends a signal, because the program has not read `run.stopping`."""
-        return "reads stopping" not in self.latest
+        return "reads stopping" not in self.latest_events
 
     @property
     def has_record(self) -> bool:
@@ -187,13 +187,13 @@ class Instance:
     def poll(self) -> list[dict[str, Any]]:
         """Read and return the instance's new events."""
         with self.launch.file("events").open("rb") as file:
-            file.seek(self._read)
+            file.seek(self._events_offset)
             *lines, unfinished = file.read().split(b"\n")
-            self._read = file.tell() - len(unfinished)
+            self._events_offset = file.tell() - len(unfinished)
 
         events = [json.loads(line) for line in lines]
         for event in events:
-            self.latest[event["event"]] = event
+            self.latest_events[event["event"]] = event
             if event["event"] == "error":
                 raise ExplorationError(f"internal error in the explorer, not caused by the program:\n{event['text']}")
             if event["event"] == "exit":

@@ -20,7 +20,7 @@ class Position(NamedTuple):
 
     partition: TopicPartition
     offset: int
-    left: int
+    unread_count: int
 
 
 def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:

@@ -28,13 +28,13 @@ MAX_HITS_WITH_RECORD = 3
 class Points(NamedTuple):
     """The crash points common to all fault-free runs.
 
-    `files` maps each traced file to its short name. `steady` holds the lines that execute equally often in every run,
-    and `working` the lines that execute while a record is being processed (by short file name). `varying` names the
-    lines and requests that cannot be used as crash points.
+    `steady` holds the lines that execute equally often in every run, and `working` the lines that execute while a
+    record is being processed (by short file name). `varying` names the lines and requests that cannot be used as
+    crash points.
     """
 
     points: list[Point]
-    files: dict[str, str]
+    short_file_names: dict[str, str]
     steady: frozenset[tuple[str, int]]
     working: frozenset[tuple[str, int]]
     varying: list[str]

@@ -25,7 +25,7 @@ _FAULTS = {
 class Step(NamedTuple):
     """An event in a run. A "fault" step starts a story, and an "end" step is its consequence: a restart."""
 
-    place: float
+    sort_key: float
     """The step's position in the broker's sequence of request numbers."""
     kind: Literal["poll", "request", "fault", "end"]
     text: str
@@ -73,7 +73,7 @@ def request_steps(rows: Iterable[Request], stalls: Sequence[tuple[float, float]]
 
 def story(steps: Iterable[Step]) -> list[str]:
     """Return the steps that explain a run."""
-    ordered = sorted(steps, key=lambda step: step.place)
+    ordered = sorted(steps, key=lambda step: step.sort_key)
     marks = [index for index, step in enumerate(ordered) if step.kind in ("fault", "end")]
     if not marks:
         return []

@@ -89,20 +89,20 @@ class Tracer:
         self.launch = launch
         self.work = Work(os.open(launch.file("work"), os.O_WRONLY))
 
-        self._also = [os.path.realpath(path) for path in also]
-        self._also_named = set(also)
+        self._extra_paths = [os.path.realpath(path) for path in also]
+        self._extra_file_names = set(also)
         self._fault = launch.fault
         self._pid = os.getpid()
 
-        self._is_traced = functools.cache(self._selects)
-        self._functions: set[CodeType] = set()
-        self._hits: Counter[tuple[str, int, bool]] = Counter()
+        self._is_traced = functools.cache(self._should_trace)
+        self._seen_functions: set[CodeType] = set()
+        self._hit_counts: Counter[tuple[str, int, bool]] = Counter()
         # The poll count at each line's last execution, and the lines that run after every empty poll.
-        self._rounds: dict[tuple[str, int], int] = {}
-        self._idle: set[tuple[str, int]] = set()
-        self._marks = itertools.count()
+        self._poll_count_by_line: dict[tuple[str, int], int] = {}
+        self._idle_lines: set[tuple[str, int]] = set()
+        self._marker_numbers = itertools.count()
         # The task to stall when it next calls library code that can suspend it.
-        self._slow_task: Task[Any] | None = None
+        self._task_to_stall: Task[Any] | None = None
 
     def polled(self, consumer: object, records: list[str]) -> None:
         """Report the records that a poll returned."""
@@ -110,11 +110,11 @@ class Tracer:
             return
         self.work.polled(consumer, bool(records))
         if records and self.launch.traces:
-            self._mark("poll", record=records[0] + (f" and {len(records) - 1} more" if records[1:] else ""))
+            self._emit_with_marker("poll", record=records[0] + (f" and {len(records) - 1} more" if records[1:] else ""))
 
-    def _mark(self, event: str, **values: object) -> None:
+    def _emit_with_marker(self, event: str, **values: object) -> None:
         """Emit an event, and send a marker request whose client ID positions the event in the broker's request log."""
-        if (number := next(self._marks)) > 10 * MAX_HITS and event == "poll":
+        if (number := next(self._marker_numbers)) > 10 * MAX_HITS and event == "poll":
             return
 
         host, _, port = self.launch.run.bootstrap_servers.rpartition(":")
@@ -127,68 +127,68 @@ class Tracer:
 
     def start(self) -> None:
         """Trace this thread and all new threads."""
-        threading.settrace(self._call)
-        sys.settrace(self._call)
+        threading.settrace(self._trace_call)
+        sys.settrace(self._trace_call)
 
-    def _call(self, frame: FrameType, _event: str, _argument: object) -> Callable[..., Any] | None:
+    def _trace_call(self, frame: FrameType, _event: str, _argument: object) -> Callable[..., Any] | None:
         code = frame.f_code
         file = code.co_filename
         is_traced = self._is_traced(file)
-        if self._slow_task is not None and not is_traced and actor() is self._slow_task:
+        if self._task_to_stall is not None and not is_traced and actor() is self._task_to_stall:
             is_asyncio = str(frame.f_globals.get("__name__")).startswith("asyncio.")
             if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
-                tasks.stall(self._slow_task)
+                tasks.stall(self._task_to_stall)
 
         # Skip comprehensions, which would count their enclosing line again, but only before Python 3.12. Processes
         # forked by the program have no crash points.
         if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
             return None
 
-        if self.launch.traces and code not in self._functions:
-            self._functions.add(code)
+        if self.launch.traces and code not in self._seen_functions:
+            self._seen_functions.add(code)
             for line in {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}:
                 emit(self._events, "function", file=file, line=line)
         self.work.enters()
-        return self._line
+        return self._trace_line
 
-    def _selects(self, file: str) -> bool:
+    def _should_trace(self, file: str) -> bool:
         if file.startswith("<"):
-            return file in self._also_named
+            return file in self._extra_file_names
         path = Path(file).resolve()
         is_library = {"site-packages", "dist-packages"} & {*path.parts} or any(map(path.is_relative_to, _LIBRARIES))
-        return not is_library or any(map(path.is_relative_to, self._also))
+        return not is_library or any(map(path.is_relative_to, self._extra_paths))
 
-    def _line(self, frame: FrameType, event: str, _argument: object) -> Callable[..., Any] | None:
+    def _trace_line(self, frame: FrameType, event: str, _argument: object) -> Callable[..., Any] | None:
         if os.getpid() != self._pid:
-            return self._line
+            return self._trace_line
         try:
             if event == "line" and self.launch.traces:
-                self._at_line(frame)
+                self._note_line(frame)
             elif event == "return":
                 self.work.leaves()
         except Exception as error:
             # The program's own signal handlers, or its recursion depth, can also raise an exception here.
             files = (inner.f_code.co_filename for inner, _ in traceback.walk_tb(error.__traceback__))
-            if isinstance(error, RecursionError | InjectedError) or any(map(self._selects, files)):
+            if isinstance(error, RecursionError | InjectedError) or any(map(self._should_trace, files)):
                 raise
             give_up(self._events)
-        return self._line
+        return self._trace_line
 
-    def _at_line(self, frame: FrameType) -> None:
+    def _note_line(self, frame: FrameType) -> None:
         file = frame.f_code.co_filename
         line = frame.f_lineno
         key = (file, line)
 
         current_actor = actor()
-        count, empty_polls = self.work.rounds.get(current_actor, (0, 0))
-        if empty_polls > 1 and self._rounds.get(key) == count - 1 and key not in self._idle:
-            self._idle.add(key)
+        count, empty_polls = self.work.poll_counts.get(current_actor, (0, 0))
+        if empty_polls > 1 and self._poll_count_by_line.get(key) == count - 1 and key not in self._idle_lines:
+            self._idle_lines.add(key)
             emit(self._events, "idle", file=file, line=line)
-        self._rounds[key] = count
+        self._poll_count_by_line[key] = count
 
         passes = []
         for has_record in {False, self.work.has_record(current_actor)}:
-            number = self._hits[file, line, has_record] = self._hits[file, line, has_record] + 1
+            number = self._hit_counts[file, line, has_record] = self._hit_counts[file, line, has_record] + 1
             passes.append((line, number, has_record))
             if number <= (MAX_HITS_WITH_RECORD if has_record else MAX_HITS):
                 emit(self._events, "line", file=file, line=line, number=number, has_record=has_record)
@@ -199,19 +199,19 @@ class Tracer:
         point = fault.point
         if point[1:] in passes and (file == point.file or file.endswith(f"/{point.file}")):
             self._fault = None
-            self._apply(fault, frame)
+            self._inject_fault(fault, frame)
 
-    def _apply(self, fault: Fault, frame: FrameType) -> None:
+    def _inject_fault(self, fault: Fault, frame: FrameType) -> None:
         entries = tasks.offsets_of(frame, "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
         if fault.kind == "raise" and any(offset < frame.f_lasti for offset in entries):
             # A `with` line runs again when its block exits. No real error could skip `__exit__` at that point.
             return
 
         task = tasks.awaiting(frame) if fault.kind == "stall" else None
-        self._mark("fault", file=frame.f_code.co_filename, awaits=task is not None)
+        self._emit_with_marker("fault", file=frame.f_code.co_filename, awaits=task is not None)
         if task is not None:
             # Blocking the thread would also stop the timers of a client on the same event loop.
-            self._slow_task = task
+            self._task_to_stall = task
         elif fault.kind == "stall":
             threading.Event().wait()
         elif fault.kind == "raise":

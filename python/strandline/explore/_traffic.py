@@ -38,18 +38,18 @@ class Traffic:
         """Start with an empty request log."""
         # The first request number that `add` needs to see. Earlier requests can no longer change.
         self.start = 0
-        self.last = -1
+        self.last_request = -1
         self.marks: dict[str, int] = {}
         self.has_transactions = False
         self.last_produce = -1
         self._requests: dict[int, list[Request]] = {}
-        self._open: list[Request] = []
-        self._broken: set[int] = set()
-        self._taken: set[int] = set()
+        self._open_requests: list[Request] = []
+        self._broken_connections: set[int] = set()
+        self._claimed_requests: set[int] = set()
         # The numbers of the first and last requests that mention each group.
-        self.groups: dict[str, tuple[int, int]] = {}
-        self._fetches: list[int] = []
-        self._fetched: set[tuple[str, int]] = set()
+        self.request_span_by_group: dict[str, tuple[int, int]] = {}
+        self._fetch_numbers: list[int] = []
+        self._fetched_partitions: set[tuple[str, int]] = set()
         self._inputs: set[Input] = set()
         self._progress_events: set[tuple[object, ...]] = set()
 
@@ -63,9 +63,11 @@ class Traffic:
             requests.setdefault(row.number, []).append(row)
 
         # A killed instance's request never completes, so stop tracking open requests once they are old enough.
-        self.last = max(requests, default=self.last)
-        self._open = [parts[0] for number, parts in requests.items() if not parts[0].done and number > self.last - 200]
-        self.start = min((row.number for row in self._open), default=self.last + 1)
+        self.last_request = max(requests, default=self.last_request)
+        self._open_requests = [
+            parts[0] for number, parts in requests.items() if not parts[0].done and number > self.last_request - 200
+        ]
+        self.start = min((row.number for row in self._open_requests), default=self.last_request + 1)
 
         progress_count = len(self._progress_events)
         for number, parts in requests.items():
@@ -73,27 +75,27 @@ class Traffic:
                 self.marks[parts[0].client_id] = number
             elif self._requests.get(number) != parts:
                 if number not in self._requests and parts[0].api in _FETCHES:
-                    self._fetches.append(number)
+                    self._fetch_numbers.append(number)
                 self._requests[number] = parts
                 for row in parts:
-                    self._note(row)
+                    self._note_request(row)
         return len(self._progress_events) > progress_count
 
     def has_requests(self) -> bool:
         """Return whether the program has sent a request to the cluster of this run."""
         return bool(self._requests)
 
-    def _note(self, row: Request) -> None:
+    def _note_request(self, row: Request) -> None:
         self.has_transactions |= row.transactional_id is not None
         if row.fault:
-            self._broken.add(row.connection)
+            self._broken_connections.add(row.connection)
         if row.group_id is not None:
-            first, last = self.groups.get(row.group_id, (row.number, 0))
-            self.groups[row.group_id] = first, max(last, row.number)
+            first, last = self.request_span_by_group.get(row.group_id, (row.number, 0))
+            self.request_span_by_group[row.group_id] = first, max(last, row.number)
 
         if row.topic is not None and row.partition is not None:
             if row.api == "Fetch":
-                self._fetched.add((row.topic, row.partition))
+                self._fetched_partitions.add((row.topic, row.partition))
             elif row.group_id is not None and row.api in (*COMMITS, "OffsetFetch", "ShareFetch"):
                 self._inputs.add(Input(row.group_id, row.topic, row.partition, row.api == "ShareFetch"))
 
@@ -109,7 +111,7 @@ class Traffic:
         return self._inputs | {
             source._replace(partition=partition)
             for source in self._inputs
-            for topic, partition in self._fetched
+            for topic, partition in self._fetched_partitions
             if topic == source.topic
         }
 
@@ -121,11 +123,13 @@ class Traffic:
         """
         inputs = usual | self.inputs()
         usual_groups = {source.group_id for source in usual}
-        new_groups = {group for group, (first, _) in self.groups.items() if first > since} - usual_groups
+        new_groups = {group for group, (first, _) in self.request_span_by_group.items() if first > since} - usual_groups
 
         taken_topics = {source.topic for source in inputs if source.group_id in new_groups}
         kept_groups = new_groups | {
-            group for group in usual_groups if has_new_groups or self.groups.get(group, (-1, -1))[1] > since
+            group
+            for group in usual_groups
+            if has_new_groups or self.request_span_by_group.get(group, (-1, -1))[1] > since
         }
         return frozenset(
             source for source in inputs if source.group_id in kept_groups or source.topic not in taken_topics
@@ -133,7 +137,11 @@ class Traffic:
 
     def topics(self) -> set[str]:
         """Return the topics that the program has read or written."""
-        return {*(topic for topic, _ in self._fetched), *(known.topic for known in self._inputs), *self.written()}
+        return {
+            *(topic for topic, _ in self._fetched_partitions),
+            *(known.topic for known in self._inputs),
+            *self.written(),
+        }
 
     def written(self) -> list[str]:
         """Return the topics that the program has written to."""
@@ -149,8 +157,12 @@ class Traffic:
         A response fault counts only after the broker has executed the request.
         """
         for number, (row, *_) in self._requests.items():
-            if (row.api, row.fault) == (api, fault) and (row.done or fault == "held") and number not in self._taken:
-                self._taken.add(number)
+            if (
+                (row.api, row.fault) == (api, fault)
+                and (row.done or fault == "held")
+                and number not in self._claimed_requests
+            ):
+                self._claimed_requests.add(number)
                 return number
         return None
 
@@ -159,12 +171,12 @@ class Traffic:
 
         Connections with a fault are ignored, because their requests may never complete.
         """
-        waiting = (row for row in self._open if row.api in (*WRITES, "JoinGroup", "SyncGroup"))
-        return any(row.number > since and row.connection not in self._broken for row in waiting)
+        waiting = (row for row in self._open_requests if row.api in (*WRITES, "JoinGroup", "SyncGroup"))
+        return any(row.number > since and row.connection not in self._broken_connections for row in waiting)
 
     def first_fetch(self, since: int = -1) -> int | None:
         """Return the number of the first fetch after request `since`."""
-        return next((number for number in self._fetches if number > since), None)
+        return next((number for number in self._fetch_numbers if number > since), None)
 
     def points(self, since: int, until: float, after: float = -1) -> list[Point]:
         """Return the crash points among the requests between `since` and `until`.

@@ -77,30 +77,30 @@ class Trial:
         self.traffic = Traffic()
         self.instances: list[Instance] = []
         self._zombie: Instance | None = None
-        self._replaced: Instance | None = None
-        self._raised: Instance | None = None
+        self._exited_replacement: Instance | None = None
+        self._raising_instance: Instance | None = None
 
-        self.pending: list[Fault] = []
-        self._armed: dict[Fault, RequestFault] = {}
+        self.pending_faults: list[Fault] = []
+        self._armed_faults: dict[Fault, RequestFault] = {}
         self._steps: list[Step] = []
         self._stalls: list[tuple[float, float]] = []
         self.schedule: Schedule = ()
 
         # Why the run is stuck, and whether the program nevertheless shut down cleanly when asked.
-        self.stuck = ""
-        self.has_yielded = False
+        self.stuck_reason = ""
+        self.has_stopped_on_request = False
         # Whether the program committed all its input, and whether it received SIGTERM while apparently busy.
-        self.reaches_end = self.is_cut = False
+        self.reaches_end = self.was_stopped_while_busy = False
         # The instance index and the request number after which another fault could be injected.
-        self._after = 0, -1
-        self._failures = 0
-        self._ended_at: list[offsets.Position] | None = None
+        self._next_fault_after = 0, -1
+        self._early_exit_count = 0
+        self._positions_at_last_exit: list[offsets.Position] | None = None
 
         # Durations accumulated from ticks. Silence is time without progress; rest is silence with no record in
         # progress.
-        self._silence = self._rest = self._startup = self.longest_pause = 0.0
-        self.pace = habits.pace
-        self._age = self._progressed_at = self._checked_at = 0.0
+        self._silent_seconds = self._idle_seconds = self._startup_seconds = self.longest_pause = 0.0
+        self.longest_working_pause = habits.longest_working_pause
+        self._elapsed_seconds = self._progressed_at = self._checked_at = 0.0
         self._finished_at = math.inf
 
     def close(self) -> None:
@@ -112,14 +112,14 @@ class Trial:
     def play(self, schedule: Schedule) -> Iterator[None]:
         """Run the program to completion with these faults. The caller waits for `TICK` after each yield."""
         self.schedule = schedule
-        self.pending = list(schedule)
+        self.pending_faults = list(schedule)
         self._broker.record_requests()
         try:
             for _ in self._supervise():
                 yield
                 self._tick()
         except _Stuck as reason:
-            yield from self._give_up(*reason.args)
+            yield from self._note_stuck(*reason.args)
         self.reaches_end = not schedule and self._is_at_end()
 
     def run_callback(self, function: Callable[[Run], Any]) -> Any:
@@ -150,7 +150,7 @@ class Trial:
         return story([*self._steps, *request_steps(self.traffic.writes(), self._stalls, len(self._inputs()) == 1)])
 
     def _supervise(self) -> Iterator[None]:
-        self._start()
+        self._start_instance()
         while (yield from self._apply_faults(self.instances[-1])) or not self._step(self.instances[-1]):
             yield
         while self.traffic.has_transactions and offsets.abort_transactions(self._admin):
@@ -159,17 +159,17 @@ class Trial:
     def _step(self, current: Instance) -> bool:
         """Act on the state observed in the last tick, and return whether the run is over."""
         # The stop request may reach a program that is already exiting because of a "raise" fault.
-        has_failed = bool(current.exit_code) and current is self._raised
+        has_failed = bool(current.exit_code) and current is self._raising_instance
         has_ended = has_failed or (current.exit_code is not None and not current.is_stopped)
         if has_ended and (current.exit_code or (self._habits.reaches_end and not self._is_at_end())):
             if not self._running_instances():
                 return not self._restart_if_unfinished(current)
             # The second instance may have exited because the zombie holds a lock. The zombie then does the work.
-            if self._replaced is not current:
-                self._replaced = current
-                offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
-                self._note("fault", f"the second instance {current.ending()}")
-            self._wake()
+            if self._exited_replacement is not current:
+                self._exited_replacement = current
+                offsets.end_sessions(self._cluster, self._admin, self.traffic.request_span_by_group)
+                self._add_story_step("fault", f"the second instance {current.ending()}")
+            self._wake_zombie()
             has_ended = False
 
         if not self._running_instances():
@@ -177,17 +177,19 @@ class Trial:
 
         if self._zombie is not None:
             # The zombie may block the second instance, with an open transaction or a lock.
-            if self._is_settled(has_ended) or self._silence > 3 * (self._habits.quiet + self._startup):
-                self._wake()
+            if self._is_settled(has_ended) or self._silent_seconds > 3 * (
+                self._habits.quiet_seconds + self._startup_seconds
+            ):
+                self._wake_zombie()
         elif any(not instance.is_stopped for instance in self._running_instances()) and self._is_settled(has_ended):
             for instance in self._running_instances():
                 instance.stop()
-            self._progress()
+            self._note_progress()
         return False
 
-    def _wake(self) -> None:
+    def _wake_zombie(self) -> None:
         if self._zombie is not None:
-            self._note("fault", "the first instance resumes")
+            self._add_story_step("fault", "the first instance resumes")
             self._zombie.signal(signal.SIGCONT)
             self._zombie = None
 
@@ -207,35 +209,38 @@ class Trial:
             if event["event"] == "poll":
                 self._steps.append(Step(self.traffic.marks[event["mark"]], "poll", f"poll returns {event['record']}"))
             elif event["event"] == "line":
-                did_work |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady
+                did_work |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady_lines
             did_work |= event["event"] in ("poll", "fault", "exit")
 
-        self._age += TICK
+        self._elapsed_seconds += TICK
         if not has_begun:
-            self._startup += TICK
+            self._startup_seconds += TICK
         if did_work or has_requests:
             if has_begun and not (self.schedule or current.is_stopped):
-                self.longest_pause = max(self.longest_pause, self._silence)
+                self.longest_pause = max(self.longest_pause, self._silent_seconds)
                 if did_work:
-                    self.pace = max(self.pace, self._rest)
-            self._progress()
-        elif not self.traffic.has_in_flight(current.since):
-            self._silence += TICK
+                    self.longest_working_pause = max(self.longest_working_pause, self._idle_seconds)
+            self._note_progress()
+        elif not self.traffic.has_in_flight(current.started_after_request):
+            self._silent_seconds += TICK
             is_working = any(instance.has_record for instance in self._running_instances())
-            self._rest = 0.0 if is_working else self._rest + TICK
+            self._idle_seconds = 0.0 if is_working else self._idle_seconds + TICK
 
         # A finished program is not stuck while the explorer is delaying its shutdown.
-        is_waiting = self._finished_at < self._age and not current.is_stopped
-        if self._age - self._progressed_at > rules.timeout + 2 * self._habits.quiet and not is_waiting:
+        is_waiting = self._finished_at < self._elapsed_seconds and not current.is_stopped
+        if (
+            self._elapsed_seconds - self._progressed_at > rules.stall_timeout + 2 * self._habits.quiet_seconds
+            and not is_waiting
+        ):
             advice = "" if self.schedule or current.is_stopped else _NEEDS_DONE
             advice = advice if self.traffic.has_requests() else _NEEDS_ADDRESS
-            raise _Stuck(f"it has made no progress for {rules.timeout:g} s", advice)
-        if self._age > rules.longest:
-            raise _Stuck(f"it has not finished after {rules.longest:g} s")
+            raise _Stuck(f"it has made no progress for {rules.stall_timeout:g} s", advice)
+        if self._elapsed_seconds > rules.total_timeout:
+            raise _Stuck(f"it has not finished after {rules.total_timeout:g} s")
 
-    def _progress(self) -> None:
-        self._silence = self._rest = 0.0
-        self._progressed_at = self._age
+    def _note_progress(self) -> None:
+        self._silent_seconds = self._idle_seconds = 0.0
+        self._progressed_at = self._elapsed_seconds
 
     def _running_instances(self) -> list[Instance]:
         return [instance for instance in self.instances if instance.exit_code is None]
@@ -243,25 +248,25 @@ class Trial:
     def _inputs(self) -> frozenset[Input]:
         if not self.schedule:
             return frozenset(self.traffic.inputs())
-        since = self.instances[-1].since
+        since = self.instances[-1].started_after_request
         return self.traffic.current_inputs(self._habits.inputs, since, self._habits.has_new_groups)
 
-    def _now(self) -> int:
+    def _last_request_number(self) -> int:
         """Return the number of the broker's last request."""
         self.traffic.add(self._broker.requests(self.traffic.start))
-        return self.traffic.last
+        return self.traffic.last_request
 
-    def _note(self, kind: Any, text: str) -> None:
-        self._steps.append(Step(self._now() + 0.5, kind, text))
-        self._progress()
+    def _add_story_step(self, kind: Any, text: str) -> None:
+        self._steps.append(Step(self._last_request_number() + 0.5, kind, text))
+        self._note_progress()
         self._finished_at = math.inf
 
-    def _start(self) -> None:
+    def _start_instance(self) -> None:
         """Start an instance and arm its faults."""
-        faults = for_one_instance(tuple(self.pending))
+        faults = for_one_instance(tuple(self.pending_faults))
         at_responses = {"kill-after": self._broker.hold_responses, "lose": self._broker.lose_responses}
         for fault in faults:
-            if isinstance(point := fault.point, Line) or fault in self._armed:
+            if isinstance(point := fault.point, Line) or fault in self._armed_faults:
                 continue
             interrupt = at_responses.get(fault.kind, self._broker.hold_requests)
             # A resent commit is the same crash point, so a pair of faults may contain it twice.
@@ -270,25 +275,25 @@ class Trial:
                 armed = interrupt(point.api, times, point.topic, partition=point.partition, min_offset=point.offset)
             else:
                 armed = interrupt(point.api, times, skip=point.number - 1)
-            self._armed[fault] = armed
+            self._armed_faults[fault] = armed
 
         at_line = next((fault for fault in faults if isinstance(fault.point, Line)), None)
         prefix = self._directory / str(len(self.instances))
-        launch = LaunchRequest(prefix, self.run, at_line, self._rules.traces, self._habits.is_first)
-        self.instances.append(Instance(self._launcher, launch, self._now()))
+        launch = LaunchRequest(prefix, self.run, at_line, self._rules.is_traced, self._habits.is_first_run)
+        self.instances.append(Instance(self._launcher, launch, self._last_request_number()))
 
     def _apply_faults(self, current: Instance) -> Generator[None, None, bool]:
         """Finish injecting a fault whose crash point was reached, and return whether there was one."""
-        for fault, armed in self._armed.items():
+        for fault, armed in self._armed_faults.items():
             assert not isinstance(fault.point, Line)
             number = self.traffic.take_interrupted(fault.point.api, _LABELS[fault.kind])
             if number is None:
                 continue
 
-            self.pending.remove(fault)
-            if fault.kind != "lose" or fault not in self.pending:
-                del self._armed[fault]
-            self._after = len(self.instances) - (fault.kind == "lose"), number
+            self.pending_faults.remove(fault)
+            if fault.kind != "lose" or fault not in self.pending_faults:
+                del self._armed_faults[fault]
+            self._next_fault_after = len(self.instances) - (fault.kind == "lose"), number
             if fault.kind == "refuse":
                 self._broker.fail_requests("Produce", REFUSAL, 1)
                 armed.end()
@@ -299,77 +304,77 @@ class Trial:
                 yield from self._kill(current)
             return True
 
-        if (event := current.latest.pop("fault", None)) and current.launch.fault:
-            self.pending.remove(current.launch.fault)
-            yield from self._at_line(current, current.launch.fault, event)
+        if (event := current.latest_events.pop("fault", None)) and current.launch.fault:
+            self.pending_faults.remove(current.launch.fault)
+            yield from self._apply_line_fault(current, current.launch.fault, event)
         return event is not None
 
-    def _at_line(self, current: Instance, fault: Fault, event: dict[str, Any]) -> Iterator[None]:
+    def _apply_line_fault(self, current: Instance, fault: Fault, event: dict[str, Any]) -> Iterator[None]:
         assert isinstance(fault.point, Line)
         source = linecache.getline(event["file"], fault.point.line).strip()
         location = f"{fault.point.file}:{fault.point.line}    {source}".rstrip()
         action = "stalls in the await at" if event["awaits"] else _AT_LINES[fault.kind]
         request_number = self.traffic.marks[event["mark"]]
         self._steps.append(Step(request_number, "fault", f"the program {action} {location}"))
-        self._after = len(self.instances), request_number
+        self._next_fault_after = len(self.instances), request_number
 
         if fault.kind == "zombie":
-            self._wake()
+            self._wake_zombie()
             self._zombie = current
-            offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
-            self._note("end", f"its session ends, and a second instance starts{self._position()}")
-            self._start()
+            offsets.end_sessions(self._cluster, self._admin, self.traffic.request_span_by_group)
+            self._add_story_step("end", f"its session ends, and a second instance starts{self._describe_positions()}")
+            self._start_instance()
         elif fault.kind == "stall":
             yield from self._wait_quiet()
             # If another thread keeps polling, the requests come from the program rather than a background timer.
-            if not any(step.kind == "poll" and step.place > request_number for step in self._steps):
-                self._stalls.append((request_number, self._now()))
+            if not any(step.kind == "poll" and step.sort_key > request_number for step in self._steps):
+                self._stalls.append((request_number, self._last_request_number()))
             yield from self._kill(current)
         elif fault.kind == "kill":
             yield from self._kill(current, "it")
         else:
-            self._raised = current
+            self._raising_instance = current
 
     def _wait_quiet(self) -> Iterator[None]:
         """Let the program run until it has done all it can. Killing it immediately would be a race."""
-        self._progress()
+        self._note_progress()
         # Limit the wait, because a program that writes without input is never quiet.
-        deadline = self._age + min(10 * self._habits.quiet, self._rules.timeout)
-        while self._silence < self._habits.quiet and self._age <= deadline:
+        deadline = self._elapsed_seconds + min(10 * self._habits.quiet_seconds, self._rules.stall_timeout)
+        while self._silent_seconds < self._habits.quiet_seconds and self._elapsed_seconds <= deadline:
             yield
 
     def _kill(self, current: Instance, subject: str = "the program is killed, and") -> Iterator[None]:
         current.signal(signal.SIGKILL)
-        self._progress()
+        self._note_progress()
         while current.exit_code is None:
             yield
         self._restart(subject)
 
     def _restart(self, subject: str) -> None:
-        offsets.end_sessions(self._cluster, self._admin, self.traffic.groups)
+        offsets.end_sessions(self._cluster, self._admin, self.traffic.request_span_by_group)
         if self.traffic.has_transactions:
             offsets.abort_transactions(self._admin)
-        self._note("end", f"{subject} starts again{self._position()}")
-        self._start()
+        self._add_story_step("end", f"{subject} starts again{self._describe_positions()}")
+        self._start_instance()
 
     def _restart_if_unfinished(self, current: Instance) -> bool:
         """Restart a program that exited too early, and return whether it was restarted."""
-        if current.exit_code == 0 and self.traffic.first_fetch(current.since) is not None:
+        if current.exit_code == 0 and self.traffic.first_fetch(current.started_after_request) is not None:
             # If it exits twice at the same offsets, it has nothing left to do, and the outcome decides the verdict.
-            previous_end = self._ended_at
-            self._ended_at = offsets.positions(self._admin, self._inputs())
-            if previous_end == self._ended_at:
+            previous_end = self._positions_at_last_exit
+            self._positions_at_last_exit = offsets.positions(self._admin, self._inputs())
+            if previous_end == self._positions_at_last_exit:
                 return False
 
         if not self.schedule:
             raise _Stuck(f"it ended with exit code {current.exit_code}")
-        self._failures += 1
-        if self._failures > _RESTARTS:
-            raise _Stuck(f"it exited {self._failures} times before finishing its work")
+        self._early_exit_count += 1
+        if self._early_exit_count > _RESTARTS:
+            raise _Stuck(f"it exited {self._early_exit_count} times before finishing its work")
         self._restart(f"the program {current.ending()}, and")
         return True
 
-    def _position(self) -> str:
+    def _describe_positions(self) -> str:
         if self._habits.has_new_groups:
             return ""
         positions = offsets.positions(self._admin, self._inputs())
@@ -382,13 +387,17 @@ class Trial:
         inputs = self._inputs()
         if not inputs or not self._habits.topics <= {source.topic for source in inputs}:
             return False
-        return not any(position.left for position in offsets.positions(self._admin, inputs))
+        return not any(position.unread_count for position in offsets.positions(self._admin, inputs))
 
     def _is_finished(self) -> bool:
         if self._rules.done is None:
             return self._is_at_end()
         # If work was lost, `done` may never return true.
-        is_over = bool(self.schedule) and self._rest > 2 * (self._habits.quiet + self.pace) and self._is_at_end()
+        is_over = (
+            bool(self.schedule)
+            and self._idle_seconds > 2 * (self._habits.quiet_seconds + self.longest_working_pause)
+            and self._is_at_end()
+        )
         return bool(self.run_callback(self._rules.done)) or is_over
 
     def _is_settled(self, has_ended: bool) -> bool:
@@ -397,32 +406,40 @@ class Trial:
         current = self.instances[-1]
 
         # A new instance that tracks its own positions may have work left even if the committed offsets are at the end.
-        is_starting = self.traffic.first_fetch(current.since) is None and self.traffic.first_fetch() is not None
-        if is_starting and current.exit_code is None and self._silence < rules.timeout / 2:
+        is_starting = (
+            self.traffic.first_fetch(current.started_after_request) is None and self.traffic.first_fetch() is not None
+        )
+        if is_starting and current.exit_code is None and self._silent_seconds < rules.stall_timeout / 2:
             return False
 
         # Reading the offsets takes several requests, and they rarely change without progress.
-        if self._age - self._checked_at > 16 * TICK or self._silence == TICK:
-            self._checked_at = self._age
-            self._finished_at = min(self._finished_at, self._age) if has_ended or self._is_finished() else math.inf
+        if self._elapsed_seconds - self._checked_at > 16 * TICK or self._silent_seconds == TICK:
+            self._checked_at = self._elapsed_seconds
+            self._finished_at = (
+                min(self._finished_at, self._elapsed_seconds) if has_ended or self._is_finished() else math.inf
+            )
         # The commit that finished the work may be newer than the requests seen so far, so wait one more tick.
-        if self._finished_at >= self._age:
+        if self._finished_at >= self._elapsed_seconds:
             return False
 
         # Unlike `run.stopping`, SIGTERM can interrupt work that the offsets do not reflect.
         is_signalled = any(instance.gets_sigterm for instance in self._running_instances()) and self._zombie is None
-        pause = 1.5 * self.pace + (2 * self._habits.quiet if is_signalled or self._habits.is_first else TICK)
-        if self._rest >= pause:
+        pause = 1.5 * self.longest_working_pause + (
+            2 * self._habits.quiet_seconds if is_signalled or self._habits.is_first_run else TICK
+        )
+        if self._idle_seconds >= pause:
             return has_ended or self._is_finished()
 
         is_patient = is_signalled and not self._habits.is_never_idle
-        is_overdue = self._age - self._finished_at > pause + (rules.timeout if is_patient else self._habits.quiet)
-        self.is_cut |= is_patient and is_overdue
+        is_overdue = self._elapsed_seconds - self._finished_at > pause + (
+            rules.stall_timeout if is_patient else self._habits.quiet_seconds
+        )
+        self.was_stopped_while_busy |= is_patient and is_overdue
         return is_overdue
 
     def points(self) -> list[Point]:
         """Return the crash points of the instance that would receive another fault, starting at its first record."""
-        index, after = self._after
+        index, after = self._next_fault_after
         if index == len(self.instances):
             return []
 
@@ -434,11 +451,11 @@ class Trial:
             first_poll = earlier_polls[-1:] or polls[:1]
             events = list(dropwhile(lambda event: [event] != first_poll, events))
 
-        until = self.instances[index + 1].since if index + 1 < len(self.instances) else math.inf
+        until = self.instances[index + 1].started_after_request if index + 1 < len(self.instances) else math.inf
         lines = [Line(*map(event.__getitem__, Line._fields)) for event in events if event["event"] == "line"]
-        return [*lines, *self.traffic.points(instance.since, until, after)]
+        return [*lines, *self.traffic.points(instance.started_after_request, until, after)]
 
-    def _give_up(self, reason: str, advice: str = "") -> Iterator[None]:
+    def _note_stuck(self, reason: str, advice: str = "") -> Iterator[None]:
         """Record why the run is stuck, along with the program's offsets, stack and output."""
         current = (self._running_instances() or self.instances)[-1]
         lines = [reason + (", although it was asked to stop" if current.is_stopped else "")]
@@ -448,7 +465,7 @@ class Trial:
             if left
         ]
 
-        ticks = math.ceil(min(self._rules.timeout, self._age) / TICK)
+        ticks = math.ceil(min(self._rules.stall_timeout, self._elapsed_seconds) / TICK)
         if not self._launcher.is_command and current.exit_code is None:
             current.signal(STACK, group=False)
             yield from takewhile(lambda _: not current.stack(), repeat(None, ticks))
@@ -456,7 +473,7 @@ class Trial:
             lines += ["its stack:", current.stack()]
         if output := current.output():
             lines += ["its output ends with:", output]
-        self.stuck = "\n".join(lines) + advice
+        self.stuck_reason = "\n".join(lines) + advice
 
         # A program that is still polling may simply have skipped a duplicate without committing.
         is_only_instance = self._running_instances() == self.instances[-1:]
@@ -464,4 +481,4 @@ class Trial:
         if self.schedule and is_polling and not (self.traffic.has_transactions or current.has_record):
             current.stop()
             yield from takewhile(lambda _: current.poll() or current.exit_code is None, repeat(None, ticks))
-            self.has_yielded = current.exit_code == 0
+            self.has_stopped_on_request = current.exit_code == 0

@@ -27,29 +27,29 @@ class Work:
         self._lock = threading.RLock()
         self._has_begun = False
         # For each actor, the total number of polls and the current streak of empty polls.
-        self.rounds: dict[object, tuple[int, int]] = {}
+        self.poll_counts: dict[object, tuple[int, int]] = {}
         # Busy actors, keyed by the consumer whose last poll returned records or, for a running handler, by itself.
-        self._busy: dict[object, object] = {}
-        self._depths: Counter[object] = Counter()
+        self._busy_actors: dict[object, object] = {}
+        self._handler_depths: Counter[object] = Counter()
 
     def has_record(self, worker: object) -> bool:
         """Return whether an actor is processing a record."""
-        return self.rounds[worker][1] == 0 if worker in self.rounds else self._has_begun
+        return self.poll_counts[worker][1] == 0 if worker in self.poll_counts else self._has_begun
 
     def polls(self, consumer: object) -> None:
         """Record the start of a poll, which ends the work on this consumer's and this actor's previous records."""
         worker = actor()
-        self.rounds.setdefault(worker, (0, 1))
+        self.poll_counts.setdefault(worker, (0, 1))
         self.ends(worker, id(consumer))
 
     def polled(self, consumer: object, has_records: bool) -> None:
         """Record the result of a poll."""
         worker = actor()
-        count, empty_polls = self.rounds.get(worker, (0, 0))
-        self.rounds[worker] = (count + 1, 0 if has_records else empty_polls + 1)
+        count, empty_polls = self.poll_counts.get(worker, (0, 0))
+        self.poll_counts[worker] = (count + 1, 0 if has_records else empty_polls + 1)
         if has_records:
             self._has_begun = True
-            self._begins(id(consumer), worker)
+            self._mark_busy(id(consumer), worker)
 
     def enters(self) -> None:
         """Record a call to a traced function.
@@ -58,30 +58,32 @@ class Work:
         """
         worker = actor()
         is_task = isinstance(worker, asyncio.Future)
-        self._depths[worker] += 1
-        if self._depths[worker] == 1 and self._has_begun and worker not in self.rounds:
-            self._begins(worker, worker)
-        if is_task and self._depths[worker] == 1:
-            worker.add_done_callback(self._forget)  # type: ignore[attr-defined]
+        self._handler_depths[worker] += 1
+        if self._handler_depths[worker] == 1 and self._has_begun and worker not in self.poll_counts:
+            self._mark_busy(worker, worker)
+        if is_task and self._handler_depths[worker] == 1:
+            worker.add_done_callback(self._forget_task)  # type: ignore[attr-defined]
 
     def leaves(self) -> None:
         """Record a return from a traced function."""
         if isinstance(worker := actor(), int):
-            self._depths[worker] -= 1
-            if not self._depths[worker] and worker in self._busy:
+            self._handler_depths[worker] -= 1
+            if not self._handler_depths[worker] and worker in self._busy_actors:
                 self.ends(worker)
 
     def ends(self, worker: object, consumer: int | None = None) -> None:
         """Mark an actor, and optionally a consumer, as no longer processing a record."""
         with self._lock:
-            self._busy = {key: other for key, other in self._busy.items() if other != worker and key != consumer}
-            os.pwrite(self._descriptor, b"1" if self._busy else b"0", 0)
+            self._busy_actors = {
+                key: other for key, other in self._busy_actors.items() if other != worker and key != consumer
+            }
+            os.pwrite(self._descriptor, b"1" if self._busy_actors else b"0", 0)
 
-    def _begins(self, key: object, worker: object) -> None:
+    def _mark_busy(self, key: object, worker: object) -> None:
         with self._lock:
-            self._busy[key] = worker
+            self._busy_actors[key] = worker
             os.pwrite(self._descriptor, b"1", 0)
 
-    def _forget(self, task: object) -> None:
-        del self._depths[task]
+    def _forget_task(self, task: object) -> None:
+        del self._handler_depths[task]
         self.ends(task)

@@ -252,7 +252,7 @@ class Export(BaseJob[JobStatus]):
         JobError
             If the target is inaccessible, or the name belongs to another kind of job.
         """
-        self._stop_earlier()
+        self._stop_earlier_run()
         self._new_runner(None).reset(start, clear=clear)
 
     def __repr__(self) -> str:

@@ -112,7 +112,7 @@ class _BaseMapping(Mapping[Any, Any]):
             follower.failure.raise_error()
         return records
 
-    def _check_wait(self, future: futures.Future[None], timeout: float | None) -> None:
+    def _raise_if_wait_failed(self, future: futures.Future[None], timeout: float | None) -> None:
         """Raise if a wait ended because of its timeout or a failure."""
         if future.cancelled():
             problem = f"the mapping of topic {self.topic!r} did not catch up within {timeout:g} s"
@@ -182,7 +182,7 @@ class TopicMapping(_BaseMapping):
             futures.wait([future], timeout)
         finally:
             future.cancel()
-        self._check_wait(future, timeout)
+        self._raise_if_wait_failed(future, timeout)
 
     def __enter__(self) -> Self:
         """Return the mapping itself."""
@@ -243,7 +243,7 @@ class AsyncTopicMapping(_BaseMapping):
             await asyncio.wait([asyncio.wrap_future(future)], timeout=timeout)
         finally:
             future.cancel()
-        self._check_wait(future, timeout)
+        self._raise_if_wait_failed(future, timeout)
 
     def __await__(self) -> Generator[Any, None, Self]:
         """Load the mapping, and return it."""

@@ -86,7 +86,7 @@ class Follower:
         self._is_loaded = False
         self._loaded_at = math.inf
         self._last_error: errors.KafkaError | None = None
-        self._wake = asyncio.Event()
+        self._check_requested = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._finished: Future[None] = Future()
         # A running future cannot be cancelled by one of its waiters.
@@ -95,7 +95,7 @@ class Follower:
         # Protects `failure` from concurrent writers, and the attributes below.
         self._lock = threading.RLock()
         self._is_stopped = False
-        self._last_check = _LOAD
+        self._last_check_number = _LOAD
         # The number of the check that each caller waits for.
         self._waiters: list[tuple[int, Future[None]]] = []
 
@@ -107,14 +107,14 @@ class Follower:
                 self._task = loop.create_task(self._follow())
                 _RUNNING.add(self)
                 threading.Thread(target=self._run, args=[self._task], name="strandline-mapping", daemon=True).start()
-            return self._wait_for(None if self._is_loaded else _LOAD)
+            return self._future_for_check(None if self._is_loaded else _LOAD)
 
     def catch_up(self) -> Future[None]:
         """Request a check. The future completes when the reader has reached it or has failed."""
         with self._lock:
-            future = self._wait_for(self._last_check + 1)
+            future = self._future_for_check(self._last_check_number + 1)
             if self._task is not None and not self._is_stopped:
-                self._task.get_loop().call_soon_threadsafe(self._wake.set)
+                self._task.get_loop().call_soon_threadsafe(self._check_requested.set)
             return future
 
     def close(self) -> Future[None]:
@@ -133,7 +133,7 @@ class Follower:
             return str(self._last_error)
         return "a broker may be unavailable, a transaction may be open, or records may arrive faster than they are read"
 
-    def _wait_for(self, check: int | None) -> Future[None]:
+    def _future_for_check(self, check: int | None) -> Future[None]:
         future: Future[None] = Future()
         if check is None or self._is_stopped:
             future.set_result(None)
@@ -141,7 +141,7 @@ class Follower:
             self._waiters.append((check, future))
         return future
 
-    def _release(self, reached: float) -> None:
+    def _release_waiters(self, reached: float) -> None:
         """Complete the futures that wait for checks up to this number."""
         with self._lock:
             waiters = self._waiters
@@ -158,10 +158,10 @@ class Follower:
             self._is_stopped = True
             self.failure = failure
             self.current = {}
-        self._release(float("inf"))
+        self._release_waiters(float("inf"))
         return True
 
-    def _abandon(self) -> None:
+    def _fail_after_fork(self) -> None:
         """Fail in a forked child, where the thread does not exist and the lock may be held."""
         self._lock = threading.RLock()
         self._is_stopped = True
@@ -190,7 +190,7 @@ class Follower:
     async def _follow(self) -> None:
         """Read the topic, and reload it whenever records that matter to the mapping have disappeared."""
         while True:
-            reader = Reader(self._client, self._formats, self._wake.set)
+            reader = Reader(self._client, self._formats, self._check_requested.set)
             try:
                 await self._read(reader)
             except errors.OffsetOutOfRangeError as error:
@@ -207,7 +207,10 @@ class Follower:
         while (load := await self._try_check(reader, _LOAD)) is None:
             await asyncio.sleep(RETRY_DELAY)
 
-        tasks = [asyncio.create_task(work) for work in (reader.run(), self._check_forever(reader, load), self._watch())]
+        tasks = [
+            asyncio.create_task(work)
+            for work in (reader.run(), self._check_forever(reader, load), self._warn_when_stale())
+        ]
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -220,29 +223,29 @@ class Follower:
         # Staleness is unknown after a partial load, so the next check is due immediately.
         checked_at = -math.inf if load.is_partial else load.began_at
         while True:
-            self._wake.clear()
+            self._check_requested.clear()
             is_requested = self._is_check_requested()
             if is_requested or monotonic() >= checked_at + CHECK_INTERVAL:
                 checked_at = monotonic()
                 with self._lock:
-                    self._last_check += 1
-                check = await self._try_check(reader, self._last_check)
+                    self._last_check_number += 1
+                check = await self._try_check(reader, self._last_check_number)
                 if check is not None:
                     if len(pending) >= _MAX_PENDING_CHECKS:
                         pending.pop()
                     pending.append(check)
 
             while pending and await reader.has_reached(pending[0].ends):
-                self._reach(reader, pending.popleft())
+                self._wait_until_reached(reader, pending.popleft())
 
             delay = _POSITION_INTERVAL if pending else checked_at + CHECK_INTERVAL - monotonic()
-            timer = asyncio.get_running_loop().call_later(delay, self._wake.set)
-            await self._wake.wait()
+            timer = asyncio.get_running_loop().call_later(delay, self._check_requested.set)
+            await self._check_requested.wait()
             timer.cancel()
 
     def _is_check_requested(self) -> bool:
         with self._lock:
-            return bool(self._waiters) and self._waiters[-1][0] > self._last_check
+            return bool(self._waiters) and self._waiters[-1][0] > self._last_check_number
 
     async def _try_check(self, reader: Reader, number: int) -> _Check | None:
         """Assign any new partitions and look up the end offsets. Return `None` after a transient error."""
@@ -277,7 +280,7 @@ class Follower:
             raise errors.UnknownTopicOrPartitionError("the topic was deleted and recreated: create a new mapping")
         return len(topic.partitions)
 
-    def _reach(self, reader: Reader, check: _Check) -> None:
+    def _wait_until_reached(self, reader: Reader, check: _Check) -> None:
         reader.records.forget_deletions(check.deletion_count)
         with self._lock:
             if not self._is_stopped:
@@ -288,9 +291,9 @@ class Follower:
                 self._loaded_at = min(self._loaded_at, monotonic())
                 self.failure = None
                 self._is_loaded = True
-        self._release(check.number)
+        self._release_waiters(check.number)
 
-    async def _watch(self) -> NoReturn:
+    async def _warn_when_stale(self) -> NoReturn:
         """Warn each time the mapping becomes stale. A check cannot do this, because its requests may hang."""
         was_stale = False
         while True:
@@ -310,7 +313,7 @@ _RUNNING: set[Follower] = set()
 def _abandon_all() -> None:
     # The followers stay in the set, because freeing their event loops would affect the parent's file descriptors.
     for follower in _RUNNING:
-        follower._abandon()
+        follower._fail_after_fork()
 
 
 after_fork(_abandon_all)

@@ -58,14 +58,14 @@ class LatestRecords:
             if key is None:
                 continue
             if record.value is None or key in heads:
-                self._resolve(key, record)
+                self._merge_into_heads(key, record)
             elif (known := current.setdefault(key, record)) is not record:
                 if known.partition == record.partition:
                     current[key] = record
                 else:
-                    self._resolve(key, record)
+                    self._merge_into_heads(key, record)
 
-    def _resolve(self, key: Hashable, record: Record) -> None:
+    def _merge_into_heads(self, key: Hashable, record: Record) -> None:
         known = self.current.get(key)
         earlier = self._heads.get(key, () if known is None else (known,))
         heads = (record, *(head for head in earlier if head.partition != record.partition))

@@ -631,7 +631,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         from strandline.pipeline._starts import resolve_start
         from strandline.pipeline._writer import MicroBatchWriter
 
-        self._stop_earlier()
+        self._stop_earlier_run()
         state: Any = {} if start is None else resolve_start(self._spec, self._client, start)
 
         with closing(MicroBatchWriter(self._spec, self._client)) as writer:

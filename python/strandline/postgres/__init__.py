@@ -109,7 +109,7 @@ class Capture(BaseJob[PipelineStatus]):
         The topics remain. The next run takes a new snapshot and writes only the differences, including deletions, so
         there is no `start` or `clear` option.
         """
-        self._stop_earlier()
+        self._stop_earlier_run()
         self._new_runner(None).reset()
 
     def __repr__(self) -> str:
@@ -257,7 +257,7 @@ class Sink(BaseJob[PipelineStatus]):
         PipelineError
             If the database is inaccessible.
         """
-        self._stop_earlier()
+        self._stop_earlier_run()
         self._new_runner(None).reset(start, clear=clear)
 
     def __repr__(self) -> str:

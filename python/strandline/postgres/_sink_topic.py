@@ -261,7 +261,7 @@ class TopicMicroBatchLoop:
         """Exclude the fields that the captured table has dropped, because later events replace those rows."""
         while fields and self._context.spec.key and (upstream := _upstream(self._context)) is not None:
             needed = [field for field in fields if field in upstream.columns]
-            if needed or not upstream.reading:
+            if needed or not upstream.is_reading_table:
                 self._context.reporter.report(waits_for=None)
                 return needed
             if self._context.until is not None:

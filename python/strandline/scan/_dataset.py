@@ -62,7 +62,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         **options: Any,
     ) -> ds.Scanner:
         """Return a scanner over the given columns of the rows that match the filter."""
-        scan = self._pushed_down(columns, filter)
+        scan = self._scan_with_pushdown(columns, filter)
         if batch_size is not None:
             options["batch_size"] = batch_size
 
@@ -98,7 +98,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
             return self._scan.count()
         return sum(batch.num_rows for batch in self.to_batches([], filter, **options))
 
-    def _pushed_down(self, columns: Columns, filter: pc.Expression | None) -> NativeScan:
+    def _scan_with_pushdown(self, columns: Columns, filter: pc.Expression | None) -> NativeScan:
         """Return the scan with the column selection and the filter pushed down."""
         scan = self._scan
         if isinstance(columns, list):
@@ -111,7 +111,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         self, columns: Columns, filter: pc.Expression | None, options: dict[str, Any]
     ) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         """Return the result's schema, and a lazy iterator over its batches."""
-        scan = self._pushed_down(columns, filter)
+        scan = self._scan_with_pushdown(columns, filter)
         scanner_options = {name: value for name, value in options.items() if value is not None}
         scanner_options |= {"columns": columns, "filter": filter, "use_threads": False}
         schema = ds.dataset(reading.schema(scan).empty_table()).scanner(**scanner_options).projected_schema

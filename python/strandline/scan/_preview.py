@@ -20,17 +20,17 @@ _WIDTH = 60
 class Cells(NamedTuple):
     """A preview table: the column names, and the rows as strings. The first row contains the column types."""
 
-    heads: list[str]
+    headings: list[str]
     rows: list[list[str]]
     # A footer to display below the rows.
-    note: str = ""
+    footer: str = ""
 
     def text(self) -> str:
         """Render the table as plain text with aligned columns."""
-        rows = [[_printable(head) for head in self.heads], *self.rows]
+        rows = [[_printable(head) for head in self.headings], *self.rows]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
-        return "\n".join([*lines, self.note] if self.note else lines)
+        return "\n".join([*lines, self.footer] if self.footer else lines)
 
 
 def cells(scan: NativeScan, rows: int) -> Cells:

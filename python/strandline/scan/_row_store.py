@@ -57,24 +57,24 @@ class RowStore:
         """Create an empty store."""
         self.schema = schema
         self._seal = seal
-        self._sealed: list[pa.Table | UnloadedChunk] = []
-        self._open: list[pa.Table] = []
-        self._count = 0
+        self._sealed_chunks: list[pa.Table | UnloadedChunk] = []
+        self._open_chunks: list[pa.Table] = []
+        self._row_count = 0
 
     def __len__(self) -> int:
         """Return the number of stored rows, including removed ones."""
-        return self._count
+        return self._row_count
 
     @property
     def sealed_bytes(self) -> int:
         """The size of the full chunks, including removed rows."""
-        return sum(chunk.nbytes for chunk in self._sealed)
+        return sum(chunk.nbytes for chunk in self._sealed_chunks)
 
     def removed_bytes(self, index: RowIndex) -> int:
         """Estimate the size of the removed rows in full chunks, assuming that a chunk's rows are equally large."""
         size = 0
         first = 0
-        for chunk in self._sealed:
+        for chunk in self._sealed_chunks:
             is_live = index.live_mask(first, first + chunk.num_rows)
             size += chunk.nbytes * is_live.false_count // chunk.num_rows
             first += chunk.num_rows
@@ -84,20 +84,20 @@ class RowStore:
         """Append rows that have the store's schema."""
         if not rows.num_rows:
             return
-        self._count += rows.num_rows
+        self._row_count += rows.num_rows
 
-        is_full = sum(chunk.get_total_buffer_size() for chunk in (*self._open, rows)) >= _CHUNK_BYTES
-        while self._open and (is_full or self._open[-1].num_rows < 2 * rows.num_rows + _SMALL_ROWS):
-            rows = pa.concat_tables([self._open.pop(), rows])
+        is_full = sum(chunk.get_total_buffer_size() for chunk in (*self._open_chunks, rows)) >= _CHUNK_BYTES
+        while self._open_chunks and (is_full or self._open_chunks[-1].num_rows < 2 * rows.num_rows + _SMALL_ROWS):
+            rows = pa.concat_tables([self._open_chunks.pop(), rows])
         chunk = rows.combine_chunks()
         if is_full:
-            self._sealed.append(chunk if self._seal is None else self._seal(chunk, len(self._sealed)))
+            self._sealed_chunks.append(chunk if self._seal is None else self._seal(chunk, len(self._sealed_chunks)))
         else:
-            self._open.append(chunk)
+            self._open_chunks.append(chunk)
 
     def _chunks(self) -> Iterator[tuple[int, pa.Table | UnloadedChunk]]:
         first = 0
-        for chunk in (*self._sealed, *self._open):
+        for chunk in (*self._sealed_chunks, *self._open_chunks):
             yield first, chunk
             first += chunk.num_rows
 

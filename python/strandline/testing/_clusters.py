@@ -127,13 +127,13 @@ class Clusters:
         self._running: list[tuple[ClusterSpec, Cluster]] = []
         self._shared = shared
         # An externally owned cluster that is healed with the others, but not closed by this pool.
-        self._watched: list[Cluster] = []
+        self._external_clusters: list[Cluster] = []
 
     def _watch(self, cluster: Cluster) -> None:
-        self._watched = [cluster]
+        self._external_clusters = [cluster]
 
-    def _all(self) -> list[Cluster]:
-        return [*self._watched, *(cluster for _, cluster in self._running)]
+    def _all_clusters(self) -> list[Cluster]:
+        return [*self._external_clusters, *(cluster for _, cluster in self._running)]
 
     def running(self, spec: ClusterSpec) -> Cluster | None:
         """Return the running cluster for a spec, or `None` if there is none.
@@ -178,11 +178,11 @@ class Clusters:
         """
         seeded = self.running(spec)
         if seeded is None:
-            seeded = self._seeded(spec, name)
+            seeded = self._start_seeded(spec, name)
             self._running.append((spec, seeded))
         return seeded.fork()
 
-    def _seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
+    def _start_seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
         assert spec.seed is not None
         if name is None and inspect.isfunction(spec.seed):
             name = f"{spec.seed.__module__}.{spec.seed.__qualname__}"
@@ -222,7 +222,7 @@ class Clusters:
 
     def are_up(self) -> bool:
         """Return whether every broker in every open cluster is running and not paused."""
-        for cluster in self._all():
+        for cluster in self._all_clusters():
             with suppress(ClosedError):
                 # This raises for a closed cluster, whose brokers count as stopped.
                 cluster.admin()
@@ -233,7 +233,7 @@ class Clusters:
     def heal(self) -> None:
         """Clear all faults in the open clusters, and wait for stopped brokers to recover."""
         were_up = self.are_up()
-        for cluster in self._all():
+        for cluster in self._all_clusters():
             with suppress(ClosedError):
                 cluster.heal()
                 if not were_up:

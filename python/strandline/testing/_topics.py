@@ -329,7 +329,7 @@ class TopicFactory:
         """Create topics in this cluster for the test with this name."""
         self.cluster = cluster
         self.made: list[KafkaTopic] = []
-        self._base = re.sub(r"[^a-zA-Z0-9_-]+", "-", test).strip("-")[:_MAX_BASE_NAME_LENGTH] or "test"
+        self._base_name = re.sub(r"[^a-zA-Z0-9_-]+", "-", test).strip("-")[:_MAX_BASE_NAME_LENGTH] or "test"
         count = convert.either(num_partitions=num_partitions, partitions=partitions)
         self._partitions = 1 if count is None else count
         self._config = dict(config or {})
@@ -360,7 +360,7 @@ class TopicFactory:
         KafkaTopic
             The new topic.
         """
-        base = f"{self._base}-{suffix}" if suffix else self._base
+        base = f"{self._base_name}-{suffix}" if suffix else self._base_name
         count = convert.either(num_partitions=num_partitions, partitions=partitions)
         count = self._partitions if count is None else count
         config = {**self._config, **(config or {})}

@@ -251,7 +251,7 @@ class View(BaseJob[ViewStatus]):
         ViewRun
             A handle for reading the result and stopping the view. It is also a context manager.
         """
-        self._stop_earlier()
+        self._stop_earlier_run()
         return ViewRun(self._new_runner(None))
 
     def _relation(self) -> Any:
@@ -318,7 +318,7 @@ class View(BaseJob[ViewStatus]):
         ...     len(view.to_polars())
         0
         """
-        self._stop_earlier()
+        self._stop_earlier_run()
         self._new_runner(None).reset(clear=clear)
 
     def __repr__(self) -> str:

@@ -100,9 +100,9 @@ class Database:
     def __init__(self) -> None:
         """Create the file."""
         self._changed_rows = 0
-        self._numbers = itertools.count()
+        self._name_counter = itertools.count()
         # The spill files that could not be deleted yet.
-        self._spilled: list[Path] = []
+        self._undeleted_spill_files: list[Path] = []
         self._chunk_files: weakref.WeakSet[ChunkFile] = weakref.WeakSet()
         # The exception that interrupted a stream during the current statement.
         self._stream_error: BaseException | None = None
@@ -138,11 +138,11 @@ class Database:
 
     def new_table_name(self) -> str:
         """Return a name for a table in the file."""
-        return quoted(_FILE, "main", f"table {next(self._numbers)}")
+        return quoted(_FILE, "main", f"table {next(self._name_counter)}")
 
     def new_slot(self) -> Slot:
         """Return a slot with an unused name."""
-        return Slot(self.connection, f"strandline slot {next(self._numbers)}", self._note_stream_error)
+        return Slot(self.connection, f"strandline slot {next(self._name_counter)}", self._note_stream_error)
 
     def _note_stream_error(self, error: BaseException) -> None:
         self._stream_error = error
@@ -178,7 +178,7 @@ class Database:
 
     def spill(self, rows: pa.Table) -> pa.Table:
         """Return a memory-mapped copy of a table, which the operating system can page out."""
-        path = self._ensure_directory() / f"rows-{next(self._numbers)}.arrow"
+        path = self._ensure_directory() / f"rows-{next(self._name_counter)}.arrow"
         with (
             explaining_write_errors(),
             pa.OSFile(str(path), "wb") as file,
@@ -188,12 +188,14 @@ class Database:
 
         with pa.memory_map(str(path)) as file:
             mapped = pa.ipc.open_stream(file).read_all()
-        self._spilled = [spilled for spilled in (*self._spilled, path) if not _try_unlink(spilled)]
+        self._undeleted_spill_files = [
+            spilled for spilled in (*self._undeleted_spill_files, path) if not _try_unlink(spilled)
+        ]
         return mapped
 
     def execute(self, statement: str, **tables: pa.Table | pa.RecordBatch) -> None:
         """Run a statement that reads these rows under the names `"strandline KEYWORD"`."""
-        with self._registered(**tables):
+        with self._registering_tables(**tables):
             self.connection.execute(statement)
 
     def fetch(self, statement: str, params: Any = None) -> pa.Table:
@@ -202,7 +204,7 @@ class Database:
             return as_table(self.connection.sql(statement, params=params))
 
     @contextmanager
-    def _registered(self, **tables: Any) -> Iterator[None]:
+    def _registering_tables(self, **tables: Any) -> Iterator[None]:
         """Register each table under the name `"strandline KEYWORD"` for the duration of the block."""
         for name, rows in tables.items():
             self.connection.register(f"strandline {name}", rows)

@@ -32,15 +32,15 @@ class ResultDisplay:
         """Create a display without reading anything."""
         self._client = client
         self._name = name
-        self._shown: tuple[str, dict[str, int]] | None = None
+        self._shown_version: tuple[str, dict[str, int]] | None = None
         self._page = ""
-        self._next_read = -math.inf
+        self._next_read_at = -math.inf
 
     def html(self, checkpoint: ViewState, *, is_final: bool) -> str:
         """Render the result as of a checkpoint. A large result may lag behind until the checkpoint `is_final`."""
         started_at = monotonic()
         version = (checkpoint["id"], checkpoint["ends"])
-        if version == self._shown or (started_at < self._next_read and not is_final):
+        if version == self._shown_version or (started_at < self._next_read_at and not is_final):
             return self._page
 
         try:
@@ -51,10 +51,10 @@ class ResultDisplay:
         total = "1 row" if count == 1 else f"{count:,} rows"
         caption = total if count == rows.num_rows else f"First {rows.num_rows} of {total}"
         self._page = f"{html_table(_with_readable_floats(rows))}<p>{caption}</p>"
-        self._shown = version
+        self._shown_version = version
 
         if count > _LARGE_RESULT:
-            self._next_read = monotonic() + _REST_FACTOR * (monotonic() - started_at)
+            self._next_read_at = monotonic() + _REST_FACTOR * (monotonic() - started_at)
         return self._page
 
     def _read(self, checkpoint: ViewState) -> tuple[pa.Table, int]:

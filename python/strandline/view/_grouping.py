@@ -167,9 +167,9 @@ class Deriver:
         The query must have no `obstacle`.
         """
         table = candidates(self._select)[name]
-        equivalents = self._equivalents(table)
-        items = [(column, item) for column, item in self._items() if columns is None or column in columns]
-        items = [(column, self._substituted(_without_schema(item, name), equivalents)) for column, item in items]
+        equivalents = self._equivalent_columns(table)
+        items = [(column, item) for column, item in self._select_items() if columns is None or column in columns]
+        items = [(column, self._substitute_columns(_without_schema(item, name), equivalents)) for column, item in items]
         items = [(column, item) for column, item in items if self._uses_only(item, table)]
 
         expressions = dict(self._row_expressions(items, table))
@@ -186,10 +186,10 @@ class Deriver:
         """Return the result columns of a GROUP BY query that depend on the inputs but contain no aggregate."""
         if not _has_group_by(self._select):
             return []
-        items = [(column, item) for column, item in self._items() if _references(item)]
+        items = [(column, item) for column, item in self._select_items() if _references(item)]
         return [column for column, _ in self._row_expressions(items, self._select["from_table"])]
 
-    def _items(self) -> Iterator[tuple[str, Node]]:
+    def _select_items(self) -> Iterator[tuple[str, Node]]:
         return syntax.result_expressions(self._select, list(self._types))
 
     def _row_expressions(self, items: list[tuple[str, Node]], source: Node) -> Iterator[tuple[str, Node]]:
@@ -212,7 +212,7 @@ class Deriver:
             if [syntax.type_sql(sql_type) for sql_type in probe.types] == [self._types[column]]:
                 yield column, item
 
-    def _resolve(self, source: Node, reference: Name) -> _Column | None:
+    def _resolve_column(self, source: Node, reference: Name) -> _Column | None:
         """Return the column that a reference names in a FROM clause, unless it is ambiguous or a struct field."""
         qualifier = reference[:-1]
         name = reference[-1]
@@ -235,11 +235,11 @@ class Deriver:
             return
 
         for column in map(str.lower, source["using_columns"]):
-            yield self._resolve(source["left"], (column,)), self._resolve(source["right"], (column,))
+            yield self._resolve_column(source["left"], (column,)), self._resolve_column(source["right"], (column,))
         for left, right in _equated_references(source["condition"]):
-            yield self._resolve(source, left), self._resolve(source, right)
+            yield self._resolve_column(source, left), self._resolve_column(source, right)
 
-    def _equivalents(self, table: Node) -> dict[_Column, _Column]:
+    def _equivalent_columns(self, table: Node) -> dict[_Column, _Column]:
         """Map other tables' columns to the column of `table` that has the same value in every joined row."""
         source = self._select["from_table"]
         preserved = set(map(_alias_of, _preserved_tables(source)))
@@ -262,7 +262,7 @@ class Deriver:
                     pending.append(neighbor)
         return {column: equivalent for column, equivalent in equivalents.items() if column != equivalent}
 
-    def _substituted(self, item: Node, equivalents: Mapping[_Column, _Column]) -> Node:
+    def _substitute_columns(self, item: Node, equivalents: Mapping[_Column, _Column]) -> Node:
         """Return a copy of an expression in which columns are replaced by their equivalents."""
         item = copy.deepcopy(item)
         nodes = list(syntax.nodes(item))
@@ -273,7 +273,7 @@ class Deriver:
         for node in nodes:
             if node.get("class") != "COLUMN_REF":
                 continue
-            column = self._resolve(self._select["from_table"], names.lowered(node["column_names"]))
+            column = self._resolve_column(self._select["from_table"], names.lowered(node["column_names"]))
             if column is not None and (equivalent := equivalents.get(column)) is not None:
                 query = f"SELECT CAST({quoted(equivalent.alias, equivalent.name)} AS {column.type})"
                 [cast] = syntax.reads(duckdb, self._connection, query).trees[0]["select_list"]

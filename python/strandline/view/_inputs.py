@@ -63,7 +63,7 @@ class Input(ABC):
         # Whether an inferred column has become text. Removing the offending rows can restore its type.
         self.has_degraded_types = False
         self._has_lost_rows = False
-        self._next_reinference = 0.0
+        self._next_reinference_at = 0.0
         self._database = database
         self._pause = pause
         self._log_ranges: Ranges = {}
@@ -78,7 +78,7 @@ class Input(ABC):
         self._topic_id = None
 
     def _is_reinference_due(self) -> bool:
-        return self.has_degraded_types and self._has_lost_rows and monotonic() >= self._next_reinference
+        return self.has_degraded_types and self._has_lost_rows and monotonic() >= self._next_reinference_at
 
     def _note_removed(self, count: int) -> None:
         if count:
@@ -107,7 +107,7 @@ class Input(ABC):
             self._load(records, wanted, is_thorough=must_load)
             self.has_changed = True
             self._has_lost_rows = False
-            self._next_reinference = monotonic() + _REINFERENCE_REST * (monotonic() - started_at)
+            self._next_reinference_at = monotonic() + _REINFERENCE_REST * (monotonic() - started_at)
 
         self._topic_id = topic_id(Scan(log))
         self._log_ranges = Scan(log)._ranges
@@ -152,18 +152,18 @@ class Input(ABC):
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
         """Apply the `new` records, and remove the rows before the offsets in `starts` or the timestamp `since`."""
 
-    def _fill(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
+    def _store_rows(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
         """Store one row per record, with types that can represent all of them."""
         self.source.choose_columns(records, wanted)
         if is_thorough:
             self.source.widen(records)
         try:
-            self._create(records)
+            self._create_storage(records)
         except Outgrown:
             self.source.widen(records)
-            self._create(records)
+            self._create_storage(records)
 
-    def _create(self, records: NativeScan) -> None:
+    def _create_storage(self, records: NativeScan) -> None:
         try:
             self._replace_rows(records)
         except RowsTooLarge:
@@ -230,7 +230,7 @@ class AllRecords(Input):
             name = topic if topic.isidentifier() else quoted(topic)
             problem = f"topic {topic} is compacted, so its records can disappear without notice"
             raise ValueError(f"{problem}: read it as latest.{name}, or as views.{name} if it is a view")
-        self._fill(records, wanted, is_thorough=is_thorough)
+        self._store_rows(records, wanted, is_thorough=is_thorough)
 
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
         # Each condition begins with a plain comparison, which lets DuckDB skip most of the table.
@@ -256,7 +256,7 @@ class LatestRecords(Input):
         index = self.rows.index = RowIndex()
         self._read_keys(self.source.snapshot(records))
         self._loaded_heads = index.head_count()
-        self._fill(_added_records(records, index.commit()), wanted, is_thorough=is_thorough)
+        self._store_rows(_added_records(records, index.commit()), wanted, is_thorough=is_thorough)
 
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
         index = self.rows.index

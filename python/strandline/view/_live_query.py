@@ -59,21 +59,21 @@ class LiveQuery:
         self.load_count = 0
         # The SQL by which each input's name is currently defined.
         self._definitions: dict[Name, str] = {}
-        self._logs: dict[Name, NativeScan] = {}
+        self._log_scans: dict[Name, NativeScan] = {}
 
         try:
-            self._resolve(spec, pause)
+            self._resolve_tables(spec, pause)
         except BaseException:
             self.close()
             raise
 
-    def _resolve(self, spec: QuerySpec, pause: Callable[[float], object]) -> None:
+    def _resolve_tables(self, spec: QuerySpec, pause: Callable[[float], object]) -> None:
         client = self._client
         connection = self.database.connection
         read = self.read = syntax.reads(duckdb, connection, spec.text)
         # DuckDB wraps the text in a subquery to project it, which fails if a comment follows a semicolon.
         self.text = syntax.without_semicolons(duckdb, spec.text) if len(read.trees) == 1 else spec.text
-        self._wanted = read.columns
+        self._wanted_columns = read.columns
 
         self.known_topics = client.topics(internal=True)
         resolved = names.resolve(duckdb, connection, client, read, spec.tables, self.known_topics, job_tables.find)
@@ -87,12 +87,12 @@ class LiveQuery:
                     f"table {name[0]} is a topic in a data directory, which never changes: pass a DataFrame"
                 )
             sources[name] = TopicSource(topic, spec.start, spec.options, column_names, is_keyed=is_latest)
-        for name, job_table in resolved.of_jobs.items():
+        for name, job_table in resolved.job_tables.items():
             sources[name] = JobSource(client.topic(job_table.table.topic), job_table)
             for job, _ in job_tables.jobs_of(name, self.known_topics):
                 self._state_ends[state_topic_of(job)] = None
 
-        for name, table in resolved.given.items():
+        for name, table in resolved.keyword_tables.items():
             if not isinstance(table, Scan):
                 connection.register(names.own_name(name), table)
             elif name in used:
@@ -102,7 +102,7 @@ class LiveQuery:
         for name, source in sources.items():
             input_class = LatestRecords if source.is_keyed else AllRecords
             self.inputs[name] = input_class(self.database, source, pause)
-        self.table_names = {*sources, *resolved.given}
+        self.table_names = {*sources, *resolved.keyword_tables}
 
     def _topic_of(self, name: Name, scan: Scan) -> Any:
         """Return the topic of a scan that was passed as a keyword argument."""
@@ -126,8 +126,8 @@ class LiveQuery:
     def poll(self) -> bool:
         """Snapshot the end offsets of all inputs, and return whether any input has changed. Raises `NotReady`."""
         self._find_job_tables()
-        self._logs = {name: table.source.log() for name, table in self.inputs.items()}
-        return any(table.has_news(self._logs[name]) for name, table in self.inputs.items())
+        self._log_scans = {name: table.source.log() for name, table in self.inputs.items()}
+        return any(table.has_news(self._log_scans[name]) for name, table in self.inputs.items())
 
     def _find_job_tables(self) -> None:
         """Resolve upstream jobs' tables from their latest checkpoints, if any checkpoint has changed."""
@@ -148,7 +148,7 @@ class LiveQuery:
     def seen_ends(self) -> dict[tuple[str, int], int]:
         """Return the end offsets seen by the last `poll`. For a job's tables, use those of its state topic."""
         ends = {}
-        for name, log in self._logs.items():
+        for name, log in self._log_scans.items():
             if not isinstance(self.inputs[name].source, JobSource):
                 ends.update({(log.topic, partition): end for partition, _, end in log.ranges})
 
@@ -163,25 +163,25 @@ class LiveQuery:
         for name, table in self.inputs.items():
             if isinstance(table.source, JobSource):
                 continue
-            for partition, first, _ in self._logs[name].ranges:
+            for partition, first, _ in self._log_scans[name].ranges:
                 if first > 0 and table.ranges[partition][0] == first:
                     yield table.source.topic.name, partition, first
 
     def update(self, *, must_load: bool = False) -> None:
         """Read the inputs up to the end offsets seen by the last `poll`."""
         for name, table in self.inputs.items():
-            table.update(self._logs[name], self._wanted, must_load=must_load)
+            table.update(self._log_scans[name], self._wanted_columns, must_load=must_load)
             if not table.was_loaded:
                 continue
 
             self.load_count += 1
             self._definitions.pop(name, None)
-            self._define(name, table.query())
+            self._define_input(name, table.query())
             names.publish(self.database.connection, name, self.inputs)
             if isinstance(table.source, TopicSource):
                 hints.warn_of_times_as_text(duckdb, self.spec.text, self.spec.params, [table.source.shape])
 
-    def _define(self, name: Name, query: str) -> None:
+    def _define_input(self, name: Name, query: str) -> None:
         if self._definitions.get(name) != query:
             self._create_view(name, query)
             self._definitions[name] = query
@@ -194,7 +194,7 @@ class LiveQuery:
         for name, table in self.inputs.items():
             if name not in gathered:
                 table.rows.sync()
-            self._define(name, table.query(gathered=name in gathered))
+            self._define_input(name, table.query(gathered=name in gathered))
 
     def read_ends(self) -> dict[tuple[str, int], int]:
         """Return the offsets up to which every input of a partition has been read."""
@@ -230,7 +230,7 @@ class LiveQuery:
             with self._waiting_for_columns(), self.database.rolled_back():
                 return run()
         except duckdb.BinderException:
-            self._wanted = None
+            self._wanted_columns = None
             self.update(must_load=True)
 
         self._expose_inputs()

@@ -48,7 +48,7 @@ class MicroBatchLoop:
         self._manual_clock = follow_manual_clock(runner.client, query.database)
         self._housekeeping_at = monotonic()
         # Whether the next refresh must be a full one, and whether it must wait for new records.
-        self._is_first = True
+        self._needs_full_refresh = True
         self._lacks_records = False
 
         self._state: ViewState = runner.ownership.load(log) or {}
@@ -67,7 +67,7 @@ class MicroBatchLoop:
         self._output = ResultTopic(self._spec, self._log)
         if self._output.lineage.has_failed_over(self._state.get("id")):
             self._runner.warn_of_failover(self._spec.name)
-        self._is_first = True
+        self._needs_full_refresh = True
 
     def run(self, arrivals: Arrivals) -> None:
         """Refresh until the run is stopped or reaches `until`."""
@@ -105,7 +105,7 @@ class MicroBatchLoop:
 
     def _show_wait(self, reason: str) -> None:
         self._runner.show_wait(reason)
-        self._is_first = True
+        self._needs_full_refresh = True
 
     def _do_housekeeping(self) -> None:
         self._log.heartbeat()
@@ -130,12 +130,12 @@ class MicroBatchLoop:
         if self._manual_clock is not None and self._manual_clock.sync():
             self._pace.note_clock_advance()
 
-        is_full = self._is_first or self._pace.is_whole_due(started_at)
+        is_full = self._needs_full_refresh or self._pace.is_whole_due(started_at)
         if has_changes or (is_full and not self._lacks_records):
             self._lacks_records = False
             self._refresh(started_at, is_full=is_full)
 
-        if self._pace.is_check_due(monotonic()) and not self._is_first:
+        if self._pace.is_check_due(monotonic()) and not self._needs_full_refresh:
             self.check()
 
     def _refresh(self, started_at: float, *, is_full: bool) -> None:
@@ -149,9 +149,9 @@ class MicroBatchLoop:
 
         query_started_at = monotonic()
         try:
-            result = self._verified_full_result() if self._is_first and self._spec.by else self._query.whole()
+            result = self._verified_full_result() if self._needs_full_refresh and self._spec.by else self._query.whole()
         except duckdb.BinderException as error:
-            raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current])) from None
+            raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current_warnings])) from None
         duration = monotonic() - query_started_at
 
         self._write_full_result(result)
@@ -167,22 +167,22 @@ class MicroBatchLoop:
             if refreshed is None:
                 return False
             groups, result = refreshed
-            changes = self._output.kept.changes(results.encoded(result, self._spec.key), groups)
+            changes = self._output.kept_result.changes(results.encoded(result, self._spec.key), groups)
         except (duckdb.Error, ValueError, pa.ArrowException) as error:
             self._runner.pause(0)
             if self._spec.by:
                 raise
             # If the full query fails too, its error is the one to report.
-            self._encoded(self._query.whole())
-            self._fall_back("an incremental refresh failed", error)
+            self._encode_result(self._query.whole())
+            self._fall_back_to_full_refresh("an incremental refresh failed", error)
             return False
 
         self._output.write(result, changes)
-        self._output.kept.assign_groups(changes.upserts)
+        self._output.kept_result.assign_groups(changes.upserts)
         self._commit(result, changes, "incremental_refreshes")
         return True
 
-    def _fall_back(self, reason: str, detail: object) -> None:
+    def _fall_back_to_full_refresh(self, reason: str, detail: object) -> None:
         """Use full refreshes for the rest of the run, because an optimization must never stop a view."""
         LOG.warning("%s switches to full refreshes, because %s: %s", self._runner.title, reason, detail)
         self._runner.fallback_reason = reason
@@ -198,17 +198,17 @@ class MicroBatchLoop:
             self._runner.pause(0)
             if self._spec.by:
                 raise
-            self._fall_back("its groups could not be computed", error)
+            self._fall_back_to_full_refresh("its groups could not be computed", error)
 
-        encoded = self._encoded(result)
+        encoded = self._encode_result(result)
         self._output.decode(self._state, result)
-        changes = self._output.kept.changes(encoded)
+        changes = self._output.kept_result.changes(encoded)
         self._output.write(result, changes)
-        self._output.kept.regroup(encoded)
+        self._output.kept_result.regroup(encoded)
         self._commit(result, changes, "full_refreshes")
-        self._is_first = False
+        self._needs_full_refresh = False
 
-    def _encoded(self, result: Result) -> pa.Table:
+    def _encode_result(self, result: Result) -> pa.Table:
         try:
             return results.encoded(result, self._spec.key)
         except results.InvalidKey as error:
@@ -222,12 +222,12 @@ class MicroBatchLoop:
         """Return the full result, after verifying `by` against the results for two halves of the groups."""
         started_at = monotonic()
         full_result, halves = self._refresher.whole_and_halves()
-        encoded = self._encoded(full_result)
+        encoded = self._encode_result(full_result)
 
         if halves:
-            in_parts = pa.concat_tables(map(self._encoded, halves))
+            in_parts = pa.concat_tables(map(self._encode_result, halves))
             if (difference := results.first_difference(in_parts, encoded)) is not None:
-                raise self._wrong_declaration(difference)
+                raise self._wrong_declaration_error(difference)
 
         self._pace.note_check(started_at, monotonic())
         return full_result
@@ -241,18 +241,18 @@ class MicroBatchLoop:
 
         started_at = monotonic()
         full_result = self._query.whole()
-        difference = results.first_difference(self._output.kept.rows(), self._encoded(full_result))
+        difference = results.first_difference(self._output.kept_result.rows(), self._encode_result(full_result))
         if difference is not None:
             if not self._spec.by:
-                self._fall_back("an incremental refresh disagreed with the full query", difference)
+                self._fall_back_to_full_refresh("an incremental refresh disagreed with the full query", difference)
             self._write_full_result(full_result)
             if self._spec.by:
                 self.settle()
-                raise self._wrong_declaration(difference)
+                raise self._wrong_declaration_error(difference)
 
         self._pace.note_check(started_at, monotonic())
 
-    def _wrong_declaration(self, difference: str) -> ValueError:
+    def _wrong_declaration_error(self, difference: str) -> ValueError:
         return ValueError(
             f"by={', '.join(self._spec.by)!r} declares that each group depends only on its own input rows, "
             f"but {difference}. It applies to {self._refresher.grouped_inputs()}. If one of those columns means "
@@ -281,7 +281,7 @@ class MicroBatchLoop:
             "order": list(refresher.ordering.keys),
             "value_format": self._spec.value_format,
             "offsets": by_topic(offsets),
-            "input_types": self._type_changes.expected,
+            "input_types": self._type_changes.expected_types,
             "mode": refresher.mode,
             "mode_reason": refresher.reason,
         }

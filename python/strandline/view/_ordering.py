@@ -21,7 +21,7 @@ class Ordering(NamedTuple):
     """The leading sort keys that are result columns, and the first expression that is not one."""
 
     keys: list[SortKey]
-    lost: str | None = None
+    lost_expression: str | None = None
 
 
 def ordering_of(connection: Any, query: str, read: syntax.Reads, columns: list[str]) -> Ordering:

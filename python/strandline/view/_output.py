@@ -51,9 +51,9 @@ class ResultTopic:
         self._topic = log.client.topic(spec.name)
         records = latest.at_checkpoint(self._topic._job_scan(columns=["offset"])._native)
         rows = latest.shaped(self._topic, records, columns=["key", "value", "offset"]).to_pyarrow()
-        self.kept = KeptResult(rows["key"], rows["value"], rows["offset"])
-        # The loaded records, while their values in `kept` are not JSON yet.
-        self._undecoded: NativeScan | None = None if spec.value_format == "json" else records
+        self.kept_result = KeptResult(rows["key"], rows["value"], rows["offset"])
+        # The loaded records, while their values in `kept_result` are not JSON yet.
+        self._undecoded_records: NativeScan | None = None if spec.value_format == "json" else records
         # Loading an empty topic sends no fetch request, so it does not prove the READ permission.
         self._has_fetched = any(first < end for _, first, end in records.ranges)
 
@@ -90,26 +90,26 @@ class ResultTopic:
 
     def decode(self, state: ViewState, result: Result) -> None:
         """Convert the loaded values to JSON for comparison. Values with another schema or format will be rewritten."""
-        if self._undecoded is None:
+        if self._undecoded_records is None:
             return
 
-        rows = self.kept.rows()
+        rows = self.kept_result.rows()
         values = pa.nulls(rows.num_rows, pa.large_binary())
         if (state.get("columns"), state.get("value_format")) == (result.columns, self._spec.value_format):
             table = view_tables.table_of(self._spec.name, state, ())
             assert table is not None
-            batches = table.rows(self._topic, self._undecoded, table.schema.names)
+            batches = table.rows(self._topic, self._undecoded_records, table.schema.names)
             values = json_of(pa.Table.from_batches(batches, table.schema))
 
-        self.kept = KeptResult(rows["key"], values, rows["offset"])
-        self._undecoded = None
+        self.kept_result = KeptResult(rows["key"], values, rows["offset"])
+        self._undecoded_records = None
 
     def delete(self, keys: pa.ChunkedArray) -> None:
         """Send tombstones in the open transaction."""
         if len(keys):
             tombstones = pa.table({"key": keys, "value": pa.nulls(len(keys), pa.binary())})
             self._log.send(self._spec.name, tombstones, key="key", value="value")
-            self.kept.delete(keys)
+            self.kept_result.delete(keys)
 
     def write(self, result: Result, changes: Changes) -> None:
         """Send the changes in the open transaction."""
@@ -119,7 +119,7 @@ class ResultTopic:
         if not changes.upserts.num_rows:
             return
 
-        self.kept.upsert(changes.upserts, self._log.written_ends(name).get(0, 0))
+        self.kept_result.upsert(changes.upserts, self._log.written_ends(name).get(0, 0))
         if self._spec.value_format == "json":
             self._log.send(name, changes.upserts.select(["key", "value"]), key="key", value="value")
         else:
@@ -133,6 +133,6 @@ class ResultTopic:
         starts = {}
         # Offsets are tracked for one partition only. A topic that the user created may have more.
         if ends.keys() == {"0"}:
-            oldest = self.kept.oldest_offset()
+            oldest = self.kept_result.oldest_offset()
             starts["0"] = ends["0"] if oldest is None else oldest
         return {"id": self.lineage.saved_id, "starts": starts, "ends": ends}

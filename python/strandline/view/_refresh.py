@@ -35,33 +35,33 @@ class Refresher:
         """Prepare a query whose inputs are not loaded yet. An `obstacle` is a reason not to derive groups."""
         self._query = query
         self._result_slot = query.database.new_slot()
-        self.calls = unstable_calls(query.spec.text)
+        self.unstable_calls = unstable_calls(query.spec.text)
         self.grouping: Grouping | None = None
         self.ordering = Ordering([])
         # The cached statement that refreshes derived groups.
         self._statement: str | None = None
 
         # The plan's basis: the result columns, the number of input loads, and the largest input.
-        self._columns: list[list[str]] = []
+        self._result_columns: list[list[str]] = []
         self._load_count = 0
-        self._largest: Name | None = None
-        self._reloaded: set[Name] = set()
+        self._largest_input: Name | None = None
+        self._reloaded_inputs: set[Name] = set()
 
-        self._obstacle = obstacle or grouping.obstacle(query.read, self.calls, query.table_names)
-        candidates = {} if self._obstacle else grouping.candidates(query.read.trees[0])
+        self._grouping_obstacle = obstacle or grouping.obstacle(query.read, self.unstable_calls, query.table_names)
+        candidates = {} if self._grouping_obstacle else grouping.candidates(query.read.trees[0])
         for name, query_input in query.inputs.items():
             query_input.may_be_grouped = bool(query.by) or name in candidates
 
     @property
     def mode(self) -> Literal["incremental", "full"]:
         """How the view is refreshed after a change in its largest input."""
-        return "incremental" if self.grouping is not None and self._largest in self.grouping.inputs else "full"
+        return "incremental" if self.grouping is not None and self._largest_input in self.grouping.inputs else "full"
 
     @property
     def reason(self) -> str:
         """The reason for the view's refresh mode."""
         if self.grouping is None:
-            return self._obstacle or (
+            return self._grouping_obstacle or (
                 "no GROUP BY column in the result is computed from one input that occurs once "
                 "and is not on the nullable side of a join"
             )
@@ -72,7 +72,7 @@ class Refresher:
         others = [".".join(name) for name in self._query.inputs if name not in self.grouping.inputs]
         if others:
             reason += f"; a change in {' or '.join(others)} triggers a full refresh"
-        largest = self._largest
+        largest = self._largest_input
         if largest and self.mode == "full" and not self._query.by and self._query.inputs[largest].may_be_grouped:
             reason += f" (to avoid that for {'.'.join(largest)}, also select and group by its join key)"
         return reason
@@ -85,8 +85,8 @@ class Refresher:
 
     def disable(self, obstacle: str) -> None:
         """Stop deriving groups."""
-        self._obstacle = obstacle
-        self._use(None)
+        self._grouping_obstacle = obstacle
+        self._use_grouping(None)
         for query_input in self._query.inputs.values():
             query_input.may_be_grouped = False
 
@@ -100,37 +100,41 @@ class Refresher:
     def _deriver(self) -> grouping.Deriver:
         query = self._query
         return grouping.Deriver(
-            query.database.connection, query.read.trees[0], query.spec.params, _types(self._columns)
+            query.database.connection, query.read.trees[0], query.spec.params, _types(self._result_columns)
         )
 
     def plan(self, result: Result) -> None:
         """Choose the order and the groups after a full result, unless the previous plan still applies."""
         query = self._query
         largest = max(query.inputs, key=lambda name: len(query.inputs[name].rows.index), default=None)
-        if (result.columns, query.load_count, largest) == (self._columns, self._load_count, self._largest):
+        if (result.columns, query.load_count, largest) == (self._result_columns, self._load_count, self._largest_input):
             return
 
-        self._largest = largest
-        self._columns = result.columns
+        self._largest_input = largest
+        self._result_columns = result.columns
         self._load_count = query.load_count
 
         self.ordering = ordering_of(query.database.connection, query.spec.text, query.read, result.rows.column_names)
-        self._use(self._declared(result) if query.by else self._derived())
+        self._use_grouping(self._declared_grouping(result) if query.by else self._derived_grouping())
         if largest is not None and self.mode == "full" and not query.by:
             self._reload_for_grouping(largest)
 
     def _reload_for_grouping(self, name: Name) -> None:
         """Reload an input that has outgrown the grouped one, at most once. Only a load prepares it for grouping."""
         query_input = self._query.inputs[name]
-        if query_input.may_be_grouped and name not in self._reloaded and self._deriver().grouping(name) is not None:
-            self._reloaded.add(name)
+        if (
+            query_input.may_be_grouped
+            and name not in self._reloaded_inputs
+            and self._deriver().grouping(name) is not None
+        ):
+            self._reloaded_inputs.add(name)
             query_input.invalidate()
 
-    def _declared(self, result: Result) -> Grouping:
+    def _declared_grouping(self, result: Result) -> Grouping:
         columns = {name: query_input.schema.names for name, query_input in self._query.inputs.items()}
         return grouping.declared(self._query.by, _types(result.columns), columns)
 
-    def _derived(self) -> Grouping | None:
+    def _derived_grouping(self) -> Grouping | None:
         """Return the groups of the largest input that defines any, shared with inputs that are joined on them."""
         inputs = self._query.inputs
         chosen: Grouping | None = None
@@ -144,7 +148,7 @@ class Refresher:
                 chosen.inputs.update(derived.inputs)
         return chosen
 
-    def _use(self, chosen: Grouping | None) -> None:
+    def _use_grouping(self, chosen: Grouping | None) -> None:
         self.grouping = chosen
         self._statement = None
         for name, query_input in self._query.inputs.items():
@@ -198,18 +202,18 @@ class Refresher:
         """Run a query of any kind. Return `None` if its columns have changed, as those of a PIVOT can."""
         with self._query.database.rolled_back():
             result = self._query.run()
-        return self.with_groups(result) if result.columns == self._columns else None
+        return self.with_groups(result) if result.columns == self._result_columns else None
 
     def _run_derived(self, derived: Grouping) -> Result:
         """Run a single SELECT, its casts and its group hash as one statement. Planning dominates a small refresh."""
         query = self._query
         if self._statement is None:
-            types = _types(self._columns)
+            types = _types(self._result_columns)
             casts = [carrier_cast(name, query.database.connection.sqltype(text)) for name, text in types.items()]
             source = f"({query.text}\n) AS result({', '.join(map(quoted, types))})"
             self._statement = f"SELECT {', '.join(casts)}, {derived.result_hash} AS {quoted(_GROUP)} FROM {source}"
         rows = query.database.fetch(self._statement, query.spec.params)
-        return Result(self._columns, rows.drop_columns(_GROUP), rows[_GROUP])
+        return Result(self._result_columns, rows.drop_columns(_GROUP), rows[_GROUP])
 
     def whole_and_halves(self) -> tuple[Result, list[Result]]:
         """Run the query on all rows, and on each half of the groups of `by`. All three runs see the same `now()`.
@@ -220,7 +224,7 @@ class Refresher:
 
         def run() -> tuple[Result, list[Result], int]:
             whole = query.run()
-            declared = self._declared(whole)
+            declared = self._declared_grouping(whole)
             middle = self._middle_group(declared)
             conditions = [f"{declared.result_hash} {operator} {middle}" for operator in ("<=", ">")]
             return whole, [query.run_where(declared.inputs, condition) for condition in conditions], middle

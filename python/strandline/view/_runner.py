@@ -107,7 +107,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
         state = stored.FORMAT.last(self.job, self.client) or {}
         status = ViewStatus()._with(mode=state.get("mode"), mode_reason=state.get("mode_reason"))
         try:
-            with self._explained(), closing(LiveQuery(self.client, self.spec.query, [], self.pause)) as query:
+            with self._raising_job_errors(), closing(LiveQuery(self.client, self.spec.query, [], self.pause)) as query:
                 return status._with(lag=_lag(query, state))
         except (errors.UnknownTopicOrPartitionError, NotReady) as error:
             return status._with(waits_for=f"an input: {error}")
@@ -129,7 +129,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
             state.pop("input_types", None)
             if clear:
                 output = ResultTopic(self.spec, log)
-                output.delete(output.kept.rows()["key"])
+                output.delete(output.kept_result.rows()["key"])
                 state.update(output.location())
             log.commit(state, {})
             log.settle_all()
@@ -141,7 +141,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
                 query.interrupt()
 
     @contextmanager
-    def _explained(self) -> Iterator[None]:
+    def _raising_job_errors(self) -> Iterator[None]:
         """Convert the errors that `sql` would raise to a `JobError` with the same message."""
         try:
             yield
@@ -157,7 +157,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
     def attempt(self) -> None:
         """Load the inputs and the result with a new producer, and start refreshing."""
         self.ownership.check()
-        with self._explained(), closing(self._resolved_query()) as query:
+        with self._raising_job_errors(), closing(self._resolved_query()) as query:
             # Another application may have written to the result topic while the view waited for its inputs.
             self.prepare()
             self._query = query

@@ -100,7 +100,7 @@ class TopicSource(Source):
         """Create a source with the query's `ReadOptions`. `referenced` are the query's column names."""
         super().__init__(topic, is_keyed=is_keyed)
         self._start = None if is_keyed else start
-        self._referenced = referenced
+        self._referenced_columns = referenced
         options = plain.resolve_options({"key_format": "auto", "value_format": "auto", **options})
         self._options = options
         if isinstance(options.get("schema"), dict):
@@ -115,7 +115,7 @@ class TopicSource(Source):
         # Whether the types come from the values, rather than from a schema.
         self.is_inferred = False
         # "key" or "value" if that part has only been null so far, so that "auto" could not detect its format.
-        self._blank_parts: list[str] = []
+        self._all_null_parts: list[str] = []
 
     def log(self) -> NativeScan:
         """Return a scan of the currently committed records."""
@@ -147,8 +147,8 @@ class TopicSource(Source):
 
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
         """Choose the formats and the columns as `sql` does."""
-        scan = query_columns.with_headers(self._all_columns(records), self._referenced)
-        scan = scan.renamed(query_columns.requested_prefixes(scan, self._referenced))
+        scan = query_columns.with_headers(self._all_columns(records), self._referenced_columns)
+        scan = scan.renamed(query_columns.requested_prefixes(scan, self._referenced_columns))
         self.shape = reading.for_names(scan, wanted)
         self.is_inferred = scan.is_inferred
 
@@ -159,10 +159,10 @@ class TopicSource(Source):
             binary_parts.append("key")
         if value_format == "binary":
             binary_parts.append("value")
-        self._blank_parts = [part for part in binary_parts if not self._has_any(records, part)]
-        self.lacks_values = "value" in self._blank_parts
+        self._all_null_parts = [part for part in binary_parts if not self._has_non_null(records, part)]
+        self.lacks_values = "value" in self._all_null_parts
 
-    def _has_any(self, records: NativeScan, part: str) -> bool:
+    def _has_non_null(self, records: NativeScan, part: str) -> bool:
         """Return whether any record has a non-null `part`, which is "key" or "value"."""
         batches = latest.shaped(self.topic, records, columns=[part]).to_batches()
         return any(batch[part].null_count < batch.num_rows for batch in batches)
@@ -176,14 +176,14 @@ class TopicSource(Source):
         """Return the chosen columns, without rows."""
         schema = reading.schema(self._with_positions(self.shape))
         batch = pa.record_batch([pa.nulls(0, field.type) for field in schema], schema=schema)
-        return pa.Table.from_batches([self._named(batch)])
+        return pa.Table.from_batches([self._with_internal_names(batch)])
 
     def _with_positions(self, records: NativeScan) -> NativeScan:
         contents = {content for _, content in self.shape.columns}
         missing = [(name, content) for content, name in _POSITIONS.items() if content not in contents]
         return self.shape.over(records, [] if self.is_keyed else missing)
 
-    def _named(self, batch: pa.RecordBatch) -> pa.RecordBatch:
+    def _with_internal_names(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """Copy any selected position columns to their internal names, unless the input is keyed."""
         if self.is_keyed:
             return batch
@@ -194,12 +194,12 @@ class TopicSource(Source):
 
     def rows(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
         """Yield a row for each record, adding `PARTITION`, `OFFSET` and `TIMESTAMP` unless the input is keyed."""
-        if any(self._has_any(records, part) for part in self._blank_parts):
+        if any(self._has_non_null(records, part) for part in self._all_null_parts):
             raise Outgrown
 
         reader = self._with_positions(records).batches(False, whole=True)
         for batch in reader:
-            yield self._named(pa.record_batch(batch))
+            yield self._with_internal_names(pa.record_batch(batch))
         if reader.outgrown:
             raise Outgrown
 

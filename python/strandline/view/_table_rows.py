@@ -46,11 +46,11 @@ class TableRows(InputRows):
         """Reserve a table name."""
         super().__init__(database, pause)
         self._table = database.new_table_name()
-        self._inserted = database.new_slot()
+        self._insert_slot = database.new_slot()
         # The row number up to which rows have been inserted into the DuckDB table.
         self._table_end = 0
         # The removed rows that the DuckDB table may still contain.
-        self._removed: list[pa.Array] = []
+        self._removed_rows: list[pa.Array] = []
         # The bytes that have been appended since the last `create`.
         self._large_bytes = 0
         self._small_bytes = 0
@@ -59,7 +59,7 @@ class TableRows(InputRows):
     def _reset(self, schema: pa.Schema) -> None:
         self._store = RowStore(schema, self._seal) if self.can_gather else None
         self._table_end = 0
-        self._removed = []
+        self._removed_rows = []
         self._large_bytes = 0
         self._small_bytes = 0
 
@@ -73,7 +73,7 @@ class TableRows(InputRows):
         """Free the rows. This object must not be used afterwards."""
         self._store = None
         self._slot.close()
-        self._inserted.close()
+        self._insert_slot.close()
         self._database.execute(f"DROP TABLE {self._table}")
 
     @property
@@ -115,9 +115,9 @@ class TableRows(InputRows):
     def note_removed(self, rows: pa.Array) -> None:
         """Remember the rows to delete from the table."""
         if len(rows):
-            self._removed.append(rows)
-        if len(self._removed) >= _MAX_PENDING:
-            self._removed = [pa.concat_arrays(self._removed)]
+            self._removed_rows.append(rows)
+        if len(self._removed_rows) >= _MAX_PENDING:
+            self._removed_rows = [pa.concat_arrays(self._removed_rows)]
 
     def remove_where(self, condition: str) -> int:
         """Remove the unkeyed rows that match a condition, and return their count."""
@@ -129,18 +129,18 @@ class TableRows(InputRows):
 
     def _insert(self, numbers: pa.Array, rows: pa.Table) -> None:
         columns = "*" if self._select_list == "*" else f"{self._select_list}, {quoted(ROW)}"
-        self._inserted.set(rows.append_column(ROW, numbers))
-        self._database.execute(f"INSERT INTO {self._table} SELECT {columns} FROM {self._inserted.name}")
+        self._insert_slot.set(rows.append_column(ROW, numbers))
+        self._database.execute(f"INSERT INTO {self._table} SELECT {columns} FROM {self._insert_slot.name}")
         self._database.note_changed(rows.num_rows)
 
     def sync(self) -> None:
         """Bring the DuckDB table up to date."""
-        if self._removed:
-            removed = pa.Table.from_arrays([pa.concat_arrays(self._removed)], ["row"])
+        if self._removed_rows:
+            removed = pa.Table.from_arrays([pa.concat_arrays(self._removed_rows)], ["row"])
             statement = f'DELETE FROM {self._table} WHERE {quoted(ROW)} IN (FROM "strandline removed")'
             self._database.execute(statement, removed=removed)
             self._database.note_changed(removed.num_rows)
-            self._removed = []
+            self._removed_rows = []
 
         if self._store is not None:
             for numbers, rows in self._store.live_chunks(self.index, self._table_end):
@@ -163,7 +163,7 @@ class TableRows(InputRows):
             self._store = self._store.compacted(self.index, self._seal)
             self._database.execute(f"CREATE OR REPLACE TABLE {self._table} AS FROM {self._table} LIMIT 0")
             self._table_end = 0
-            self._removed = []
+            self._removed_rows = []
 
     def group_by(self, group_hash: GroupHash | None) -> None:
         """Set the expression that assigns rows to groups. `None` drops the Arrow copy until the next `create`."""

@@ -27,14 +27,14 @@ def after_refresh(spec: ViewSpec, query: LiveQuery, refresher: Refresher) -> Ite
         advice = "a view reflects only retained records. For an all-time total, use a pipeline with sl.state"
         yield "retention", f"{loss}: {advice}"
 
-    clock = refresher.calls.clock
+    clock = refresher.unstable_calls.clock
     if spec.query.has_sliding_start and not all(query_input.source.is_keyed for query_input in query.inputs.values()):
         clock = f"start={spec.query.start!r}"
     if clock is not None and spec.every is None:
         problem = f"depends on the current time through {clock}, but is refreshed only when records arrive"
         yield "clock", f'{problem}: pass an interval such as every="10s"'
 
-    if (lost := refresher.ordering.lost) is not None:
+    if (lost := refresher.ordering.lost_expression) is not None:
         problem = f"does not preserve ORDER BY {lost}, which is not a plain column of the result"
         yield "order", f"{problem}: select that value as a column, or sort when you read the view"
 
@@ -43,11 +43,11 @@ class TypeChanges:
     """Detects numeric and temporal input columns that become text, which changes the meaning of `max` and `<`."""
 
     def __init__(self, saved: dict[str, dict[str, str]]) -> None:
-        """Start from the `expected` types of the last checkpoint."""
+        """Start from the expected types of the last checkpoint."""
         # "numeric" or "temporal", by input and column. An inferred column keeps its entry while it is text.
-        self.expected = saved
+        self.expected_types = saved
         # The warnings that apply to the inputs as last loaded.
-        self.current: list[str] = []
+        self.current_warnings: list[str] = []
         self._load_count = 0
 
     def detect(self, query: LiveQuery) -> list[str]:
@@ -55,28 +55,28 @@ class TypeChanges:
         if query.load_count == self._load_count:
             return []
         self._load_count = query.load_count
-        reported = self.current
-        self.current = []
+        reported = self.current_warnings
+        self.current_warnings = []
 
         tables = {".".join(name): query_input for name, query_input in query.inputs.items()}
-        self.expected = {table: self._compare(table, tables[table], query.read.columns) for table in tables}
-        return [warning for warning in self.current if warning not in reported]
+        self.expected_types = {table: self._compare_types(table, tables[table], query.read.columns) for table in tables}
+        return [warning for warning in self.current_warnings if warning not in reported]
 
-    def _compare(self, table: str, query_input: Input, used: frozenset[str] | None) -> dict[str, str]:
+    def _compare_types(self, table: str, query_input: Input, used: frozenset[str] | None) -> dict[str, str]:
         source = query_input.source
         is_inferred = isinstance(source, TopicSource) and source.is_inferred
         fields = [field for field in query_input.schema if field.name not in (PARTITION, OFFSET, TIMESTAMP)]
         if used is not None:
             fields = [field for field in fields if field.name.lower() in used]
 
-        previous = self.expected.get(table, {})
+        previous = self.expected_types.get(table, {})
         expected = {}
         query_input.has_degraded_types = False
         for path, data_type in _leaves(fields):
             if _is_numeric(data_type) or pa.types.is_temporal(data_type):
                 expected[path] = "numeric" if _is_numeric(data_type) else "temporal"
             elif path in previous and data_type in _TEXT_TYPES:
-                self.current.append(_became_text(table, path, previous[path], is_inferred=is_inferred))
+                self.current_warnings.append(_became_text(table, path, previous[path], is_inferred=is_inferred))
                 if is_inferred:
                     expected[path] = previous[path]
                     query_input.has_degraded_types = True

@@ -88,7 +88,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[sl.Cluster]:
     monkeypatch.setattr("strandline._jobs.supervisor.FIRST_DELAY", 0)
     monkeypatch.setattr("strandline._jobs.supervisor.TAKEBACK_DELAY", 0)
     # Runs fence each other as if they were in different processes.
-    monkeypatch.setattr(sl.Pipeline, "_stop_earlier", lambda _: None)
+    monkeypatch.setattr(sl.Pipeline, "_stop_earlier_run", lambda _: None)
     with sl.Cluster() as cluster:
         cluster.producer().send("orders", {"n": 1}).result()
         yield cluster
