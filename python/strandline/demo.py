@@ -250,7 +250,7 @@ class Victim:
 
     def __init__(self, cluster: sl.Cluster, half: int) -> None:
         """Choose the leader of the first partition, to be killed before flight number `half`."""
-        self.flight_number = half
+        self.kill_at = half
         self.broker: sl.Broker | None = None
         if len(cluster.brokers) > 1:
             leader = cluster.admin().describe_topics([TOPIC])[0].partitions[0].leader
@@ -259,7 +259,7 @@ class Victim:
     def watch(self, flights: Iterable[Flight]) -> Iterator[Flight]:
         """Yield the flights, killing the broker midway."""
         for number, flight in enumerate(flights):
-            if number == self.flight_number and self.broker is not None:
+            if number == self.kill_at and self.broker is not None:
                 self.broker.kill()
             yield flight
 
@@ -523,7 +523,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             produce(cluster, sent, step, victim)
         if victim.broker is not None:
             screen.line(
-                f"  broker {victim.broker.id} was killed before flight {victim.flight_number:,}; the others kept serving"
+                f"  broker {victim.broker.id} was killed before flight {victim.kill_at:,}; the others kept serving"
             )
 
         check = Check(sent)

@@ -121,7 +121,7 @@ class _Runner(BaseRunner[MirrorStatus]):
     def catch_up(self, pause: Callable[[float], object]) -> None:
         # Concurrent runs are safe, and this one ends at the source's current offsets.
         native = self._mirror._native()
-        native.begin(True)
+        native.begin(is_once=True)
         try:
             while not native.progress()[1]:
                 pause(_TICK)

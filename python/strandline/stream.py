@@ -152,7 +152,7 @@ class Stream:
             numbers = [assigned.partition for assigned in self.assignment()]
         else:
             numbers = convert.numbers("partitions", partitions)
-        self._native.set_paused(numbers, True)
+        self._native.set_paused(numbers, paused=True)
 
     def resume(self, partitions: Numbers | None = None) -> None:
         """Resume reading from paused partitions.
@@ -163,7 +163,7 @@ class Stream:
             Partitions to resume. Defaults to all paused partitions.
         """
         numbers = self.paused() if partitions is None else convert.numbers("partitions", partitions)
-        self._native.set_paused(numbers, False)
+        self._native.set_paused(numbers, paused=False)
 
     def paused(self) -> list[int]:
         """Return the paused partitions."""

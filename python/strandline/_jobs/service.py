@@ -96,7 +96,9 @@ def main(arguments: list[str]) -> int:
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     jobs = _load(options.file, parser)
     if options.no_check:
-        jobs = {name: job._with_check(False) if isinstance(job, _CheckedJob) else job for name, job in jobs.items()}
+        jobs = {
+            name: job._with_check(check=False) if isinstance(job, _CheckedJob) else job for name, job in jobs.items()
+        }
 
     try:
         jobs = _in_order(jobs)

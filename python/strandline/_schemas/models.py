@@ -35,7 +35,7 @@ class ModelField:
         if self.default is MISSING:
             return None
         try:
-            return _json_texts([self.default], "value", True)[0]
+            return _json_texts([self.default], "value", allow_nan=True)[0]
         except (TypeError, ValueError):
             return None
 

@@ -26,7 +26,7 @@ def as_json(value: Any, is_key: bool) -> str | None:
         if view.ndim == 0 or (view.ndim == 1 and view.itemsize == 1):
             return None
         value = view.tolist() if numpy is None else numpy.asarray(view)
-    return _json_texts([value], "key" if is_key else "value", False)[0] or "null"
+    return _json_texts([value], "key" if is_key else "value", allow_nan=False)[0] or "null"
 
 
 def as_table(

@@ -106,10 +106,11 @@ class _Columns:
         if is_typed and self.is_field(name) and self.value_format == "avro" and groups_of(cells) == {Decimal, int}:
             # In pandas, the sum of no decimals is the integer 0.
             self.cell_notes[name] = _MAY_BE_TEXT
-            return Typed(False, of_pandas).column(cells)
+            return Typed(is_json=False, nan_is_null=of_pandas).column(cells)
         if is_typed and self.is_field(name) and self.value_format is not None:
             # A struct would merge the keys of different dicts, so each dict would be written with the others' keys.
-            is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)
+            has_same_fields = has_one_type(cells, merges_numbers=True, merges_names=False)
+            is_typed = has_same_fields or not has_one_type(cells, merges_numbers=True)
             is_typed = is_typed and (self.is_json or not _has_mixed_precision(cells))
 
         if is_typed:
@@ -132,7 +133,7 @@ class _Columns:
             return None
 
         with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
-            column = single(cells, True)
+            column = single(cells, nan_is_null=True)
             if not self.is_json and column.type.num_fields:
                 self.cell_notes.setdefault(name, "objects")
             return _with_wider_decimals(column) if self.is_for_query and not self.is_json else column
@@ -150,7 +151,9 @@ class _Columns:
 
         try:
             # At this point, only special polars columns already have a note.
-            is_mixed = not self.is_json and (name in self.cell_notes or not has_one_type(cells, True, wider=any_size))
+            is_mixed = not self.is_json and (
+                name in self.cell_notes or not has_one_type(cells, merges_numbers=True, wider=any_size)
+            )
             column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
         except (pa.ArrowException, TypeError, ValueError) as error:
             if not (isinstance(error, UnicodeEncodeError) and groups_of(cells) <= {dict, list}):
@@ -197,7 +200,7 @@ class _Columns:
 
 def checked(data: object) -> object:
     """Give a scan column types that cover all its values, as for a query. Return other tables unchanged."""
-    return reading.Exported(reading.for_queries(data._native), True) if isinstance(data, Scan) else data
+    return reading.Exported(reading.for_queries(data._native), views=True) if isinstance(data, Scan) else data
 
 
 def exported(
@@ -260,7 +263,7 @@ def written(value: object) -> str:
     TypeError
         If the value is not JSON-serializable.
     """
-    return _json_texts([value], "key", False)[0] or "null"
+    return _json_texts([value], "key", allow_nan=False)[0] or "null"
 
 
 def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: list[str]) -> pyarrow.Table:
@@ -277,7 +280,7 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
             raise ValueError(f"two fields are named {name!r} as text: rename one of them")
         absent = Absent() if not columns.is_json and columns.is_field(name) else None
         try:
-            arrays[name] = columns.of_objects([row.get(key, absent) for row in rows], name, False)
+            arrays[name] = columns.of_objects([row.get(key, absent) for row in rows], name, of_pandas=False)
         except ValueError as error:
             if columns.value_format not in (None, "json") and columns.is_field(name) and type(error) is ValueError:
                 advice = suggestion(_sample_fields(rows, columns))
@@ -302,9 +305,9 @@ def _sample_fields(rows: Sequence[Mapping[Any, object]], columns: _Columns) -> d
 
 def _has_mixed_precision(cells: list[Any]) -> bool:
     """Return whether cells of one kind contain floats or times whose precision a single array would not preserve."""
-    if has_one_type(cells, True):
+    if has_one_type(cells, merges_numbers=True):
         return bool(groups_of(cells) & {dict, list}) and any(map(has_inner_nanos, cells))
-    return has_one_type(cells, True, wider=any_size)
+    return has_one_type(cells, merges_numbers=True, wider=any_size)
 
 
 def _with_wider_decimals(column: pyarrow.Array) -> pyarrow.Array:
@@ -492,7 +495,7 @@ def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Arra
         return _plain(double)
 
     cells = [None if is_missing else cell for cell, is_missing in zip(series.tolist(), missing, strict=True)]
-    return columns.of_objects(cells, name, True)
+    return columns.of_objects(cells, name, of_pandas=True)
 
 
 def _plain(series: pandas.Series) -> pyarrow.Array:
@@ -573,7 +576,9 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
         columns.cell_notes |= dict.fromkeys(filter(columns.is_field, special), _MAY_BE_TEXT)
         # polars has no unions.
         arrays = [
-            columns.of_objects(series.to_list(), series.name, False) if series.name in special else series.to_arrow()
+            columns.of_objects(series.to_list(), series.name, of_pandas=False)
+            if series.name in special
+            else series.to_arrow()
             for series in frame
         ]
         return columns.table(arrays, frame.columns)

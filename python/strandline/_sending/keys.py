@@ -22,14 +22,17 @@ def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> 
         return
 
     converted = column.to_pylist()
-    given_texts = _json_texts(cells, "value", False)
-    sent_texts = _json_texts(converted, "value", False)
+    given_texts = _json_texts(cells, "value", allow_nan=False)
+    sent_texts = _json_texts(converted, "value", allow_nan=False)
     for cell, given, sent in zip(cells, given_texts, sent_texts, strict=True):
         if given != sent and has_inner_nanos(cell):
             problem = f"key: {given} in field {name!r} is sent without its nanoseconds"
             warnings.warn(f"{problem}: round the time, or convert it to text", stacklevel=5)
             return
-        if given != sent and [sent] != _json_texts(single([cell], True).to_pylist(), "value", False):
+        if given == sent:
+            continue
+        converted_alone = single([cell], nan_is_null=True).to_pylist()
+        if [sent] != _json_texts(converted_alone, "value", allow_nan=False):
             problem = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
             advice = "so its partition depends on the other rows: use the same precision and fields for all keys"
             warnings.warn(f"{problem}, {advice}", stacklevel=5)

@@ -65,10 +65,11 @@ def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
         exclude_if = getattr(info, "exclude_if", None)
         is_excluded = info.exclude is True or bool(exclude_if and exclude_if(field_value))
         written_name = written_alias(kind, name, info.serialization_alias) or name
-        fields.append(ModelField(name, written_name, is_excluded, False, field_value))
+        fields.append(ModelField(name, written_name, is_excluded, is_computed=False, value=field_value))
 
-    fields += [ModelField(name, name, False, False, field_value) for name, field_value in extra.items()]
+    for name, field_value in extra.items():
+        fields.append(ModelField(name, name, is_excluded=False, is_computed=False, value=field_value))
     for name, info in kind.model_computed_fields.items():
         written_name = written_alias(kind, name, info.alias) or name
-        fields.append(ModelField(name, written_name, False, True, getattr(value, name)))
+        fields.append(ModelField(name, written_name, is_excluded=False, is_computed=True, value=getattr(value, name)))
     return ModelFields(fields)

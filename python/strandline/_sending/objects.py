@@ -121,7 +121,7 @@ def has_foreign_parts(cells: Sequence[Any], is_inner: bool = False) -> bool:
     if len(nested | {kind for kind in kinds if kind.__name__ == "ndarray"}) > 1:
         return True
     parts = (cell.values() if isinstance(cell, dict) else cell for cell in cells if type(cell) in nested)
-    return bool(nested) and has_foreign_parts([*chain.from_iterable(parts)], True)
+    return bool(nested) and has_foreign_parts([*chain.from_iterable(parts)], is_inner=True)
 
 
 def _is_special_decimal(cell: object) -> bool:
@@ -170,14 +170,20 @@ def has_one_type(
             fields.setdefault(name, []).append(part)
         if not merges_names and any(len(cell) < len(fields) for cell in cells if isinstance(cell, Mapping)):
             return False
-        return all(_is_name(name) and has_one_type(parts, True, merges_names, wider) for name, parts in fields.items())
+        return all(
+            _is_name(name) and has_one_type(parts, merges_numbers=True, merges_names=merges_names, wider=wider)
+            for name, parts in fields.items()
+        )
 
     if groups == {list}:
         lists = [cell for cell in cells if _group(cell) is list]
         # A numeric array is homogeneous, so checking its first item is enough.
         items = (sequence[:1] if getattr(sequence, "dtype", "O") != "O" else sequence for sequence in lists)
         is_flat = all(getattr(sequence, "ndim", 1) == 1 for sequence in lists)
-        return is_flat and has_one_type([*chain.from_iterable(items)], True, merges_names, wider)
+        if not is_flat:
+            return False
+        elements = [*chain.from_iterable(items)]
+        return has_one_type(elements, merges_numbers=True, merges_names=merges_names, wider=wider)
 
     return (len(groups) <= 1 and object not in groups) or (merges_numbers and groups == {int, float})
 
@@ -360,7 +366,7 @@ class Typed:
             for array in present
         )
         if are_arrays:
-            items = pa.concat_arrays([self._single_type_array(cell, True) for cell in present])
+            items = pa.concat_arrays([self._single_type_array(cell, nan_is_null=True) for cell in present])
             if items.null_count and pa.types.is_floating(items.type) and not self.is_json:
                 items = _with_nan_apart(items)
         else:
@@ -396,7 +402,7 @@ class Typed:
         except (pa.ArrowException, TypeError, ValueError):
             if not self.is_json:
                 raise
-            return pa.array(_json_texts(list(cells), "value", False), pa.json_())
+            return pa.array(_json_texts(list(cells), "value", allow_nan=False), pa.json_())
 
         if pa.types.is_decimal128(array.type):
             return with_more_digits(array)
@@ -408,7 +414,7 @@ def _map_keys(dicts: list[Any]) -> list[Any]:
     keys = [key for cell in dicts for key in cell]
     if not any(_group(key) is _NONE or key != key for key in keys):
         return keys
-    texts = _json_texts([{key: 0} for key in keys], "value", False)
+    texts = _json_texts([{key: 0} for key in keys], "value", allow_nan=False)
     return [name for text in texts for name in json.loads(str(text))]
 
 

@@ -138,7 +138,7 @@ class CapturedColumns(NamedTuple):
         schema = pa.schema([(name, pa.string()) for name in names])
         columns = {str(index): f"value.{name}" for index, name in enumerate(names)}
         scan = latest.shaped(topic, records, value_format="debezium", schema=schema, columns=columns)
-        reader = scan._native.batches(False)
+        reader = scan._native.batches(views=False)
         # The records also contain the columns that are not selected.
         reader.keep_quiet()
         for batch in map(pa.record_batch, reader):

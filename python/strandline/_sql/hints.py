@@ -158,7 +158,7 @@ def for_binding(
 
     `of_auto` contains the scans whose value format was detected by "auto". `options` are the read options.
     """
-    names = [term for term, _ in _terms(duckdb, query, False) if isinstance(term, tuple)]
+    names = [term for term, _ in _terms(duckdb, query, has_text_params=False) if isinstance(term, tuple)]
     unknown = _unknown_columns(read, scans)
     unknown_headers = [parts for parts in unknown if any(part.startswith(HEADER_PREFIXES) for part in parts)]
     if unknown_headers:

@@ -137,7 +137,7 @@ class Pushdown:
     def _evaluate_row_count(self, expression: Node | None) -> int | None:
         if expression is None or not _is_constant(expression):
             return None
-        number = self._evaluate_integer(expression, False)
+        number = self._evaluate_integer(expression, is_time=False)
         return number if number is not None and 0 <= number < 2**62 else None
 
     def _is_row_by_row(self, expressions: list[Node]) -> bool:

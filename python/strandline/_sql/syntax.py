@@ -56,11 +56,11 @@ def tokens(duckdb: Any, query: str) -> Iterator[Token]:
         # Some DuckDB versions do not tokenize comments, so the token's text may include a trailing comment.
         text = data[start:end].decode()
         if kind.name == "string_const":
-            yield Token(start, False, "'")
+            yield Token(start, is_word=False, text="'")
         elif kind.name in ("identifier", "keyword") and (word := _WORD.match(text)):
-            yield Token(start, True, word[0] if word[1] is None else word[1].replace('""', '"'))
+            yield Token(start, is_word=True, text=word[0] if word[1] is None else word[1].replace('""', '"'))
         elif kind.name != "comment" and (sign := _SIGN.match(text)):
-            yield Token(start, False, sign[0])
+            yield Token(start, is_word=False, text=sign[0])
 
 
 def column_names(duckdb: Any, query: str, read: Reads) -> list[str]:
@@ -92,13 +92,13 @@ def reads(duckdb: Any, connection: Any, query: str) -> Reads:
     if not tree.get("statements"):
         # This raises if the query has a syntax error.
         connection.extract_statements(query)
-        return Reads([*dict.fromkeys(_names(duckdb, query))], None, False)
+        return Reads([*dict.fromkeys(_names(duckdb, query))], None, is_exact=False)
 
     statements = [statement["node"] for statement in tree["statements"]]
     names = dict.fromkeys(tables(statements, frozenset()))
     has_pivot = any(node.get("type") == "PIVOT" for node in nodes(statements))
     read_columns = None if has_pivot or len(statements) > 1 else columns(statements[0])
-    return Reads([*names], read_columns, True, tuple(statements))
+    return Reads([*names], read_columns, is_exact=True, trees=tuple(statements))
 
 
 def tables(node: Any, defined: frozenset[str]) -> Iterator[Name]:

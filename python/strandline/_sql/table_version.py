@@ -168,7 +168,7 @@ class TableVersion:
 
         topic = self.cursor.topic
         upserts = latest.at_checkpoint(records)
-        reader = latest.shaped(topic, records, columns=["key"], tombstones="deleted")._native.batches(False)
+        reader = latest.shaped(topic, records, columns=["key"], tombstones="deleted")._native.batches(views=False)
         tombstones: set[bytes] = set()
         count = 0
         for batch in map(pa.record_batch, reader):

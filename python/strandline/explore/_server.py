@@ -103,7 +103,7 @@ def _fork_on_requests(pipe: Connection, parent: int) -> LaunchRequest | None:
                     _signal(children[events], number, is_for_group)
 
     for pid in children.values():
-        _signal(pid, signal.SIGKILL, True)
+        _signal(pid, signal.SIGKILL, is_for_group=True)
     _reap(children, 0, set())
     _kill_orphans(set())
     return None
@@ -159,7 +159,7 @@ def _reap(children: dict[Path, int], options: int, shared: set[int]) -> None:
         ended, status = os.waitpid(pid, options)
         if ended:
             del children[events]
-            _signal(pid, signal.SIGKILL, True)
+            _signal(pid, signal.SIGKILL, is_for_group=True)
             _kill_orphans({*children.values(), *shared})
             # The run's directory may already have been deleted.
             with suppress(FileNotFoundError), open(events, "ab") as file:

@@ -41,7 +41,7 @@ class ScanConversions:
 
     def __arrow_c_schema__(self) -> object:
         """Return the schema of `__arrow_c_stream__`, in a capsule."""
-        return self._native.schema(True)
+        return self._native.schema(views=True)
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
         """Export the scan as an Arrow stream capsule.
@@ -50,7 +50,7 @@ class ScanConversions:
 
         If `requested_schema` has the same column names, the columns are cast to its types.
         """
-        return self._native.stream(requested_schema, True)
+        return self._native.stream(requested_schema, views=True)
 
     def to_pyarrow(self, *, progress: Progress | None = None) -> pyarrow.Table:
         """Read the scan into a pyarrow Table.
@@ -84,7 +84,7 @@ class ScanConversions:
         {'offset': [0, 1], 'value': [b'tea', b'jam']}
         """
         with commits.read_attempt(self._native), Display(progress, self._native.topic) as report:
-            return reading.table(self._native, False, report)
+            return reading.table(self._native, views=False, progress=report)
 
     def to_batches(self, *, progress: Progress = False) -> Iterator[pyarrow.RecordBatch]:
         """Iterate over the scan in record batches, keeping only a few in memory at a time.
@@ -116,7 +116,8 @@ class ScanConversions:
         """
         module = needs("pyarrow", "Scan.to_batches")
         scan = self._native
-        return (module.record_batch(batch) for batch in commits.tracked_batches(scan, scan.batches(False), progress))
+        batches = commits.tracked_batches(scan, scan.batches(views=False), progress)
+        return (module.record_batch(batch) for batch in batches)
 
     def to_pandas(self, *, progress: Progress | None = None, **options: Any) -> pandas.DataFrame:
         """Read the scan into a pandas DataFrame.
@@ -157,7 +158,7 @@ class ScanConversions:
                 raise TypeError(f"unexpected keyword argument 'nrows': use limit({options['nrows']}).to_pandas()")
 
             with Display(progress, self._native.topic) as report:
-                table = reading.table(self._native, True, report)
+                table = reading.table(self._native, views=True, progress=report)
             frame = to_frame(table, **options)
             return frame if options.get("types_mapper") else restore_dtypes(frame, table, self._native)
 

@@ -66,7 +66,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         if batch_size is not None:
             options["batch_size"] = batch_size
 
-        batches = map(pa.record_batch, reading.complete(scan, False))
+        batches = map(pa.record_batch, reading.complete(scan, views=False))
         reader = _Guarded(reading.schema(scan), batches).to_reader()
         return ds.Scanner.from_batches(reader, columns=columns, filter=filter, **options)
 
@@ -117,7 +117,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         schema = ds.dataset(reading.schema(scan).empty_table()).scanner(**scanner_options).projected_schema
 
         def batches() -> Iterator[pa.RecordBatch]:
-            for batch in map(pa.record_batch, reading.complete(scan, False)):
+            for batch in map(pa.record_batch, reading.complete(scan, views=False)):
                 matching = ds.dataset(batch).to_table(**scanner_options).to_batches()
                 # Yield an empty batch if no row matches, so that the consumer can stop after any input batch.
                 yield from matching or [pa.RecordBatch.from_pylist([], schema)]

@@ -32,7 +32,7 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
         return scan.within(ranges)
 
     pyarrow = needs("pyarrow", "tail() of several partitions")
-    table = reading.table(scan.untracked().within(ranges).records(), False)
+    table = reading.table(scan.untracked().within(ranges).records(), views=False)
     times = table["timestamp"].cast(pyarrow.int64()).fill_null(-1).to_pylist()
 
     remaining: dict[int, list[tuple[int, int]]] = {}

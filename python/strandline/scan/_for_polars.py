@@ -45,17 +45,17 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
 
 def to_polars(scan: NativeScan, progress: Progress = False) -> pl.DataFrame:
     """Read the whole scan."""
-    scan, batches = reading.whole(scan, True, progress)
+    scan, batches = reading.whole(scan, views=True, progress=progress)
     dataframes = [pl.DataFrame(batch) for batch in batches]
     return pl.concat(dataframes, rechunk=False) if dataframes else _empty(scan)
 
 
 def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:
     """Yield one DataFrame per batch. This bounds memory usage, since polars would read a stream in full."""
-    for batch in reading.complete(scan, True):
+    for batch in reading.complete(scan, views=True):
         yield pl.DataFrame(batch)
 
 
 def _empty(scan: NativeScan) -> pl.DataFrame:
     """Return an empty DataFrame with the scan's schema."""
-    return pl.DataFrame(reading.Exported(scan.untracked().limit(0), True))
+    return pl.DataFrame(reading.Exported(scan.untracked().limit(0), views=True))

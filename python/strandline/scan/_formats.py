@@ -30,8 +30,8 @@ def of_fields(scan: Scanning, *, reads_all: bool) -> str | None:
     Only a sample is examined. If the sample is inconclusive and `reads_all` is true, all records are examined.
     """
     records = scan()._native
-    detected = records.format_of_fields(False)
-    return records.format_of_fields(True) if detected is None and reads_all else detected
+    detected = records.format_of_fields(reads_all=False)
+    return records.format_of_fields(reads_all=True) if detected is None and reads_all else detected
 
 
 def of_auto(scan: Scanning, part: str, errors: str = "raise") -> str | None:

@@ -80,11 +80,11 @@ class RowIndex:
 
     def current_mask(self) -> pa.Array:
         """Return whether each applied record is current. Requires default offsets and no commit."""
-        return _array(self._native.record_mask(False))
+        return _array(self._native.record_mask(all_heads=False))
 
     def head_mask(self) -> pa.Array:
         """Like `current_mask`, but select each key's last record in every partition, including tombstones."""
-        return _array(self._native.record_mask(True))
+        return _array(self._native.record_mask(all_heads=True))
 
     def append(self, count: int) -> None:
         """Append rows that have no key."""

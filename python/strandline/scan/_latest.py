@@ -61,7 +61,7 @@ def select(
 
 def at_checkpoint(records: NativeScan) -> NativeScan:
     """Select the latest record per key from a job's output, which `min.compaction.lag.ms` protects."""
-    selected, _ = records.last_records(None, False)
+    selected, _ = records.last_records(None, is_open_ended=False)
     return selected
 
 

@@ -55,7 +55,7 @@ def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, 
     from strandline.scan._arrays import for_parquet
 
     rows = 0
-    batches = scan.batches(False, whole=whole)
+    batches = scan.batches(views=False, whole=whole)
     schema = for_parquet(pa.Table.from_batches([], reading.schema(scan))).schema
     with parquet.ParquetWriter(file, schema, **options) as writer:
         for group in _row_groups(reported(batches, progress, scan.topic)):

@@ -40,10 +40,10 @@ def cells(scan: NativeScan, rows: int) -> Cells:
 
     try:
         shown = scan.displayed()
-        table = reading.table(shown, False)
+        table = reading.table(shown, views=False)
     except (InvalidRecordError, SchemaRegistryError, ValueError) as error:
         # Fall back to the scan's own formats. If the error was unrelated to "auto", this raises it again.
-        return of_table(reading.table(scan, False), f"shown as bytes: {error}")
+        return of_table(reading.table(scan, views=False), f"shown as bytes: {error}")
 
     formats = zip(("key_format", "value_format"), scan.formats, shown.formats, strict=True)
     detected = ", ".join(f'{name}="{new}"' for name, old, new in formats if old != new)

@@ -55,7 +55,7 @@ def fixed(scan: NativeScan) -> NativeScan:
     """Return the scan with a schema that covers every value, so that all its splits have the same columns."""
     if not scan.is_inferred:
         return scan
-    reader = scan.untracked().batches(True, whole=True)
+    reader = scan.untracked().batches(views=True, whole=True)
     try:
         deque(reader, maxlen=0)
     except InvalidRecordError:
@@ -81,7 +81,7 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | Trac
         return scan, None
 
     module = needs("pyarrow", "sql")
-    reader = scan.untracked().widening_batches(False)
+    reader = scan.untracked().widening_batches(views=False)
     held = _hold_if_small(reader)
 
     if reader.outgrown:

@@ -54,5 +54,5 @@ class TrackedCount:
         return NativeBatches.guarded(pa.RecordBatchReader.from_batches(self._schema, self._batches()))
 
     def _batches(self) -> Iterator[pa.RecordBatch]:
-        for batch in self._scan.batches(False):
+        for batch in self._scan.batches(views=False):
             yield pa.record_batch([pa.nulls(pa.record_batch(batch).num_rows)], schema=self._schema)

@@ -279,7 +279,7 @@ class LatestRecords(Input):
         """Apply the keys of these records to the index. Return whether their offsets have gaps."""
         names = ["key", "partition", "offset", "timestamp"]
         scan = latest.shaped(self.source.topic, records, columns=names, tombstones="tombstone")
-        reader = scan._native.batches(False)
+        reader = scan._native.batches(views=False)
         for batch in map(pa.record_batch, reader):
             self._pause(0)
             self.rows.index.apply(

@@ -197,7 +197,7 @@ class TopicSource(Source):
         if any(self._has_non_null(records, part) for part in self._all_null_parts):
             raise Outgrown
 
-        reader = self._with_positions(records).batches(False, whole=True)
+        reader = self._with_positions(records).batches(views=False, whole=True)
         for batch in reader:
             yield self._with_internal_names(pa.record_batch(batch))
         if reader.outgrown:
