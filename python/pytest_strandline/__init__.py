@@ -52,7 +52,7 @@ from __future__ import annotations
 
 import warnings
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 import pytest
@@ -71,18 +71,23 @@ if TYPE_CHECKING:
     from strandline.testing import Clusters, ClusterSpec, TopicFactory
 
 
+class _CachedFixture(NamedTuple):
+    """The cached value of the `kafka_cluster` fixture."""
+
+    # `None` if the cluster belongs to a single test.
+    spec: ClusterSpec | None
+    tear_down: Callable[[], None]
+
+
 class _Run:
     """The state of one pytest run: its clusters, and the topics of each test."""
 
     def __init__(self, clusters: Clusters, listening: Listening | None) -> None:
         self.clusters = clusters
         self.listening = listening
-        # The topics that existed before the current test.
         self.topics_before_test: set[str] = set()
         self.factories: dict[str, list[TopicFactory]] = {}
-        # The spec of the cached `kafka_cluster` fixture value, and a callback that tears the fixture down. The spec is
-        # `None` if the cluster belongs to a single test.
-        self.cached_fixture: tuple[ClusterSpec | None, Callable[[], None]] | None = None
+        self.cached_fixture: _CachedFixture | None = None
         # Active user fixtures with a scope wider than one test that depend on the cluster, and so may hold clients.
         self.long_lived_fixtures: set[str] = set()
         self.has_failed = False
@@ -103,7 +108,7 @@ class _Run:
 
     def shared(self) -> Cluster | None:
         """Return `kafka_cluster` if it is set up and shared between tests."""
-        return self.running(self.cached_fixture[0]) if self.cached_fixture and self.cached_fixture[0] else None
+        return self.running(self.cached_fixture.spec) if self.cached_fixture and self.cached_fixture.spec else None
 
     def is_listening(self, cluster: Cluster) -> bool:
         """Return whether this is the cluster configured by `strandline_listen`."""
@@ -111,9 +116,9 @@ class _Run:
 
     def forget(self) -> None:
         """Tear down `kafka_cluster` and the fixtures that depend on it."""
-        if kept := self.cached_fixture:
+        if cached := self.cached_fixture:
             self.cached_fixture = None
-            kept[1]()
+            cached.tear_down()
 
 
 _RUNS: dict[pytest.Config, _Run] = {}
@@ -265,7 +270,7 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
     with ExitStack() as closing:
         yield closing
         run = _RUNS.get(pytestconfig)
-        if run and run.cached_fixture and run.cached_fixture[0] is None:
+        if run and run.cached_fixture and run.cached_fixture.spec is None:
             run.forget()
         if run and should_heal:
             run.clusters.heal()
@@ -284,7 +289,7 @@ def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iter
     def finish() -> None:
         untyped_request._fixturedef.finish(untyped_request)
 
-    _kafka_run.cached_fixture = (None, finish)
+    _kafka_run.cached_fixture = _CachedFixture(None, finish)
 
     test = _TESTS[request.config]
     spec = _options.spec(test)
@@ -293,7 +298,7 @@ def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iter
             yield cluster
     else:
         cluster = _kafka_run.start(spec)
-        _kafka_run.cached_fixture = spec, finish
+        _kafka_run.cached_fixture = _CachedFixture(spec, finish)
         yield cluster
     _kafka_run.cached_fixture = None
 

@@ -68,6 +68,13 @@ class _EstimatedLag(Lag):
     """A lag that a display must label, because not all of its offsets were counted."""
 
 
+class _GroupSummary(NamedTuple):
+    description: GroupDescription
+    lag: dict[TopicPartition, Lag]
+    # `None` unless the group is a share group.
+    message_counts: dict[TopicPartition, QueueMessageCounts] | None
+
+
 class Group:
     """A handle for inspecting a consumer group or share group.
 
@@ -191,15 +198,12 @@ class Group:
         ends = self._admin.latest_offsets(list(jobs)) if jobs else {}
         return {name: Lag(counts.start, ends[name], counts.lag) for name, counts in jobs.items()}
 
-    def _fetch_summary(
-        self,
-    ) -> tuple[GroupDescription, dict[TopicPartition, Lag], dict[TopicPartition, QueueMessageCounts] | None]:
-        """Return the group's description, its lag, and its message counts if it is a share group."""
+    def _fetch_summary(self) -> _GroupSummary:
         described = self.describe()
         if described.protocol_type != "share":
-            return described, self._lag(for_display=True), None
+            return _GroupSummary(described, self._lag(for_display=True), None)
         jobs = self.jobs()
-        return described, self._lag_of(jobs), jobs
+        return _GroupSummary(described, self._lag_of(jobs), jobs)
 
     def __repr__(self) -> str:
         """Show the group's state and total lag."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import wait
 from functools import partial
 from html import escape
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
 
 from strandline._base.background import in_background
 from strandline._base.clock import monotonic
@@ -192,8 +192,14 @@ def message(message: Message) -> str:
     return page(summary, ("", ""), rows) + failures
 
 
-def _decoded(message: Message) -> tuple[list[tuple[str, str]], str]:
-    """Decode a key or value that appears to have a schema ID. Return the table rows, and any failures as HTML."""
+class _DecodedParts(NamedTuple):
+    # The label and text of each table row.
+    rows: list[tuple[str, str]]
+    failures_html: str
+
+
+def _decoded(message: Message) -> _DecodedParts:
+    """Decode a key or value that appears to have a schema ID."""
     rows = []
     failures = ""
     headers = {key for key, _ in message.headers}
@@ -209,7 +215,7 @@ def _decoded(message: Message) -> tuple[list[tuple[str, str]], str]:
                 failures += failure(f"decode the {part}", error)
             else:
                 rows.append((f"decoded {part}", text if len(text) <= _PREVIEW_BYTES else text[:_PREVIEW_BYTES] + "..."))
-    return rows, failures
+    return _DecodedParts(rows, failures)
 
 
 def _timestamp_text(message: Message) -> str:

@@ -76,19 +76,32 @@ def samples_of(client: Client) -> Iterator[Sample]:
             yield Sample(metric, {"client_id": client_id}, float(value))
 
 
-def identify(client: object) -> tuple[str, str]:
+class ClientLabels(NamedTuple):
+    """The labels that identify a client's samples."""
+
+    kind: str
+    client_id: str
+
+
+def identify(client: object) -> ClientLabels:
     """Return whether a client is a producer, a consumer or a queue, and its client ID."""
     if isinstance(client, Producer | AsyncProducer):
-        return "producer", client._client_id()
+        return ClientLabels("producer", client._client_id())
     if isinstance(client, Consumer | AsyncConsumer):
-        return "consumer", client._client_id()
+        return ClientLabels("consumer", client._client_id())
     if isinstance(client, Queue | AsyncQueue):
-        return "queue", client._native._client_id()
+        return ClientLabels("queue", client._native._client_id())
     error_message = (
         f"client is {type(client).__name__}: "
         "expected a Producer, AsyncProducer, Consumer, AsyncConsumer, Queue or AsyncQueue"
     )
     raise TypeError(error_message)
+
+
+class _ClientKey(NamedTuple):
+    pid: int
+    kind: str
+    client_id: str
 
 
 class ClientSet:
@@ -98,13 +111,13 @@ class ClientSet:
         """Create an empty set."""
         self._lock = threading.Lock()
         # The key includes the process ID, so that a forked child can reuse the client IDs of its parent.
-        self._clients: dict[tuple[int, str, str], Client] = {}
+        self._clients: dict[_ClientKey, Client] = {}
 
     def add(self, client: Client) -> None:
         """Add a client, or raise a `ValueError` if another one has the same kind and client ID."""
         kind, client_id = identify(client)
         with self._lock:
-            known = self._clients.setdefault((os.getpid(), kind, client_id), client)
+            known = self._clients.setdefault(_ClientKey(os.getpid(), kind, client_id), client)
         if known is not client:
             error_message = (
                 f"the collector already reports a {kind} with client_id {client_id!r}: "
@@ -114,7 +127,7 @@ class ClientSet:
 
     def remove(self, client: Client) -> bool:
         """Remove a client, and return whether it was in the set."""
-        key = (os.getpid(), *identify(client))
+        key = _ClientKey(os.getpid(), *identify(client))
         with self._lock:
             is_known = self._clients.get(key) is client
             if is_known:

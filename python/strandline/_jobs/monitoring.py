@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._base import prometheus
 from strandline._base.clock import monotonic
@@ -94,14 +94,21 @@ def _health_metrics(runs: Mapping[str, Run[Any]]) -> list[str]:
     ]
 
 
-def health(runs: Mapping[str, Run[Any]]) -> tuple[HTTPStatus, str]:
+class HealthResponse(NamedTuple):
+    """The response of `/healthz`."""
+
+    status: HTTPStatus
+    body: str
+
+
+def health(runs: Mapping[str, Run[Any]]) -> HealthResponse:
     """Return the status code and the body of `/healthz`."""
     states = {name: _state(run) for name, run in sorted(runs.items())}
     stalled = {name for name, run in runs.items() if run._runner.is_stalled}
     lines = "".join(f"{name}: {state}{' (stalled)' if name in stalled else ''}\n" for name, state in states.items())
     if not states or stalled or any(state in UNHEALTHY for state in states.values()):
-        return HTTPStatus.SERVICE_UNAVAILABLE, f"unhealthy\n{lines}"
-    return HTTPStatus.OK, f"ok\n{lines}"
+        return HealthResponse(HTTPStatus.SERVICE_UNAVAILABLE, f"unhealthy\n{lines}")
+    return HealthResponse(HTTPStatus.OK, f"ok\n{lines}")
 
 
 def serve(address: str, current_runs: Callable[[], Mapping[str, Run[Any]]]) -> str:

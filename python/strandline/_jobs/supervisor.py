@@ -6,7 +6,7 @@ and reclaims the job once that process is gone. If two services run the same job
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -30,6 +30,13 @@ _TIMEOUT = 2.0
 TAKEBACK_DELAY = 10.0
 # Services that started within this many seconds of each other do not displace each other.
 _SAME_AGE = 1.0
+
+
+class _ListedState(NamedTuple):
+    """A job's entry in the cluster's job listing."""
+
+    run_id: str
+    state: str
 
 
 class Supervisor:
@@ -56,8 +63,7 @@ class Supervisor:
         # Whether the job has appeared in the cluster's job listing, and the run that owned it at that time.
         self._was_listed = False
         self._predecessor_run_id: str | None = None
-        # The run ID and state in the latest listing, and when that pair was first observed.
-        self._listed_state: tuple[str, str] | None = None
+        self._listed_state: _ListedState | None = None
         self._listed_state_since = 0.0
         # Whether the job has finished or been deleted.
         self.is_done = False
@@ -144,8 +150,9 @@ class Supervisor:
     def _may_replace(self, listed: ListedJob) -> bool:
         """Return whether a new run may replace the run in the cluster's job listing."""
         runner = self.run._runner
-        if (listed["run"], listed["state"]) != self._listed_state:
-            self._listed_state = listed["run"], listed["state"]
+        listed_state = _ListedState(listed["run"], listed["state"])
+        if listed_state != self._listed_state:
+            self._listed_state = listed_state
             self._listed_state_since = monotonic()
         unchanged_for = monotonic() - self._listed_state_since
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import warnings
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from strandline._schemas.kinds import REQUIRED, Kind
 
@@ -98,8 +98,15 @@ def _time(kind: Kind) -> str:
     return f"{prefix}{base_name}-{_UNITS[kind.arguments[0]]}"
 
 
-def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
-    """Convert a type to Avro. `defined` holds the name and fields of each record defined so far."""
+class DefinedStruct(NamedTuple):
+    """An Avro record or Protobuf message that a schema has defined."""
+
+    name: str
+    fields_repr: str
+
+
+def avro(kind: Kind, defined: set[DefinedStruct], field: str = "") -> Any:
+    """Convert a type to Avro. `defined` holds the records defined so far."""
     field = kind.name or field
     parts = kind.parts
 
@@ -129,7 +136,7 @@ def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
     return ["null", *branches] if kind.default is None or kind.default is REQUIRED else [*branches, "null"]
 
 
-def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
+def _record(kind: Kind, defined: set[DefinedStruct]) -> Any:
     name, is_new = _name(kind, defined, "Avro")
     if not is_new:
         return name
@@ -146,25 +153,37 @@ def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
     return {"type": "record", "name": name, "fields": fields}
 
 
-def _name(kind: Kind, defined: set[tuple[str, str]], language: str) -> tuple[str, bool]:
+class _StructName(NamedTuple):
+    name: str
+    is_new: bool
+
+
+def _name(kind: Kind, defined: set[DefinedStruct], language: str) -> _StructName:
     """Return a unique name for a struct, and whether the struct still needs to be defined."""
     name = kind.title
     fields = repr(kind.parts)
     while any(known_name == name and known_fields != fields for known_name, known_fields in defined):
         name += "_"
-    is_new = (name, fields) not in defined
-    defined.add((_checked(name, language), fields))
-    return name, is_new
+    is_new = DefinedStruct(name, fields) not in defined
+    defined.add(DefinedStruct(_checked(name, language), fields))
+    return _StructName(name, is_new)
 
 
-def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
+class ProtobufDefinition(NamedTuple):
+    """A `.proto` file, and the field defaults that it cannot express."""
+
+    text: str
+    defaults: dict[str, object]
+
+
+def protobuf(root: Kind) -> ProtobufDefinition:
     """Return a `.proto` file whose first message is `root`, and the field defaults. Fields are numbered in order."""
     if root.type_name != "struct":
         raise ValueError("a Protobuf schema must have fields: declare a model or an Arrow schema")
 
     file = _ProtobufFile()
     file.add_message(root)
-    return file.text(), file.defaults
+    return ProtobufDefinition(file.text(), file.defaults)
 
 
 class _ProtobufFile:
@@ -172,7 +191,7 @@ class _ProtobufFile:
 
     def __init__(self) -> None:
         self.defaults: dict[str, object] = {}
-        self._defined_structs: set[tuple[str, str]] = set()
+        self._defined_structs: set[DefinedStruct] = set()
         self._messages: dict[str, str] = {}
 
     def text(self) -> str:

@@ -21,14 +21,26 @@ if TYPE_CHECKING:
     from strandline._sql.syntax import Name
 
 
+class TopicTable(NamedTuple):
+    """A topic that a query reads."""
+
+    topic: Topic | DataDirTopic
+    # Whether the name selects only the latest record for each key.
+    is_latest: bool
+
+
 class Tables(NamedTuple):
     """The tables that a query reads, keyed by lowercase name."""
 
     # DataFrames and scans passed as keyword arguments.
     keyword_tables: dict[Name, Any]
-    # Each topic, and whether the name selects only the latest record for each key.
-    topics: dict[Name, tuple[Topic | DataDirTopic, bool]]
+    topics: dict[Name, TopicTable]
     job_tables: dict[Name, Found]
+
+
+class _TopicMatch(NamedTuple):
+    topic_name: str
+    is_latest: bool
 
 
 def resolve(
@@ -45,22 +57,22 @@ def resolve(
     `known` lists the cluster's topics, and `find` is a lookup function from `job_tables`.
     """
     tables: dict[Name, Any] = {(name.lower(),): table for name, table in given.items()}
-    topics: dict[Name, tuple[Topic | DataDirTopic, bool]] = {}
+    topics: dict[Name, TopicTable] = {}
     unresolved = []
     for name in read.tables:
         key = lowered(name)
         if isinstance(table := tables.get(key), Topic | DataDirTopic):
-            topics[key] = table, False
+            topics[key] = TopicTable(table, is_latest=False)
         elif key in tables:
             continue
         elif match := _topic(name, known):
             topic, is_latest = match
-            if key in topics and topics[key][0].name != topic:
+            if key in topics and topics[key].topic.name != topic:
                 raise ValueError(
-                    f"DuckDB ignores case, so topics {topics[key][0].name} and {topic} collide: pass one under "
+                    f"DuckDB ignores case, so topics {topics[key].topic.name} and {topic} collide: pass one under "
                     f"another name, as in sql(query, other=client.topic({topic!r}))"
                 )
-            topics[key] = client.topic(topic), is_latest
+            topics[key] = TopicTable(client.topic(topic), is_latest)
         else:
             unresolved.append(name)
 
@@ -78,7 +90,7 @@ def lowered(name: Name) -> Name:
     return tuple(part.lower() for part in name)
 
 
-def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
+def _topic(name: Name, known: Collection[str]) -> _TopicMatch | None:
     """Return the topic that a name refers to, and whether it selects only the latest record for each key."""
     if len(name) > 2:
         return None
@@ -86,7 +98,7 @@ def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
     is_latest = len(name) > 1 and name[0].lower() == "latest"
     wanted = ".".join(name[1:] if is_latest else name)
     matches = [wanted] if wanted in known else [topic for topic in known if topic.lower() == wanted.lower()]
-    return (matches[0], is_latest) if len(matches) == 1 else None
+    return _TopicMatch(matches[0], is_latest) if len(matches) == 1 else None
 
 
 def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, known: Collection[str]) -> None:

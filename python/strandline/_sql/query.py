@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, SupportsIndex
 from strandline._base.optional import needs
 from strandline._sql import changelogs, hints, job_tables, names, query_columns, stale, syntax
 from strandline._sql.pushdown import Pushdown
-from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Scan, _latest as latest, _reading as reading
 from strandline.scan._progress import Display
 
@@ -173,7 +172,7 @@ def _database(duckdb: Any) -> Any:
 
 
 def _scans(
-    topics: dict[Name, tuple[Topic | DataDirTopic, bool]], start: Any, end: Any, options: dict[str, Any] | None = None
+    topics: dict[Name, names.TopicTable], start: Any, end: Any, options: dict[str, Any] | None = None
 ) -> dict[Name, Scan]:
     """Return a scan for each name, with these `ReadOptions`. All end offsets are fixed before any record is read."""
     options = {"key_format": "auto", "value_format": "auto", **(options or {})}

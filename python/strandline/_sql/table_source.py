@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -97,6 +97,13 @@ def reject_options(runner: BaseRunner[Any], source: str, options: Sequence[str])
         raise runner.job.error(f"{runner.title} cannot run, because {problem}: remove {names}")
 
 
+class _WrittenVersion(NamedTuple):
+    """The version that the target contains, and when it was last known to be current."""
+
+    version: TableVersion
+    looked_up_at: float
+
+
 class TableSource:
     """A view or captured table that a job replicates."""
 
@@ -115,8 +122,7 @@ class TableSource:
         # The end offsets of the upstream job's state topics before the last lookup. Any later record may be a new
         # checkpoint.
         self.seen_ends: dict[tuple[str, int], int] = {}
-        # The version that the target contains, and when it was last known to be current.
-        self._written_version: tuple[TableVersion, float] | None = None
+        self._written_version: _WrittenVersion | None = None
         self._looked_up_at = 0.0
 
     def current(self) -> TableVersion:
@@ -156,15 +162,14 @@ class TableSource:
 
     def note_written(self, version: TableVersion) -> None:
         """Note that the target contains the version that `await_current` last returned."""
-        self._written_version = version, self._looked_up_at
+        self._written_version = _WrittenVersion(version, self._looked_up_at)
 
     def await_written(self, pause: Callable[[float], object]) -> None:
         """Wait, in another thread, until the target is current. Offsets alone would miss a change of columns."""
         started_at = monotonic()
         while True:
             if (written := self._written_version) is not None:
-                version, looked_up_at = written
                 with suppress(NotReady):
-                    if looked_up_at > started_at or self.current().is_same(version):
+                    if written.looked_up_at > started_at or self.current().is_same(written.version):
                         return
             pause(_POLL)

@@ -10,7 +10,7 @@ topic, and writes the differences.
 from __future__ import annotations
 
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import pyarrow as pa
 
@@ -77,8 +77,13 @@ def _order_of(state: ViewState) -> tuple[SortKey, ...]:
     return (*order, *tie_breakers) if order else ()
 
 
+class _ColumnTypes(NamedTuple):
+    stored_schema: pa.Schema
+    sql_types: dict[str, str]
+
+
 @lru_cache(maxsize=64)
-def _types(columns: tuple[tuple[str, str], ...]) -> tuple[pa.Schema, dict[str, str]]:
+def _types(columns: tuple[tuple[str, str], ...]) -> _ColumnTypes:
     """Return the schema of the stored values, and DuckDB's type of each column."""
     with needs("duckdb", "a view").connect() as connection:
         connection.execute("SET TimeZone = 'UTC'")
@@ -88,7 +93,7 @@ def _types(columns: tuple[tuple[str, str], ...]) -> tuple[pa.Schema, dict[str, s
             f"CAST(NULL AS {carrier_of(name, sql_type)}) AS {quoted(name)}" for name, sql_type in sql_types.items()
         ]
         schema = as_table(connection.sql(f"SELECT {', '.join(nulls)} LIMIT 0")).schema
-        return schema, {name: str(sql_type) for name, sql_type in sql_types.items()}
+        return _ColumnTypes(schema, {name: str(sql_type) for name, sql_type in sql_types.items()})
 
 
 def _rows(

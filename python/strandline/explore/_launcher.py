@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from multiprocessing import Pipe
 from types import CodeType
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from strandline.explore._report import ExplorationError
 from strandline.explore._server import INSIDE
@@ -38,14 +38,21 @@ def _tail(path: Path, lines: int) -> str:
     return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
 
 
-def _serialize_program(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
+class _SerializedProgram(NamedTuple):
+    pickled: bytes
+    # The name and path of each module that the program needs.
+    modules: list[tuple[str, str]]
+    source_files: list[str]
+
+
+def _serialize_program(program: Program) -> _SerializedProgram:
     """Return the pickled program, the names and paths of the modules it needs, and its source files."""
     if not callable(program):
         if isinstance(program, str | bytes) or not isinstance(program, Sequence) or not program:
             raise TypeError(
                 f'the program is {program!r}: it must be a function, or a command as a list, like ["python", "bill.py"]'
             )
-        return pickle.dumps([os.fspath(argument) for argument in program]), [], []
+        return _SerializedProgram(pickle.dumps([os.fspath(argument) for argument in program]), [], [])
 
     function: Any = program
     while isinstance(function, functools.partial):
@@ -61,8 +68,8 @@ def _serialize_program(program: Program) -> tuple[bytes, list[tuple[str, str]], 
 
     if modules or name != "__main__":
         with suppress(pickle.PicklingError, AttributeError):
-            return pickle.dumps(program), modules, files
-    return _pickle_by_value(program), [] if name == "__main__" else modules, files
+            return _SerializedProgram(pickle.dumps(program), modules, files)
+    return _SerializedProgram(_pickle_by_value(program), [] if name == "__main__" else modules, files)
 
 
 def _pickle_by_value(program: Program) -> bytes:

@@ -31,6 +31,13 @@ class Input(NamedTuple):
     is_queue: bool
 
 
+class RequestSpan(NamedTuple):
+    """The numbers of the first and last requests that mention a group."""
+
+    first: int
+    last: int
+
+
 class Traffic:
     """The requests that the program sent in one run."""
 
@@ -46,8 +53,7 @@ class Traffic:
         self._open_requests: list[Request] = []
         self._broken_connections: set[int] = set()
         self._claimed_requests: set[int] = set()
-        # The numbers of the first and last requests that mention each group.
-        self.request_span_by_group: dict[str, tuple[int, int]] = {}
+        self.request_span_by_group: dict[str, RequestSpan] = {}
         self._fetch_numbers: list[int] = []
         self._fetched_partitions: set[tuple[str, int]] = set()
         self._inputs: set[Input] = set()
@@ -91,7 +97,7 @@ class Traffic:
             self._broken_connections.add(row.connection)
         if row.group_id is not None:
             first, last = self.request_span_by_group.get(row.group_id, (row.number, 0))
-            self.request_span_by_group[row.group_id] = first, max(last, row.number)
+            self.request_span_by_group[row.group_id] = RequestSpan(first, max(last, row.number))
 
         if row.topic is not None and row.partition is not None:
             if row.api == "Fetch":
@@ -129,7 +135,7 @@ class Traffic:
         kept_groups = new_groups | {
             group
             for group in usual_groups
-            if has_new_groups or self.request_span_by_group.get(group, (-1, -1))[1] > since
+            if has_new_groups or self.request_span_by_group.get(group, RequestSpan(-1, -1)).last > since
         }
         return frozenset(
             source for source in inputs if source.group_id in kept_groups or source.topic not in taken_topics

@@ -17,7 +17,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import dropwhile, repeat, takewhile
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._strandline import connect
 from strandline.errors import InvalidRequestError
@@ -52,6 +52,13 @@ _AT_LINES = {"stall": "stalls at", "kill": "is killed before", "zombie": "freeze
 
 class _Stuck(Exception):
     """The run cannot finish. The arguments are the reason and, optionally, advice."""
+
+
+class _FaultBoundary(NamedTuple):
+    """The point after which another fault could be injected."""
+
+    instance_index: int
+    request_number: int
 
 
 class Trial:
@@ -91,8 +98,7 @@ class Trial:
         self.has_stopped_on_request = False
         # Whether the program committed all its input, and whether it received SIGTERM while apparently busy.
         self.reaches_end = self.was_stopped_while_busy = False
-        # The instance index and the request number after which another fault could be injected.
-        self._next_fault_after = 0, -1
+        self._next_fault_after = _FaultBoundary(instance_index=0, request_number=-1)
         self._early_exit_count = 0
         self._positions_at_last_exit: list[offsets.Position] | None = None
 
@@ -293,7 +299,7 @@ class Trial:
             self.pending_faults.remove(fault)
             if fault.kind != "lose" or fault not in self.pending_faults:
                 del self._armed_faults[fault]
-            self._next_fault_after = len(self.instances) - (fault.kind == "lose"), number
+            self._next_fault_after = _FaultBoundary(len(self.instances) - (fault.kind == "lose"), number)
             if fault.kind == "refuse":
                 self._broker.fail_requests("Produce", REFUSAL, 1)
                 armed.end()
@@ -316,7 +322,7 @@ class Trial:
         action = "stalls in the await at" if event["awaits"] else _AT_LINES[fault.kind]
         request_number = self.traffic.marks[event["mark"]]
         self._steps.append(Step(request_number, "fault", f"the program {action} {location}"))
-        self._next_fault_after = len(self.instances), request_number
+        self._next_fault_after = _FaultBoundary(len(self.instances), request_number)
 
         if fault.kind == "zombie":
             self._wake_zombie()

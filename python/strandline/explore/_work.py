@@ -11,11 +11,19 @@ import asyncio
 import os
 import threading
 from collections import Counter
+from typing import NamedTuple
 
 
 def actor() -> object:
     """Return the current task, or else the current thread."""
     return (asyncio._get_running_loop() and asyncio.current_task()) or threading.get_ident()
+
+
+class PollCounts(NamedTuple):
+    """An actor's total number of polls, and its current streak of empty polls."""
+
+    total: int
+    empty_streak: int
 
 
 class Work:
@@ -26,27 +34,26 @@ class Work:
         self._descriptor = descriptor
         self._lock = threading.RLock()
         self._has_begun = False
-        # For each actor, the total number of polls and the current streak of empty polls.
-        self.poll_counts: dict[object, tuple[int, int]] = {}
+        self.poll_counts: dict[object, PollCounts] = {}
         # Busy actors, keyed by the consumer whose last poll returned records or, for a running handler, by itself.
         self._busy_actors: dict[object, object] = {}
         self._handler_depths: Counter[object] = Counter()
 
     def has_record(self, worker: object) -> bool:
         """Return whether an actor is processing a record."""
-        return self.poll_counts[worker][1] == 0 if worker in self.poll_counts else self._has_begun
+        return self.poll_counts[worker].empty_streak == 0 if worker in self.poll_counts else self._has_begun
 
     def polls(self, consumer: object) -> None:
         """Record the start of a poll, which ends the work on this consumer's and this actor's previous records."""
         worker = actor()
-        self.poll_counts.setdefault(worker, (0, 1))
+        self.poll_counts.setdefault(worker, PollCounts(total=0, empty_streak=1))
         self.ends(worker, id(consumer))
 
     def polled(self, consumer: object, has_records: bool) -> None:
         """Record the result of a poll."""
         worker = actor()
         count, empty_polls = self.poll_counts.get(worker, (0, 0))
-        self.poll_counts[worker] = (count + 1, 0 if has_records else empty_polls + 1)
+        self.poll_counts[worker] = PollCounts(count + 1, 0 if has_records else empty_polls + 1)
         if has_records:
             self._has_begun = True
             self._mark_busy(id(consumer), worker)

@@ -67,6 +67,13 @@ class _Check(NamedTuple):
     is_partial: bool
 
 
+class _Waiter(NamedTuple):
+    """A caller that waits until the reader has reached a check."""
+
+    check_number: int
+    future: Future[None]
+
+
 class Follower:
     """The state behind a mapping. Any thread can use the public attributes and methods."""
 
@@ -96,8 +103,7 @@ class Follower:
         self._lock = threading.RLock()
         self._is_stopped = False
         self._last_check_number = _LOAD
-        # The number of the check that each caller waits for.
-        self._waiters: list[tuple[int, Future[None]]] = []
+        self._waiters: list[_Waiter] = []
 
     def load(self) -> Future[None]:
         """Start the thread if necessary. The future completes when the mapping is loaded or has failed."""
@@ -138,14 +144,16 @@ class Follower:
         if check is None or self._is_stopped:
             future.set_result(None)
         else:
-            self._waiters.append((check, future))
+            self._waiters.append(_Waiter(check, future))
         return future
 
     def _release_waiters(self, reached: float) -> None:
         """Complete the futures that wait for checks up to this number."""
         with self._lock:
             waiters = self._waiters
-            self._waiters = [(check, future) for check, future in waiters if check > reached and not future.cancelled()]
+            self._waiters = [
+                waiter for waiter in waiters if waiter.check_number > reached and not waiter.future.cancelled()
+            ]
         for check, future in waiters:
             if check <= reached and future.set_running_or_notify_cancel():
                 future.set_result(None)
@@ -245,7 +253,7 @@ class Follower:
 
     def _is_check_requested(self) -> bool:
         with self._lock:
-            return bool(self._waiters) and self._waiters[-1][0] > self._last_check_number
+            return bool(self._waiters) and self._waiters[-1].check_number > self._last_check_number
 
     async def _try_check(self, reader: Reader, number: int) -> _Check | None:
         """Assign any new partitions and look up the end offsets. Return `None` after a transient error."""

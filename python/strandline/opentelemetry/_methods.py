@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from strandline._base.tracing import IS_UNTRACED
 from strandline._strandline import AsyncConsumer, AsyncProducer, Consumer, Delivery, Message, Producer
@@ -21,25 +21,33 @@ Method = Callable[..., Any]
 _Receiver: TypeAlias = Consumer | AsyncConsumer | Queue | AsyncQueue
 
 
-def traced_methods() -> list[tuple[type, str, Callable[[Spans, Method], Method]]]:
-    """Return the class and name of each traced method, and the function that wraps it."""
+class TracedMethod(NamedTuple):
+    """A method of a client class, and the function that wraps it."""
+
+    owner: type
+    name: str
+    wrap: Callable[[Spans, Method], Method]
+
+
+def traced_methods() -> list[TracedMethod]:
+    """Return the methods to trace."""
     return [
-        (Producer, "send", _send),
-        (AsyncProducer, "send", _send),
-        (Delivery, "result", _wait_for_delivery),
-        (Delivery, "exception", _wait_for_delivery),
-        (Producer, "send_table", _send_table),
-        (AsyncProducer, "send_table", _send_table),
-        (Consumer, "poll", _receive),
-        (AsyncConsumer, "poll", _receive),
-        (Consumer, "__next__", _receive),
-        (AsyncConsumer, "__anext__", _receive),
-        (Queue, "next", _receive),
-        (AsyncQueue, "next", _receive),
-        (Consumer, "__iter__", _consumer_loop),
-        (AsyncConsumer, "__aiter__", _consumer_loop),
-        (Queue, "__iter__", _queue_loop),
-        (AsyncQueue, "__aiter__", _queue_loop),
+        TracedMethod(Producer, "send", _send),
+        TracedMethod(AsyncProducer, "send", _send),
+        TracedMethod(Delivery, "result", _wait_for_delivery),
+        TracedMethod(Delivery, "exception", _wait_for_delivery),
+        TracedMethod(Producer, "send_table", _send_table),
+        TracedMethod(AsyncProducer, "send_table", _send_table),
+        TracedMethod(Consumer, "poll", _receive),
+        TracedMethod(AsyncConsumer, "poll", _receive),
+        TracedMethod(Consumer, "__next__", _receive),
+        TracedMethod(AsyncConsumer, "__anext__", _receive),
+        TracedMethod(Queue, "next", _receive),
+        TracedMethod(AsyncQueue, "next", _receive),
+        TracedMethod(Consumer, "__iter__", _consumer_loop),
+        TracedMethod(AsyncConsumer, "__aiter__", _consumer_loop),
+        TracedMethod(Queue, "__iter__", _queue_loop),
+        TracedMethod(AsyncQueue, "__aiter__", _queue_loop),
     ]
 
 

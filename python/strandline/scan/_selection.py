@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow.compute as pc
 
@@ -14,12 +14,21 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeScan
 
 
-def runs(partitions: pa.ChunkedArray) -> Iterator[tuple[int, int, int]]:
-    """Yield `(partition, start row, end row)` for each run in a sorted partition column. The end is exclusive."""
+class PartitionRun(NamedTuple):
+    """Consecutive rows of one partition."""
+
+    partition: int
+    start_row: int
+    # Exclusive.
+    end_row: int
+
+
+def runs(partitions: pa.ChunkedArray) -> Iterator[PartitionRun]:
+    """Yield each run in a sorted partition column."""
     encoded = pc.run_end_encode(partitions.combine_chunks())
     start = 0
     for partition, end in zip(encoded.values.to_pylist(), encoded.run_ends.to_pylist(), strict=True):
-        yield partition, start, end
+        yield PartitionRun(partition, start, end)
         start = end
 
 

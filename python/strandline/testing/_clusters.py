@@ -6,7 +6,7 @@ import hashlib
 import inspect
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from strandline._base.system import locked
 from strandline._strandline import Cluster
@@ -112,6 +112,11 @@ class ClusterSpec:
         )
 
 
+class _RunningCluster(NamedTuple):
+    spec: ClusterSpec
+    cluster: Cluster
+
+
 class Clusters:
     """A pool of clusters for a test session. Each cluster starts on first use.
 
@@ -124,7 +129,7 @@ class Clusters:
 
     def __init__(self, shared: Path | None = None) -> None:
         """Create an empty set of clusters."""
-        self._running: list[tuple[ClusterSpec, Cluster]] = []
+        self._running: list[_RunningCluster] = []
         self._shared = shared
         # An externally owned cluster that is healed with the others, but not closed by this pool.
         self._external_clusters: list[Cluster] = []
@@ -156,7 +161,7 @@ class Clusters:
         cluster = self.running(spec)
         if cluster is None:
             cluster = spec.start()
-            self._running.append((spec, cluster))
+            self._running.append(_RunningCluster(spec, cluster))
         return cluster
 
     def copy(self, spec: ClusterSpec, name: str | None = None) -> Cluster:
@@ -179,7 +184,7 @@ class Clusters:
         seeded = self.running(spec)
         if seeded is None:
             seeded = self._start_seeded(spec, name)
-            self._running.append((spec, seeded))
+            self._running.append(_RunningCluster(spec, seeded))
         return seeded.fork()
 
     def _start_seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
@@ -217,7 +222,7 @@ class Clusters:
         """
         cluster = self.running(spec)
         if cluster is not None:
-            self._running.remove((spec, cluster))
+            self._running.remove(_RunningCluster(spec, cluster))
             cluster.close()
 
     def are_up(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import html
 import math
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import duckdb
 import pyarrow as pa
@@ -25,6 +25,11 @@ _LARGE_RESULT = 10_000
 _REST_FACTOR = 9
 
 
+class _ResultVersion(NamedTuple):
+    topic_id: str
+    ends: dict[str, int]
+
+
 class ResultDisplay:
     """The first rows of a result and its row count, as HTML."""
 
@@ -32,14 +37,14 @@ class ResultDisplay:
         """Create a display without reading anything."""
         self._client = client
         self._name = name
-        self._shown_version: tuple[str, dict[str, int]] | None = None
+        self._shown_version: _ResultVersion | None = None
         self._page = ""
         self._next_read_at = -math.inf
 
     def html(self, checkpoint: ViewState, *, is_final: bool) -> str:
         """Render the result as of a checkpoint. A large result may lag behind until the checkpoint `is_final`."""
         started_at = monotonic()
-        version = (checkpoint["id"], checkpoint["ends"])
+        version = _ResultVersion(checkpoint["id"], checkpoint["ends"])
         if version == self._shown_version or (started_at < self._next_read_at and not is_final):
             return self._page
 

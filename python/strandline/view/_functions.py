@@ -33,8 +33,13 @@ class UnstableCalls(NamedTuple):
     volatile: str | None
 
 
+class _FunctionCatalog(NamedTuple):
+    volatile_functions: set[str]
+    macro_definitions: dict[str, str]
+
+
 @cache
-def _catalog() -> tuple[set[str], dict[str, str]]:
+def _catalog() -> _FunctionCatalog:
     """Return DuckDB's volatile functions, and the definitions of its macros."""
     query = """
         SELECT lower(function_name), bool_or(stability = 'VOLATILE'), string_agg(macro_definition, ', ')
@@ -46,7 +51,7 @@ def _catalog() -> tuple[set[str], dict[str, str]]:
     volatile = {name for name, is_volatile, _ in functions if is_volatile}
     macros = {name: definition for name, _, definition in functions if definition}
     # `error` is marked volatile only to prevent constant folding.
-    return (volatile - {"error"}) | {"txid_current"}, macros
+    return _FunctionCatalog((volatile - {"error"}) | {"txid_current"}, macros)
 
 
 def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> UnstableCalls:

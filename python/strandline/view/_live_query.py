@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import duckdb
 
@@ -39,6 +39,19 @@ class LacksRecords(Exception):
     """The query cannot be bound, and an input has no records to infer columns from. The message names that input."""
 
 
+class LogStart(NamedTuple):
+    """The first offset that a partition retains."""
+
+    topic: str
+    partition: int
+    offset: int
+
+
+class _TopicRanges(NamedTuple):
+    topic_id: str
+    ranges: Ranges
+
+
 class LiveQuery:
     """A query and its inputs."""
 
@@ -54,7 +67,7 @@ class LiveQuery:
         self.database = Database()
         self.inputs: dict[Name, Input] = {}
         # For each upstream job's state topic: its ID and offset ranges when the job's tables were last resolved.
-        self._state_ends: dict[str, tuple[str, Ranges] | None] = {}
+        self._state_ends: dict[str, _TopicRanges | None] = {}
         # The number of times that an input has been loaded.
         self.load_count = 0
         # The SQL by which each input's name is currently defined.
@@ -132,7 +145,7 @@ class LiveQuery:
     def _find_job_tables(self) -> None:
         """Resolve upstream jobs' tables from their latest checkpoints, if any checkpoint has changed."""
         scans = {topic: self._client.topic(topic).scan(columns=["offset"]) for topic in self._state_ends}
-        ends = {topic: (topic_id(scan), scan._ranges) for topic, scan in scans.items()}
+        ends = {topic: _TopicRanges(topic_id(scan), scan._ranges) for topic, scan in scans.items()}
         if ends == self._state_ends:
             return
 
@@ -154,18 +167,17 @@ class LiveQuery:
 
         for topic, state_end in self._state_ends.items():
             if state_end is not None:
-                _, ranges = state_end
-                ends.update({(topic, partition): end for partition, (_, end) in ranges.items()})
+                ends.update({(topic, partition): end for partition, (_, end) in state_end.ranges.items()})
         return ends
 
-    def lost_offsets(self) -> Iterator[tuple[str, int, int]]:
-        """Yield the topic, partition and log start offset wherever an input's start has been deleted from the log."""
+    def lost_offsets(self) -> Iterator[LogStart]:
+        """Yield the log start offset wherever an input's start has been deleted from the log."""
         for name, table in self.inputs.items():
             if isinstance(table.source, JobSource):
                 continue
             for partition, first, _ in self._log_scans[name].ranges:
                 if first > 0 and table.ranges[partition][0] == first:
-                    yield table.source.topic.name, partition, first
+                    yield LogStart(table.source.topic.name, partition, first)
 
     def update(self, *, must_load: bool = False) -> None:
         """Read the inputs up to the end offsets seen by the last `poll`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -26,6 +26,13 @@ _FEW_ROWS = 10_000
 # Gathered rows are held in memory.
 _MAX_ROWS = 2_000_000
 _GROUP = "\x1fgroup"
+
+
+class RefreshedGroups(NamedTuple):
+    """The groups that an update changed, and their new rows."""
+
+    groups: pa.Array
+    result: Result
 
 
 class Refresher:
@@ -168,7 +175,7 @@ class Refresher:
         touched = [self._query.inputs[name].rows.take_touched_groups() for name in names]
         return pc.unique(pa.chunked_array(touched, pa.uint64()))
 
-    def changed_groups(self) -> tuple[pa.Array, Result] | None:
+    def changed_groups(self) -> RefreshedGroups | None:
         """Return the groups that the last update changed and their new rows, or `None` to ask for a full refresh."""
         query = self._query
         if self.grouping is None or query.load_count != self._load_count:
@@ -192,11 +199,11 @@ class Refresher:
 
         is_affected = pc.is_in(result.groups, groups)
         if pc.all(is_affected, min_count=0).as_py():
-            return groups, result
+            return RefreshedGroups(groups, result)
         if not query.by:
             raise ValueError("the query returned a row outside the changed groups")
         # An input without the `by` columns is read in full, so it can contribute rows to other groups.
-        return groups, result.filter(is_affected)
+        return RefreshedGroups(groups, result.filter(is_affected))
 
     def _run_declared(self) -> Result | None:
         """Run a query of any kind. Return `None` if its columns have changed, as those of a PIVOT can."""

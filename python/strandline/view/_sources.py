@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 
@@ -31,6 +31,19 @@ class Outgrown(Exception):
     """A record does not match the columns or formats that were inferred from earlier records."""
 
 
+class StartedRecords(NamedTuple):
+    """The records at or after an input's start."""
+
+    records: NativeScan
+    # The start in milliseconds, if it is a time.
+    since_ms: int | None
+
+
+class _FirstOffsets(NamedTuple):
+    topic_id: str
+    by_partition: dict[int, int]
+
+
 class Source(ABC):
     """The source of an input's records."""
 
@@ -48,9 +61,9 @@ class Source(ABC):
     def log(self) -> NativeScan:
         """Return a scan of the currently committed records."""
 
-    def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
-        """Return the records at or after the input's start, and that start in milliseconds if it is a time."""
-        return log, None
+    def since_start(self, log: NativeScan) -> StartedRecords:
+        """Return the records at or after the input's start."""
+        return StartedRecords(log, None)
 
     def snapshot(self, records: NativeScan) -> NativeScan:
         """Return the records that a keyed input must read to find its current rows."""
@@ -110,7 +123,7 @@ class TopicSource(Source):
 
         # The topic ID and offsets of a start that is not a time. It is resolved once, because "latest" would keep
         # moving.
-        self._first_offsets: tuple[str, dict[int, int]] | None = None
+        self._first_offsets: _FirstOffsets | None = None
         self.shape: NativeScan
         # Whether the types come from the values, rather than from a schema.
         self.is_inferred = False
@@ -121,16 +134,16 @@ class TopicSource(Source):
         """Return a scan of the currently committed records."""
         return self.topic._job_scan(partitions=self.partitions, columns=["offset"])._native
 
-    def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
+    def since_start(self, log: NativeScan) -> StartedRecords:
         """Return the records at or after the input's start. A duration is relative to the time of this call."""
         if self._start is None:
-            return log, None
+            return StartedRecords(log, None)
         if self._first_offsets is None:
             scan = self.topic._job_scan(self._start, partitions=self.partitions, columns=["offset"])
             if (since := scan._native.state()["times"][0]) is not None:
-                return log.since(since), since
-            self._first_offsets = topic_id(scan), {partition: first for partition, (first, _) in scan._ranges.items()}
-        return _from_offsets(log, *self._first_offsets), None
+                return StartedRecords(log.since(since), since)
+            self._first_offsets = _FirstOffsets(topic_id(scan), _range_starts(scan))
+        return StartedRecords(_from_offsets(log, self._first_offsets), None)
 
     def _all_columns(self, records: NativeScan) -> NativeScan:
         scan = partial(latest.shaped, self.topic, records)
@@ -216,25 +229,30 @@ class ScanSource(TopicSource):
 
         self._scan = scan
         self._since: int | None = state["times"][0]
-        self._scan_offsets = state["topic_id"], {partition: first for partition, (first, _) in scan._ranges.items()}
+        self._scan_offsets = _FirstOffsets(state["topic_id"], _range_starts(scan))
 
-    def since_start(self, log: NativeScan) -> tuple[NativeScan, int | None]:
+    def since_start(self, log: NativeScan) -> StartedRecords:
         """Return the records at or after the scan's start."""
         if self._since is not None:
-            return log.since(self._since), self._since
+            return StartedRecords(log.since(self._since), self._since)
         if self.is_keyed:
-            return log, None
-        return _from_offsets(log, *self._scan_offsets), None
+            return StartedRecords(log, None)
+        return StartedRecords(_from_offsets(log, self._scan_offsets), None)
 
     def _all_columns(self, records: NativeScan) -> NativeScan:
         return self._scan._native.over(records, [])
 
 
-def _from_offsets(log: NativeScan, expected_topic_id: str, first_offsets: dict[int, int]) -> NativeScan:
+def _range_starts(scan: Scan) -> dict[int, int]:
+    return {partition: first for partition, (first, _) in scan._ranges.items()}
+
+
+def _from_offsets(log: NativeScan, first_offsets: _FirstOffsets) -> NativeScan:
     """Return the records at or after these offsets. A recreated topic or a new partition is read from its start."""
-    if topic_id(Scan(log)) != expected_topic_id:
+    if topic_id(Scan(log)) != first_offsets.topic_id:
         return log
-    return log.within([(partition, first_offsets.get(partition, 0), end) for partition, _, end in log.ranges])
+    starts = first_offsets.by_partition
+    return log.within([(partition, starts.get(partition, 0), end) for partition, _, end in log.ranges])
 
 
 class JobSource(Source):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
 
@@ -20,23 +20,30 @@ if TYPE_CHECKING:
 _TEXT_TYPES = (pa.string(), pa.large_string(), pa.string_view())
 
 
-def after_refresh(spec: ViewSpec, query: LiveQuery, refresher: Refresher) -> Iterator[tuple[str, str]]:
-    """Yield the kind and text of each warning that applies. The text follows the view's name."""
+class ViewWarning(NamedTuple):
+    """A warning that is logged once for each `kind`. The text follows the view's name."""
+
+    kind: str
+    text: str
+
+
+def after_refresh(spec: ViewSpec, query: LiveQuery, refresher: Refresher) -> Iterator[ViewWarning]:
+    """Yield each warning that applies."""
     for topic, partition, first in query.lost_offsets():
         loss = f"is missing records from {topic}-{partition} before offset {first}, which were deleted"
         advice = "a view reflects only retained records. For an all-time total, use a pipeline with sl.state"
-        yield "retention", f"{loss}: {advice}"
+        yield ViewWarning("retention", f"{loss}: {advice}")
 
     clock = refresher.unstable_calls.clock
     if spec.query.has_sliding_start and not all(query_input.source.is_keyed for query_input in query.inputs.values()):
         clock = f"start={spec.query.start!r}"
     if clock is not None and spec.every is None:
         problem = f"depends on the current time through {clock}, but is refreshed only when records arrive"
-        yield "clock", f'{problem}: pass an interval such as every="10s"'
+        yield ViewWarning("clock", f'{problem}: pass an interval such as every="10s"')
 
     if (lost := refresher.ordering.lost_expression) is not None:
         problem = f"does not preserve ORDER BY {lost}, which is not a plain column of the result"
-        yield "order", f"{problem}: select that value as a column, or sort when you read the view"
+        yield ViewWarning("order", f"{problem}: select that value as a column, or sort when you read the view")
 
 
 class TypeChanges:
