@@ -16,7 +16,7 @@ import re
 import time
 from contextlib import ExitStack
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
@@ -156,14 +156,6 @@ class _Runner(BaseRunner[MirrorStatus]):
             native.end()
 
 
-class _CopiedParts(NamedTuple):
-    """What a mirror copies besides records."""
-
-    groups: bool
-    schemas: bool
-    acls: bool
-
-
 class Mirror(BaseJob[MirrorStatus]):
     """A live copy of any Kafka cluster's topics that preserves offsets; see `Cluster.mirror` and `Client.mirror`.
 
@@ -216,16 +208,18 @@ class Mirror(BaseJob[MirrorStatus]):
 
         self._target = client
         self._source = source
-        self._source_address = source if isinstance(source, str) else source.bootstrap_servers
+        self._address = source if isinstance(source, str) else source.bootstrap_servers
         self._topics = None if topics is None else convert.topics("topics", topics)
-        self._start_position: Any = start
-        self._config_overrides = overrides
-        self._copied_parts = _CopiedParts(groups, schemas, acls)
+        self._options: tuple[Any, Any, tuple[bool, bool, bool]] = (
+            start,
+            overrides,
+            (groups, schemas, acls),
+        )
 
     @property
     def name(self) -> str:
         """The source's address, followed by the selected topics."""
-        return self._source_address if self._topics is None else f"{self._source_address}/{','.join(self._topics)}"
+        return self._address if self._topics is None else f"{self._address}/{','.join(self._topics)}"
 
     @property
     def _client(self) -> Cluster | Client:
@@ -238,15 +232,14 @@ class Mirror(BaseJob[MirrorStatus]):
         return _Runner(self, until)
 
     def _native(self) -> NativeMirror:
-        start = self._start_position
+        start, *options = self._options
         if isinstance(start, timedelta) or (isinstance(start, str) and re.fullmatch(r"[\d.]+ ?[a-z]+", start)):
             started_at = time.time() - convert.duration("start", start)
             start = round(started_at * 1000)
 
         with ExitStack() as stack:
             source = stack.enter_context(connect(self._source)) if isinstance(self._source, str) else self._source
-            clusters = (_handle(source), _handle(self._target))
-            return NativeMirror(clusters, self._topics, start, self._config_overrides, self._copied_parts)
+            return NativeMirror((_handle(source), _handle(self._target)), self._topics, start, *options)
 
     def run(self, until: Literal["latest", "end"] | None = None) -> MirrorStatus:
         """Copy until Ctrl-C, or until every topic is writable. Topic failures are logged and do not stop other topics.

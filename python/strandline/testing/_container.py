@@ -83,7 +83,7 @@ class KafkaContainer:
         self._listener = listener_name
         self._host_port = 0
         self._cluster: Cluster | None = None
-        self._resources = ExitStack()
+        self._closing = ExitStack()
 
     def with_env(self, key: str, value: object) -> Self:
         """Set a Kafka image environment variable, which takes effect at the next `start`.
@@ -246,7 +246,7 @@ class KafkaContainer:
         """Return a temporary data directory formatted with `cluster_id`, or `None` if no ID is set."""
         if self.cluster_id is None:
             return None
-        directory = Path(self._resources.enter_context(TemporaryDirectory(prefix="strandline-")))
+        directory = Path(self._closing.enter_context(TemporaryDirectory(prefix="strandline-")))
         (directory / "meta.properties").write_text(f"version=1\nnode.id=1\ncluster.id={self.cluster_id}\n")
         return directory
 
@@ -262,7 +262,7 @@ class KafkaContainer:
         """
         cluster = self._cluster
         self._cluster = None
-        with self._resources:
+        with self._closing:
             if cluster is not None:
                 cluster.close()
 
