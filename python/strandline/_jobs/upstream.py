@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._jobs import registry
 from strandline._jobs.health import UNHEALTHY
@@ -23,11 +23,18 @@ LOG = logging.getLogger("strandline")
 _TIMEOUT = 3.0
 
 
-def problems(client: Connected, topics: Collection[str], known: Collection[str]) -> Iterator[tuple[ListedJob, str]]:
+class UpstreamProblem(NamedTuple):
+    """A job that makes its output topics stale, and why."""
+
+    job: ListedJob
+    description: str
+
+
+def problems(client: Connected, topics: Collection[str], known: Collection[str]) -> Iterator[UpstreamProblem]:
     """Yield each job that makes these topics stale, with a description. `known` contains the cluster's topics."""
     for job in _upstream(client, set(topics), known):
         if (problem := _problem(client, job)) is not None:
-            yield job, f"{job['kind']} {job['name']!r} {problem}"
+            yield UpstreamProblem(job, f"{job['kind']} {job['name']!r} {problem}")
 
 
 def check_inputs(client: Connected, job: JobId, inputs: Collection[str], *, must_be_current: bool) -> None:

@@ -18,7 +18,6 @@ class ModelField:
 
     name: str
     hint: Any = dataclasses.field(repr=False)
-    # The field's constraints.
     constraints: tuple[Any, ...] = dataclasses.field(default=(), repr=False)
     # `MISSING` if there is no default, or if a factory may produce a different value for each record.
     default: object = dataclasses.field(default_factory=lambda: MISSING, repr=False)

@@ -7,7 +7,7 @@ declares columns, such as a model, leaves "avro" and "protobuf" reading from the
 from __future__ import annotations
 
 import os
-from typing import Any
+from typing import Any, NamedTuple
 
 from strandline._schemas import Declaration, declaration, has_columns, language_of
 
@@ -48,13 +48,20 @@ def _is_schema_file(schema: object) -> bool:
     return isinstance(schema, os.PathLike)
 
 
-def resolve(form: Any, schema: Any, *, is_key: bool = False, default: str | None = None) -> tuple[Any, Any]:
+class ResolvedFormat(NamedTuple):
+    """A reader's format, and the schema of the columns to read."""
+
+    format: Any
+    column_schema: Any
+
+
+def resolve(form: Any, schema: Any, *, is_key: bool = False, default: str | None = None) -> ResolvedFormat:
     """Return a reader's format, which is a `PlainFormat` for plain records, and the schema of the columns to read.
 
     An Avro or Protobuf definition overrides the reader's `default` format.
     """
     if isinstance(form, PlainFormat):
-        return form, schema
+        return ResolvedFormat(form, schema)
 
     format_name = "key_format" if is_key else "value_format"
     schema_name = "key_schema" if is_key else "schema"
@@ -81,12 +88,13 @@ def resolve(form: Any, schema: Any, *, is_key: bool = False, default: str | None
                 f"key_schema is {type(schema).__name__}: it must be an Avro or Protobuf definition, unless key_format "
                 'is "plain-avro" or "plain-protobuf"'
             )
-        return form, schema
+        return ResolvedFormat(form, schema)
     if schema is None:
         raise ValueError(f'{format_name} is "{form}", whose records do not identify their schema: pass {schema_name}=')
 
     declares_columns = has_columns(schema) and not is_key
-    return PlainFormat.of(declaration(schema, form, "record", is_key)), schema if declares_columns else None
+    plain_format = PlainFormat.of(declaration(schema, form, "record", is_key))
+    return ResolvedFormat(plain_format, schema if declares_columns else None)
 
 
 def resolve_options(options: dict[str, Any]) -> dict[str, Any]:

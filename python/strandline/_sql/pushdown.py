@@ -11,7 +11,7 @@ Nothing else narrows the scan. DuckDB still applies the whole query to the resul
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._sql import syntax
 from strandline.scan import _bounds as bounds
@@ -179,22 +179,30 @@ def _keeps_rows(source: Node, table: Node) -> bool:
     return is_plain and any(_keeps_rows(source[side], table) for side in ("left", "right"))
 
 
-def _conditions(node: Node) -> Iterator[tuple[Node, str, list[Node]]]:
-    """Yield the comparisons that must all hold, as (column, operator, operands), where any operand may match."""
+class _Comparison(NamedTuple):
+    """A comparison that holds if the column matches any of the operands."""
+
+    column: Node
+    operator: str
+    operands: list[Node]
+
+
+def _conditions(node: Node) -> Iterator[_Comparison]:
+    """Yield the comparisons that must all hold."""
     match node:
         case {"type": "CONJUNCTION_AND", "children": children}:
             for child in children:
                 yield from _conditions(child)
         case {"type": "COMPARE_BETWEEN", "input": {"class": "COLUMN_REF"} as column}:
-            yield column, ">=", [node["lower"]]
-            yield column, "<=", [node["upper"]]
+            yield _Comparison(column, ">=", [node["lower"]])
+            yield _Comparison(column, "<=", [node["upper"]])
         case {"type": "COMPARE_IN", "children": [{"class": "COLUMN_REF"} as column, first, *others]}:
-            yield column, "==", [first, *others]
+            yield _Comparison(column, "==", [first, *others])
         case {"type": kind, "left": left, "right": right} if kind in _OPERATORS:
             if left["class"] == "COLUMN_REF":
-                yield left, _OPERATORS[kind], [right]
+                yield _Comparison(left, _OPERATORS[kind], [right])
             if right["class"] == "COLUMN_REF":
-                yield right, bounds.MIRRORED[_OPERATORS[kind]], [left]
+                yield _Comparison(right, bounds.MIRRORED[_OPERATORS[kind]], [left])
 
 
 def _is_constant(expression: Node) -> bool:

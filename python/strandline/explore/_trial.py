@@ -61,6 +61,13 @@ class _FaultBoundary(NamedTuple):
     request_number: int
 
 
+class _Stall(NamedTuple):
+    """The positions in the story between which the program was stalled."""
+
+    start: float
+    end: float
+
+
 class Trial:
     """A single run on a dedicated cluster."""
 
@@ -90,7 +97,7 @@ class Trial:
         self.pending_faults: list[Fault] = []
         self._armed_faults: dict[Fault, RequestFault] = {}
         self._steps: list[Step] = []
-        self._stalls: list[tuple[float, float]] = []
+        self._stalls: list[_Stall] = []
         self.schedule: Schedule = ()
 
         # Why the run is stuck, and whether the program nevertheless shut down cleanly when asked.
@@ -334,7 +341,7 @@ class Trial:
             yield from self._wait_quiet()
             # If another thread keeps polling, the requests come from the program rather than a background timer.
             if not any(step.kind == "poll" and step.sort_key > request_number for step in self._steps):
-                self._stalls.append((request_number, self._last_request_number()))
+                self._stalls.append(_Stall(request_number, self._last_request_number()))
             yield from self._kill(current)
         elif fault.kind == "kill":
             yield from self._kill(current, "it")

@@ -22,7 +22,6 @@ class Cells(NamedTuple):
 
     headings: list[str]
     rows: list[list[str]]
-    # A footer to display below the rows.
     footer: str = ""
 
     def text(self) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._base.optional import needs
 from strandline._base.progress import Progress, reported
@@ -28,27 +28,34 @@ def batches(scan: NativeScan, views: bool, progress: Progress = False) -> Iterat
     return reported(scan.batches(views), progress, scan.topic)
 
 
-def whole(scan: NativeScan, views: bool, progress: Progress) -> tuple[NativeScan, list[NativeBatch]]:
-    """Read all batches, widening the schema if necessary. Return the final scan and its batches."""
+class ScanBatches(NamedTuple):
+    """All batches of a scan, and the scan with the schema that they required."""
+
+    scan: NativeScan
+    batches: list[NativeBatch]
+
+
+def whole(scan: NativeScan, views: bool, progress: Progress) -> ScanBatches:
+    """Read all batches, widening the schema if necessary."""
     reader = scan.widening_batches(views)
     held = list(reported(reader, progress, scan.topic))
     if not reader.outgrown:
-        return scan, held
+        return ScanBatches(scan, held)
 
     wider, widened = scan.widen(reader, held)
     if wider is not None and widened is not None:
-        return wider, widened
+        return ScanBatches(wider, widened)
     del held
 
     if wider is not None:
         reader = wider.batches(views, whole=True)
         held = list(reported(reader, progress, scan.topic))
         if not reader.outgrown:
-            return wider, held
+            return ScanBatches(wider, held)
         del held
 
     scan = scan.widened()
-    return scan, list(batches(scan, views, progress))
+    return ScanBatches(scan, list(batches(scan, views, progress)))
 
 
 def fixed(scan: NativeScan) -> NativeScan:
@@ -69,16 +76,23 @@ def for_queries(scan: NativeScan) -> NativeScan:
     return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
 
 
-def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | TrackedTable | TrackedCount | None]:
+class QueryInput(NamedTuple):
+    """A scan that is ready for a query, and its rows if they are already in memory."""
+
+    scan: NativeScan
+    held_rows: pyarrow.Table | TrackedTable | TrackedCount | None
+
+
+def held_for_queries(scan: NativeScan) -> QueryInput:
     """Like `for_queries`, but also return the rows if verifying the schema read them and they are small enough."""
     if not scan.columns and scan.is_tracked:
         from strandline.scan._tracked_table import TrackedCount
 
-        return scan, TrackedCount(scan)
+        return QueryInput(scan, TrackedCount(scan))
     if not scan.columns:
-        return scan, _placeholder_rows(scan.count())
+        return QueryInput(scan, _placeholder_rows(scan.count()))
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
-        return scan, None
+        return QueryInput(scan, None)
 
     module = needs("pyarrow", "sql")
     reader = scan.untracked().widening_batches(views=False)
@@ -86,20 +100,20 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | Trac
 
     if reader.outgrown:
         if held is None:
-            return scan.widened(), None
+            return QueryInput(scan.widened(), None)
         wider, held = scan.widen(reader, held)
         if wider is None or held is None:
-            return scan.widened(), None
+            return QueryInput(scan.widened(), None)
         scan = wider
     if held is None:
-        return scan, None
+        return QueryInput(scan, None)
 
     rows = module.Table.from_batches(map(module.record_batch, held), schema(scan))
     if scan.is_tracked:
         from strandline.scan._tracked_table import TrackedTable
 
-        return scan, TrackedTable(rows, scan, reader)
-    return scan, rows
+        return QueryInput(scan, TrackedTable(rows, scan, reader))
+    return QueryInput(scan, rows)
 
 
 def _hold_if_small(reader: NativeBatches) -> list[NativeBatch] | None:

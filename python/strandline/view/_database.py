@@ -101,7 +101,6 @@ class Database:
         """Create the file."""
         self._changed_rows = 0
         self._name_counter = itertools.count()
-        # The spill files that could not be deleted yet.
         self._undeleted_spill_files: list[Path] = []
         self._chunk_files: weakref.WeakSet[ChunkFile] = weakref.WeakSet()
         # The exception that interrupted a stream during the current statement.

@@ -30,6 +30,11 @@ class _ResultVersion(NamedTuple):
     ends: dict[str, int]
 
 
+class _ShownRows(NamedTuple):
+    rows: pa.Table
+    total_count: int
+
+
 class ResultDisplay:
     """The first rows of a result and its row count, as HTML."""
 
@@ -62,7 +67,7 @@ class ResultDisplay:
             self._next_read_at = monotonic() + _REST_FACTOR * (monotonic() - started_at)
         return self._page
 
-    def _read(self, checkpoint: ViewState) -> tuple[pa.Table, int]:
+    def _read(self, checkpoint: ViewState) -> _ShownRows:
         table = view_tables.table_of(self._name, checkpoint, ())
         assert table is not None
         location = job_tables.locate(self._client, ("views", self._name), table)
@@ -70,7 +75,7 @@ class ResultDisplay:
         with duckdb.connect(config={"threads": 1}) as connection:
             connection.execute("SET TimeZone = 'UTC'")
             relation = job_tables.relation(connection, self._client, location, None)
-            return as_table(carried(relation.limit(SHOWN_ROWS))), len(relation)
+            return _ShownRows(as_table(carried(relation.limit(SHOWN_ROWS))), len(relation))
 
 
 def _with_readable_floats(rows: pa.Table) -> pa.Table:

@@ -47,8 +47,8 @@ class MicroBatchLoop:
         self._pace = Pace(self._spec.every, checks_rarely=not self._spec.by)
         self._manual_clock = follow_manual_clock(runner.client, query.database)
         self._housekeeping_at = monotonic()
-        # Whether the next refresh must be a full one, and whether it must wait for new records.
         self._needs_full_refresh = True
+        # Whether the next refresh must wait for new records.
         self._lacks_records = False
 
         self._state: ViewState = runner.ownership.load(log) or {}
