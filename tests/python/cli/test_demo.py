@@ -164,7 +164,7 @@ def test_a_terminal_shows_progress_bars() -> None:
     out = Terminal()
     with demo.Screen(out).step("read") as step:
         for _ in step.track(range(5000), 5000):
-            step._drawn = 0.0
+            step._drawn_at = 0.0
     assert "━" in out.getvalue()
     assert out.getvalue().endswith("s\n")
 
