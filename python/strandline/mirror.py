@@ -96,7 +96,7 @@ class _Runner(BaseRunner[MirrorStatus]):
     def __init__(self, mirror: Mirror, until: str | None) -> None:
         super().__init__(mirror.name, mirror._client, until, _status({}, 0))
         self._mirror = mirror
-        self._progress = (0, 0.0, 0)
+        self._last_progress = (0, 0.0, 0)
         self._progressed_at = monotonic()
 
     @property
@@ -105,8 +105,8 @@ class _Runner(BaseRunner[MirrorStatus]):
 
     def _check_progress(self) -> None:
         progress = (self._native.last_round(), self._native.last_transfer(), self.status.written)
-        if progress != self._progress:
-            self._progress = progress
+        if progress != self._last_progress:
+            self._last_progress = progress
             self._progressed_at = monotonic()
             self.note_success()
         elif self.health.error is None and monotonic() - self._progressed_at > _STALL_TIMEOUT:
@@ -121,7 +121,7 @@ class _Runner(BaseRunner[MirrorStatus]):
     def catch_up(self, pause: Callable[[float], object]) -> None:
         # Concurrent runs are safe, and this one ends at the source's current offsets.
         native = self._mirror._native()
-        native.begin(True)
+        native.begin(is_once=True)
         try:
             while not native.progress()[1]:
                 pause(_TICK)

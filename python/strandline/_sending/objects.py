@@ -121,7 +121,7 @@ def has_foreign_parts(cells: Sequence[Any], is_inner: bool = False) -> bool:
     if len(nested | {kind for kind in kinds if kind.__name__ == "ndarray"}) > 1:
         return True
     parts = (cell.values() if isinstance(cell, dict) else cell for cell in cells if type(cell) in nested)
-    return bool(nested) and has_foreign_parts([*chain.from_iterable(parts)], True)
+    return bool(nested) and has_foreign_parts([*chain.from_iterable(parts)], is_inner=True)
 
 
 def _is_special_decimal(cell: object) -> bool:
@@ -170,14 +170,20 @@ def has_one_type(
             fields.setdefault(name, []).append(part)
         if not merges_names and any(len(cell) < len(fields) for cell in cells if isinstance(cell, Mapping)):
             return False
-        return all(_is_name(name) and has_one_type(parts, True, merges_names, wider) for name, parts in fields.items())
+        return all(
+            _is_name(name) and has_one_type(parts, merges_numbers=True, merges_names=merges_names, wider=wider)
+            for name, parts in fields.items()
+        )
 
     if groups == {list}:
         lists = [cell for cell in cells if _group(cell) is list]
         # A numeric array is homogeneous, so checking its first item is enough.
         items = (sequence[:1] if getattr(sequence, "dtype", "O") != "O" else sequence for sequence in lists)
         is_flat = all(getattr(sequence, "ndim", 1) == 1 for sequence in lists)
-        return is_flat and has_one_type([*chain.from_iterable(items)], True, merges_names, wider)
+        if not is_flat:
+            return False
+        elements = [*chain.from_iterable(items)]
+        return has_one_type(elements, merges_numbers=True, merges_names=merges_names, wider=wider)
 
     return (len(groups) <= 1 and object not in groups) or (merges_numbers and groups == {int, float})
 
@@ -235,7 +241,7 @@ class Typed:
     nan_is_null: bool
     # Whether the cells are nested in dicts or lists. A nested NaN is kept separate, because its meaning depends on the
     # field.
-    is_inner: bool = False
+    is_nested: bool = False
 
     def column(self, cells: Sequence[Any], may_be_text: bool = False) -> pyarrow.Array:
         """Convert cells of mixed types.
@@ -246,16 +252,18 @@ class Typed:
 
         groups = groups_of(cells)
         if Decimal in groups and any(map(_is_special_decimal, cells)):
-            nan = None if groups == {Decimal} and not self.is_inner else math.nan
+            nan = None if groups == {Decimal} and not self.is_nested else math.nan
             cleaned = [(nan if cell.is_nan() else float(cell)) if _is_special_decimal(cell) else cell for cell in cells]
             return self.column(cleaned, may_be_text)
 
         has_floats = bool(groups & NUMBERS - {int})
-        sets_nan_apart = has_floats and self.is_inner and not self.is_json
+        sets_nan_apart = has_floats and self.is_nested and not self.is_json
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
         if is_simple and not (sets_nan_apart and any(map(operator.ne, cells, cells))):
             try:
-                return self._single(cells, nan_is_null=self.nan_is_null or self.is_json or float not in groups)
+                return self._single_type_array(
+                    cells, nan_is_null=self.nan_is_null or self.is_json or float not in groups
+                )
             except OverflowError:
                 pass
 
@@ -274,7 +282,9 @@ class Typed:
 
         if len(rows) == 1 and special.keys() <= {"null"} and not may_be_text:
             nulls = set(special.get("null", ()))
-            return self._of_kind(next(iter(rows)), [None if row in nulls else cell for row, cell in enumerate(cells)])
+            return self._array_of_kind(
+                next(iter(rows)), [None if row in nulls else cell for row, cell in enumerate(cells)]
+            )
         if not rows and special.keys() <= {"null"}:
             return pa.nulls(len(cells))
 
@@ -309,7 +319,7 @@ class Typed:
         children: list[_UnionChild] = []
         if len(rows) <= _CHILDREN:
             for kind, child_rows in rows.items():
-                children.append(("one", child_rows, self._of_kind(kind, [cells[row] for row in child_rows])))
+                children.append(("one", child_rows, self._array_of_kind(kind, [cells[row] for row in child_rows])))
             return children
 
         row_groups = list(rows.values())
@@ -319,7 +329,7 @@ class Typed:
             children.append(("several", child_rows, self.column([cells[row] for row in child_rows])))
         return children
 
-    def _of_kind(self, kind: object, cells: list[Any]) -> pyarrow.Array:
+    def _array_of_kind(self, kind: object, cells: list[Any]) -> pyarrow.Array:
         import pyarrow as pa
 
         if kind is object:
@@ -330,17 +340,17 @@ class Typed:
             return pa.array(cells, pa.uint64())
 
         mask = pa.array([cell is None for cell in cells])
-        inner = Typed(self.is_json, nan_is_null=True, is_inner=True)
+        inner = Typed(self.is_json, nan_is_null=True, is_nested=True)
         if isinstance(kind, tuple) and kind[0] is dict:
             for name in _doubled_names(kind):
                 raise ValueError(f"a dict has the name {name!r} both as text and as bytes: rename one of them")
-            parts = [*inner._fields(kind[1:], cells)]
+            parts = [*inner._field_arrays(kind[1:], cells)]
             if not parts:
                 return pa.array([None if cell is None else {} for cell in cells], pa.struct([]))
             return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
 
         if kind not in (list, dict):
-            return self._single(cells, self.nan_is_null)
+            return self._single_type_array(cells, self.nan_is_null)
 
         present = [cell for cell in cells if cell is not None]
         ends = [0]
@@ -356,14 +366,14 @@ class Typed:
             for array in present
         )
         if are_arrays:
-            items = pa.concat_arrays([self._single(cell, True) for cell in present])
+            items = pa.concat_arrays([self._single_type_array(cell, nan_is_null=True) for cell in present])
             if items.null_count and pa.types.is_floating(items.type) and not self.is_json:
                 items = _with_nan_apart(items)
         else:
             items = inner.column([item for cell in present for item in cell])
         return pa.LargeListArray.from_arrays(ends, items, mask=mask)
 
-    def _fields(self, names: Sequence[object], dicts: list[Any]) -> Iterator[pyarrow.Array]:
+    def _field_arrays(self, names: Sequence[object], dicts: list[Any]) -> Iterator[pyarrow.Array]:
         """Convert each field to an array. All dicts that are missing a field share one converted `Absent` cell."""
         import pyarrow as pa
 
@@ -384,7 +394,7 @@ class Typed:
             present_values = self.column([Absent(), *(dicts[row][name] for row in rows)])
             yield present_values.take(pa.Array.from_buffers(pa.int32(), len(dicts), [None, pa.py_buffer(indexes)]))
 
-    def _single(self, cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
+    def _single_type_array(self, cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
         import pyarrow as pa
 
         try:
@@ -392,7 +402,7 @@ class Typed:
         except (pa.ArrowException, TypeError, ValueError):
             if not self.is_json:
                 raise
-            return pa.array(_json_texts(list(cells), "value", False), pa.json_())
+            return pa.array(_json_texts(list(cells), "value", allow_nan=False), pa.json_())
 
         if pa.types.is_decimal128(array.type):
             return with_more_digits(array)
@@ -404,7 +414,7 @@ def _map_keys(dicts: list[Any]) -> list[Any]:
     keys = [key for cell in dicts for key in cell]
     if not any(_group(key) is _NONE or key != key for key in keys):
         return keys
-    texts = _json_texts([{key: 0} for key in keys], "value", False)
+    texts = _json_texts([{key: 0} for key in keys], "value", allow_nan=False)
     return [name for text in texts for name in json.loads(str(text))]
 
 

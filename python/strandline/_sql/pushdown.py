@@ -11,7 +11,7 @@ Nothing else narrows the scan. DuckDB still applies the whole query to the resul
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._sql import syntax
 from strandline.scan import _bounds as bounds
@@ -102,7 +102,7 @@ class Pushdown:
                 continue
 
             is_time = content == "timestamp"
-            values = [self._integer(operand, is_time) for operand in operands]
+            values = [self._evaluate_integer(operand, is_time) for operand in operands]
             constants = [value for value in values if value is not None]
             if len(constants) < len(values):
                 continue
@@ -127,17 +127,17 @@ class Pushdown:
             case [] if select is self._trees[-1]:
                 rows = self._limit
             case [{"type": "LIMIT_MODIFIER"} as limit] if limit.get("limit_type", "ROW_COUNT") == "ROW_COUNT":
-                limit_rows = self._count(limit["limit"])
-                offset_rows = self._count(limit["offset"]) if limit.get("offset") else 0
+                limit_rows = self._evaluate_row_count(limit["limit"])
+                offset_rows = self._evaluate_row_count(limit["offset"]) if limit.get("offset") else 0
                 rows = None if limit_rows is None or offset_rows is None else limit_rows + offset_rows
             case _:
                 return None
         return rows if rows is not None and self._is_row_by_row(select["select_list"]) else None
 
-    def _count(self, expression: Node | None) -> int | None:
+    def _evaluate_row_count(self, expression: Node | None) -> int | None:
         if expression is None or not _is_constant(expression):
             return None
-        number = self._integer(expression, False)
+        number = self._evaluate_integer(expression, is_time=False)
         return number if number is not None and 0 <= number < 2**62 else None
 
     def _is_row_by_row(self, expressions: list[Node]) -> bool:
@@ -154,7 +154,7 @@ class Pushdown:
             _SCALARS.update([name for (name,) in self._connection.execute(query).fetchall()])
         return functions <= _SCALARS
 
-    def _integer(self, expression: Node, is_time: bool) -> int | None:
+    def _evaluate_integer(self, expression: Node, is_time: bool) -> int | None:
         """Evaluate a constant expression as an integer (whole milliseconds for a time), or return `None`."""
         execute = self._connection.execute
         params = syntax.params_of(expression, self._params)
@@ -179,22 +179,30 @@ def _keeps_rows(source: Node, table: Node) -> bool:
     return is_plain and any(_keeps_rows(source[side], table) for side in ("left", "right"))
 
 
-def _conditions(node: Node) -> Iterator[tuple[Node, str, list[Node]]]:
-    """Yield the comparisons that must all hold, as (column, operator, operands), where any operand may match."""
+class _Comparison(NamedTuple):
+    """A comparison that holds if the column matches any of the operands."""
+
+    column: Node
+    operator: str
+    operands: list[Node]
+
+
+def _conditions(node: Node) -> Iterator[_Comparison]:
+    """Yield the comparisons that must all hold."""
     match node:
         case {"type": "CONJUNCTION_AND", "children": children}:
             for child in children:
                 yield from _conditions(child)
         case {"type": "COMPARE_BETWEEN", "input": {"class": "COLUMN_REF"} as column}:
-            yield column, ">=", [node["lower"]]
-            yield column, "<=", [node["upper"]]
+            yield _Comparison(column, ">=", [node["lower"]])
+            yield _Comparison(column, "<=", [node["upper"]])
         case {"type": "COMPARE_IN", "children": [{"class": "COLUMN_REF"} as column, first, *others]}:
-            yield column, "==", [first, *others]
+            yield _Comparison(column, "==", [first, *others])
         case {"type": kind, "left": left, "right": right} if kind in _OPERATORS:
             if left["class"] == "COLUMN_REF":
-                yield left, _OPERATORS[kind], [right]
+                yield _Comparison(left, _OPERATORS[kind], [right])
             if right["class"] == "COLUMN_REF":
-                yield right, bounds.MIRRORED[_OPERATORS[kind]], [left]
+                yield _Comparison(right, bounds.MIRRORED[_OPERATORS[kind]], [left])
 
 
 def _is_constant(expression: Node) -> bool:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from multiprocessing import Pipe
 from types import CodeType
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from strandline.explore._report import ExplorationError
 from strandline.explore._server import INSIDE
@@ -38,14 +38,21 @@ def _tail(path: Path, lines: int) -> str:
     return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])
 
 
-def _serialize_program(program: Program) -> tuple[bytes, list[tuple[str, str]], list[str]]:
+class _SerializedProgram(NamedTuple):
+    pickled: bytes
+    # The name and path of each module that the program needs.
+    modules: list[tuple[str, str]]
+    source_files: list[str]
+
+
+def _serialize_program(program: Program) -> _SerializedProgram:
     """Return the pickled program, the names and paths of the modules it needs, and its source files."""
     if not callable(program):
         if isinstance(program, str | bytes) or not isinstance(program, Sequence) or not program:
             raise TypeError(
                 f'the program is {program!r}: it must be a function, or a command as a list, like ["python", "bill.py"]'
             )
-        return pickle.dumps([os.fspath(argument) for argument in program]), [], []
+        return _SerializedProgram(pickle.dumps([os.fspath(argument) for argument in program]), [], [])
 
     function: Any = program
     while isinstance(function, functools.partial):
@@ -61,8 +68,8 @@ def _serialize_program(program: Program) -> tuple[bytes, list[tuple[str, str]], 
 
     if modules or name != "__main__":
         with suppress(pickle.PicklingError, AttributeError):
-            return pickle.dumps(program), modules, files
-    return _pickle_by_value(program), [] if name == "__main__" else modules, files
+            return _SerializedProgram(pickle.dumps(program), modules, files)
+    return _SerializedProgram(_pickle_by_value(program), [] if name == "__main__" else modules, files)
 
 
 def _pickle_by_value(program: Program) -> bytes:
@@ -106,10 +113,10 @@ class Launcher:
         self.is_command = not callable(program)
 
         directory.mkdir()
-        self._output = directory / "output"
+        self._output_path = directory / "output"
         self._is_ready = False
         self._pipe, other_end = Pipe()
-        with other_end, self._output.open("wb") as output:
+        with other_end, self._output_path.open("wb") as output:
             self._server = subprocess.Popen(
                 [sys.executable, "-u", "-c", _SERVE],
                 stdin=other_end.fileno(),
@@ -136,7 +143,7 @@ class Launcher:
         """Raise an error if the server has exited."""
         if (code := self._server.poll()) is not None:
             raise ExplorationError(
-                f"the process that imports the program ended with {code}:\n{_tail(self._output, 30)}"
+                f"the process that imports the program ended with {code}:\n{_tail(self._output_path, 30)}"
             )
 
     def send(self, message: object) -> None:
@@ -161,23 +168,23 @@ class Instance:
         """Start the process. `since` is the last request made before it started."""
         self._launcher = launcher
         self.launch = launch
-        self.since = since
+        self.started_after_request = since
         for name in ("events", "output", "stack", "work"):
             launch.file(name).touch()
 
-        self._read = 0
+        self._events_offset = 0
         self.is_stopped = False
         self.exit_code: int | None = None
         self.events: list[dict[str, Any]] = []
         # The latest event of each kind.
-        self.latest: dict[str, dict[str, Any]] = {}
+        self.latest_events: dict[str, dict[str, Any]] = {}
 
         launcher.send(launch)
 
     @property
     def gets_sigterm(self) -> bool:
         """Whether `stop` sends a signal, because the program has not read `run.stopping`."""
-        return "reads stopping" not in self.latest
+        return "reads stopping" not in self.latest_events
 
     @property
     def has_record(self) -> bool:
@@ -187,13 +194,13 @@ class Instance:
     def poll(self) -> list[dict[str, Any]]:
         """Read and return the instance's new events."""
         with self.launch.file("events").open("rb") as file:
-            file.seek(self._read)
+            file.seek(self._events_offset)
             *lines, unfinished = file.read().split(b"\n")
-            self._read = file.tell() - len(unfinished)
+            self._events_offset = file.tell() - len(unfinished)
 
         events = [json.loads(line) for line in lines]
         for event in events:
-            self.latest[event["event"]] = event
+            self.latest_events[event["event"]] = event
             if event["event"] == "error":
                 raise ExplorationError(f"internal error in the explorer, not caused by the program:\n{event['text']}")
             if event["event"] == "exit":

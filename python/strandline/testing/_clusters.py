@@ -6,7 +6,7 @@ import hashlib
 import inspect
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from strandline._base.system import locked
 from strandline._strandline import Cluster
@@ -112,6 +112,11 @@ class ClusterSpec:
         )
 
 
+class _RunningCluster(NamedTuple):
+    spec: ClusterSpec
+    cluster: Cluster
+
+
 class Clusters:
     """A pool of clusters for a test session. Each cluster starts on first use.
 
@@ -124,16 +129,16 @@ class Clusters:
 
     def __init__(self, shared: Path | None = None) -> None:
         """Create an empty set of clusters."""
-        self._running: list[tuple[ClusterSpec, Cluster]] = []
+        self._running: list[_RunningCluster] = []
         self._shared = shared
         # An externally owned cluster that is healed with the others, but not closed by this pool.
-        self._watched: list[Cluster] = []
+        self._external_clusters: list[Cluster] = []
 
     def _watch(self, cluster: Cluster) -> None:
-        self._watched = [cluster]
+        self._external_clusters = [cluster]
 
-    def _all(self) -> list[Cluster]:
-        return [*self._watched, *(cluster for _, cluster in self._running)]
+    def _all_clusters(self) -> list[Cluster]:
+        return [*self._external_clusters, *(cluster for _, cluster in self._running)]
 
     def running(self, spec: ClusterSpec) -> Cluster | None:
         """Return the running cluster for a spec, or `None` if there is none.
@@ -156,7 +161,7 @@ class Clusters:
         cluster = self.running(spec)
         if cluster is None:
             cluster = spec.start()
-            self._running.append((spec, cluster))
+            self._running.append(_RunningCluster(spec, cluster))
         return cluster
 
     def copy(self, spec: ClusterSpec, name: str | None = None) -> Cluster:
@@ -178,11 +183,11 @@ class Clusters:
         """
         seeded = self.running(spec)
         if seeded is None:
-            seeded = self._seeded(spec, name)
-            self._running.append((spec, seeded))
+            seeded = self._start_seeded(spec, name)
+            self._running.append(_RunningCluster(spec, seeded))
         return seeded.fork()
 
-    def _seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
+    def _start_seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
         assert spec.seed is not None
         if name is None and inspect.isfunction(spec.seed):
             name = f"{spec.seed.__module__}.{spec.seed.__qualname__}"
@@ -217,12 +222,12 @@ class Clusters:
         """
         cluster = self.running(spec)
         if cluster is not None:
-            self._running.remove((spec, cluster))
+            self._running.remove(_RunningCluster(spec, cluster))
             cluster.close()
 
     def are_up(self) -> bool:
         """Return whether every broker in every open cluster is running and not paused."""
-        for cluster in self._all():
+        for cluster in self._all_clusters():
             with suppress(ClosedError):
                 # This raises for a closed cluster, whose brokers count as stopped.
                 cluster.admin()
@@ -233,7 +238,7 @@ class Clusters:
     def heal(self) -> None:
         """Clear all faults in the open clusters, and wait for stopped brokers to recover."""
         were_up = self.are_up()
-        for cluster in self._all():
+        for cluster in self._all_clusters():
             with suppress(ClosedError):
                 cluster.heal()
                 if not were_up:

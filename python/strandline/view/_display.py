@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import html
 import math
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import duckdb
 import pyarrow as pa
@@ -25,6 +25,16 @@ _LARGE_RESULT = 10_000
 _REST_FACTOR = 9
 
 
+class _ResultVersion(NamedTuple):
+    topic_id: str
+    ends: dict[str, int]
+
+
+class _ShownRows(NamedTuple):
+    rows: pa.Table
+    total_count: int
+
+
 class ResultDisplay:
     """The first rows of a result and its row count, as HTML."""
 
@@ -32,15 +42,15 @@ class ResultDisplay:
         """Create a display without reading anything."""
         self._client = client
         self._name = name
-        self._shown: tuple[str, dict[str, int]] | None = None
+        self._shown_version: _ResultVersion | None = None
         self._page = ""
-        self._next_read = -math.inf
+        self._next_read_at = -math.inf
 
     def html(self, checkpoint: ViewState, *, is_final: bool) -> str:
         """Render the result as of a checkpoint. A large result may lag behind until the checkpoint `is_final`."""
         started_at = monotonic()
-        version = (checkpoint["id"], checkpoint["ends"])
-        if version == self._shown or (started_at < self._next_read and not is_final):
+        version = _ResultVersion(checkpoint["id"], checkpoint["ends"])
+        if version == self._shown_version or (started_at < self._next_read_at and not is_final):
             return self._page
 
         try:
@@ -51,13 +61,13 @@ class ResultDisplay:
         total = "1 row" if count == 1 else f"{count:,} rows"
         caption = total if count == rows.num_rows else f"First {rows.num_rows} of {total}"
         self._page = f"{html_table(_with_readable_floats(rows))}<p>{caption}</p>"
-        self._shown = version
+        self._shown_version = version
 
         if count > _LARGE_RESULT:
-            self._next_read = monotonic() + _REST_FACTOR * (monotonic() - started_at)
+            self._next_read_at = monotonic() + _REST_FACTOR * (monotonic() - started_at)
         return self._page
 
-    def _read(self, checkpoint: ViewState) -> tuple[pa.Table, int]:
+    def _read(self, checkpoint: ViewState) -> _ShownRows:
         table = view_tables.table_of(self._name, checkpoint, ())
         assert table is not None
         location = job_tables.locate(self._client, ("views", self._name), table)
@@ -65,7 +75,7 @@ class ResultDisplay:
         with duckdb.connect(config={"threads": 1}) as connection:
             connection.execute("SET TimeZone = 'UTC'")
             relation = job_tables.relation(connection, self._client, location, None)
-            return as_table(carried(relation.limit(SHOWN_ROWS))), len(relation)
+            return _ShownRows(as_table(carried(relation.limit(SHOWN_ROWS))), len(relation))
 
 
 def _with_readable_floats(rows: pa.Table) -> pa.Table:
