@@ -48,7 +48,7 @@ pub(crate) fn single_message(schema: &ParsedSchema, indexes: &[u8], data: &[u8])
         let mut overflows = HashSet::new();
         let read = Read::compile(schema, ColumnForm::Key, indexes, &fields, &mut cells, &mut Vec::new())?;
         match (read.decode(schema, data, &mut cells, 0), cells.pop()) {
-            (Err(OVERFLOW), Some(mut cells)) => cells.overflows(&mut vec![0], &mut overflows),
+            (Err(OVERFLOW), Some(mut cells)) => cells.collect_overflows(&mut vec![0], &mut overflows),
             (read, cells) => {
                 return read
                     .map_err(str::to_owned)

@@ -21,9 +21,9 @@ pub(crate) const OVERFLOW: &str = "a number or time exceeds the range or precisi
 /// The remaining budget of the value being decoded.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    left: Cell<usize>,
+    remaining_bytes: Cell<usize>,
     /// Bytes added to the columns, beyond one cell per column.
-    grown: Cell<usize>,
+    added_bytes: Cell<usize>,
     overflowed: Cell<bool>,
 }
 
@@ -36,27 +36,28 @@ impl Budget {
             .saturating_mul(PER_BYTE)
             .saturating_add(BASE)
             .min(MAX_EXPANSION.max(data.len().saturating_mul(16)));
-        Budget { left: Cell::new(left), grown: Cell::new(0), overflowed: Cell::new(false) }
+        Budget { remaining_bytes: Cell::new(left), added_bytes: Cell::new(0), overflowed: Cell::new(false) }
     }
 
     /// Charges for work that allocates no memory.
     #[inline]
-    pub(crate) fn work(&self, bytes: usize) -> Decoded {
-        let left = self.left.get().checked_sub(bytes);
-        self.left.set(left.ok_or("it would expand to more than 4 MiB and 256 times its size, or more than 256 MiB")?);
+    pub(crate) fn charge_work(&self, bytes: usize) -> Decoded {
+        let left = self.remaining_bytes.get().checked_sub(bytes);
+        self.remaining_bytes
+            .set(left.ok_or("it would expand to more than 4 MiB and 256 times its size, or more than 256 MiB")?);
         Ok(())
     }
 
     /// Charges for bytes that are about to be added to a column.
     #[inline]
-    pub(crate) fn grow(&self, bytes: usize) -> Decoded {
-        self.work(bytes)?;
-        self.grown.set(self.grown.get() + bytes);
+    pub(crate) fn charge_growth(&self, bytes: usize) -> Decoded {
+        self.charge_work(bytes)?;
+        self.added_bytes.set(self.added_bytes.get() + bytes);
         Ok(())
     }
 
     /// Records that a column overflowed. Decoding continues, so that one pass finds every overflowing column.
-    pub(crate) fn overflow(&self) {
+    pub(crate) fn mark_overflowed(&self) {
         self.overflowed.set(true);
     }
 
@@ -66,6 +67,6 @@ impl Budget {
     /// Returns [`OVERFLOW`] if a column overflowed.
     #[inline]
     pub(crate) fn end(&self) -> Decoded<usize> {
-        if self.overflowed.get() { Err(OVERFLOW) } else { Ok(self.grown.get()) }
+        if self.overflowed.get() { Err(OVERFLOW) } else { Ok(self.added_bytes.get()) }
     }
 }

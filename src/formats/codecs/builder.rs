@@ -58,18 +58,19 @@ pub struct SchemaBuilder {
     /// The schemas seen so far, compiled for the requested columns.
     plans: Vec<Plan>,
     by_key: HashMap<(SchemaKey, Vec<u8>), usize>,
-    last: Option<usize>,
+    last_plan_index: Option<usize>,
     part: Part,
     /// The finished columns of earlier parts. A new part starts when the values switch between JSON and a binary
     /// format.
     parts: Vec<Vec<ArrayRef>>,
     /// The number of rows before the current part, and in total.
-    before: usize,
+    rows_before_part: usize,
     rows: usize,
     size: usize,
-    /// `width` is the size of a row of nulls, and `grown` is the size of all cells, excluding the values' own bytes.
-    width: usize,
-    grown: usize,
+    /// The size of a row of nulls.
+    null_row_bytes: usize,
+    /// The size of all cells, excluding the values' own bytes.
+    cell_bytes: usize,
     changes: Changes,
     byte_columns: ByteColumns,
     overflows: HashSet<Path>,
@@ -77,7 +78,7 @@ pub struct SchemaBuilder {
     left_out: BTreeMap<String, u64>,
     outgrown: bool,
     /// A fatal error that stops the scan, such as an unavailable registry.
-    failed: Option<Error>,
+    fatal_error: Option<Error>,
 }
 
 /// The builders for the current run of rows. JSON values use a separate builder from Avro and Protobuf values.
@@ -105,8 +106,8 @@ impl SchemaBuilder {
     pub fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: SchemaOrigin) -> SchemaBuilder {
         let cells = new_cells(wanted.fields());
         SchemaBuilder {
-            width: cells.iter().map(Cells::width).sum(),
-            grown: 0,
+            null_row_bytes: cells.iter().map(Cells::width).sum(),
+            cell_bytes: 0,
             changes: Changes::new(MetadataColumns::find(wanted.fields()).names(wanted.fields())),
             byte_columns: ByteColumns::from_columns(wanted.fields()),
             overflows: HashSet::new(),
@@ -115,22 +116,22 @@ impl SchemaBuilder {
             inferred,
             plans: Vec::new(),
             by_key: HashMap::new(),
-            last: None,
+            last_plan_index: None,
             part: Part::Cells(cells),
             parts: Vec::new(),
-            before: 0,
+            rows_before_part: 0,
             rows: 0,
             size: 0,
             bad: Vec::new(),
             left_out: BTreeMap::new(),
             outgrown: false,
-            failed: None,
+            fatal_error: None,
         }
     }
 
     /// Returns the approximate size of the values added so far, in bytes.
     pub fn size(&self) -> usize {
-        self.size.max(self.grown)
+        self.size.max(self.cell_bytes)
     }
 
     /// Adds the value of a record.
@@ -147,10 +148,10 @@ impl SchemaBuilder {
     /// Adds a value. `header` is the record header that may contain the schema ID.
     #[inline]
     pub(crate) fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
-        self.grown += self.width;
-        if self.grown > MAX_GROWN {
+        self.cell_bytes += self.null_row_bytes;
+        if self.cell_bytes > MAX_GROWN {
             let message = "the columns of one record batch would exceed 1 GiB: select fewer columns";
-            self.failed.get_or_insert_with(|| Error::Invalid(message.to_owned()));
+            self.fatal_error.get_or_insert_with(|| Error::Invalid(message.to_owned()));
             return;
         }
         let Some(value) = value else { return self.push_null() };
@@ -206,7 +207,7 @@ impl SchemaBuilder {
                 (self.plan(key, indexes, schema), data)
             }
         };
-        self.last = Some(index);
+        self.last_plan_index = Some(index);
         let plan = &mut self.plans[index];
         let read = plan.read.as_ref().map_err(Clone::clone)?;
         if let Read::Json(how) = read {
@@ -233,9 +234,9 @@ impl SchemaBuilder {
 
         let (plan, Part::Cells(cells)) = (&mut self.plans[index], &mut self.part) else { return Ok(()) };
         let read = plan.read.as_ref().map_err(Clone::clone)?;
-        let row = self.rows - self.before;
+        let row = self.rows - self.rows_before_part;
         match read.decode(&plan.schema, data, cells, row) {
-            Ok(grown) => self.grown += grown,
+            Ok(grown) => self.cell_bytes += grown,
             Err(reason) => {
                 for cells in cells.iter_mut() {
                     cells.truncate(row);
@@ -256,7 +257,8 @@ impl SchemaBuilder {
         key: SchemaKey,
         framed: FramedPayload<'a>,
     ) -> Result<Option<(usize, &'a [u8])>, &'static str> {
-        let Some((last, plan)) = self.last.map(|last| (last, &self.plans[last])).filter(|(_, plan)| plan.key == key)
+        let Some((last, plan)) =
+            self.last_plan_index.map(|last| (last, &self.plans[last])).filter(|(_, plan)| plan.key == key)
         else {
             return Ok(None);
         };
@@ -286,13 +288,13 @@ impl SchemaBuilder {
 
     /// Looks up a schema by ID. If the registry is unavailable, also records a fatal error that stops the scan.
     fn schema(&mut self, key: &SchemaKey) -> Result<RegisteredSchema, String> {
-        if let Some(failed) = &self.failed {
+        if let Some(failed) = &self.fatal_error {
             return Err(failed.to_string());
         }
         self.schemas.get(key).map_err(|error| {
             let message = error.to_string();
             if !error.is_schema_error() {
-                self.failed = Some(error.into());
+                self.fatal_error = Some(error.into());
                 return message;
             }
             // Plain Avro can start with a zero byte, and then looks like an unknown schema ID.
@@ -327,7 +329,7 @@ impl SchemaBuilder {
             left_out.clear();
         }
         for (cells, field) in cells.iter_mut().zip(fields) {
-            cells.take_lacks(field.name(), &mut left_out);
+            cells.take_unmapped_fields(field.name(), &mut left_out);
         }
         left_out.sort_unstable();
         left_out.dedup();
@@ -366,7 +368,7 @@ impl SchemaBuilder {
             for plan in &mut self.plans {
                 if plan.read.as_ref().is_ok_and(|read| !matches!(read, Read::Json(_))) {
                     let read = Read::compile(&plan.schema, form, &plan.indexes, fields, cells, &mut Vec::new());
-                    cells.iter_mut().for_each(|cells| cells.take_lacks("", &mut Vec::new()));
+                    cells.iter_mut().for_each(|cells| cells.take_unmapped_fields("", &mut Vec::new()));
                     plan.read = read.map_err(str::to_owned);
                 }
             }
@@ -375,7 +377,7 @@ impl SchemaBuilder {
     }
 
     fn end_part(&mut self, part: Part) -> Result<(), ArrowError> {
-        let first_row = std::mem::replace(&mut self.before, self.rows);
+        let first_row = std::mem::replace(&mut self.rows_before_part, self.rows);
         if first_row == self.rows {
             return Ok(());
         }
@@ -383,7 +385,7 @@ impl SchemaBuilder {
         let columns = match part {
             Part::Cells(mut cells) => {
                 for (index, cells) in (0..).zip(&mut cells) {
-                    cells.overflows(&mut vec![index], &mut self.overflows);
+                    cells.collect_overflows(&mut vec![index], &mut self.overflows);
                 }
                 cells.into_iter().map(Cells::finish).collect::<Result<Vec<_>, _>>()?
             }
@@ -439,7 +441,7 @@ impl SchemaBuilder {
     /// # Errors
     /// Fails if the registry was unavailable or the columns grew too large.
     pub fn finish(mut self) -> Result<DecodedColumns, Error> {
-        if let Some(failed) = self.failed.take() {
+        if let Some(failed) = self.fatal_error.take() {
             return Err(failed);
         }
 

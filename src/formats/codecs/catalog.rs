@@ -71,7 +71,7 @@ pub struct ValueSchemas {
     /// The topic's subject, which determines the registry context in which schema IDs are resolved.
     subject: OnceLock<String>,
     /// The errors of the current read, for IDs whose schema is missing from the registry or is unusable.
-    missing: Mutex<HashMap<SchemaKey, RegistryError>>,
+    lookup_errors: Mutex<HashMap<SchemaKey, RegistryError>>,
     /// The number of schemas downloaded since the last [`ValueSchemas::take_download_count`].
     downloads: AtomicUsize,
 }
@@ -137,7 +137,7 @@ impl ValueSchemas {
             catalog,
             form,
             subject: OnceLock::new(),
-            missing: Mutex::default(),
+            lookup_errors: Mutex::default(),
             downloads: AtomicUsize::new(0),
         })
     }
@@ -163,7 +163,7 @@ impl ValueSchemas {
     /// Makes the next lookup of each failed ID query the registry again. Called before each scan and each micro-batch,
     /// because a missing schema may have been registered or restored since.
     pub fn forget_failed_lookups(&self) {
-        self.missing.lock().clear();
+        self.lookup_errors.lock().clear();
     }
 
     /// Returns whether there is no registry.
@@ -181,7 +181,7 @@ impl ValueSchemas {
     /// # Errors
     /// Fails if the registry is unavailable or does not contain the schema.
     pub fn get(&self, key: &SchemaKey) -> Result<RegisteredSchema, RegistryError> {
-        if let Some(error) = self.missing.lock().get(key) {
+        if let Some(error) = self.lookup_errors.lock().get(key) {
             return Err(error.clone());
         }
 
@@ -236,7 +236,7 @@ impl ValueSchemas {
     /// Fails if the registry is unavailable. An unknown ID is not reported until its record is decoded.
     pub async fn load<'a>(&self, records: impl Iterator<Item = RecordView<'a>>) -> Result<(), RegistryError> {
         self.forget_failed_lookups();
-        let keys = self.unknown(self.keys_of(records));
+        let keys = self.uncached_keys(self.keys_of(records));
         for keys in keys.chunks(concurrency(keys.len())) {
             self.request(keys).await?;
         }
@@ -250,9 +250,9 @@ impl ValueSchemas {
     /// Fails if the registry is unavailable.
     pub fn prefetch(self: &Arc<Self>, keys: impl IntoIterator<Item = SchemaKey>) -> Result<(), RegistryError> {
         let Catalog::Registry(_, runtime) = &self.catalog else { return Ok(()) };
-        let keys = self.unknown(keys);
+        let keys = self.uncached_keys(keys);
         for keys in keys.chunks(concurrency(keys.len())) {
-            if !self.missing.lock().is_empty() {
+            if !self.lookup_errors.lock().is_empty() {
                 break;
             }
             let schemas = self.clone();
@@ -282,10 +282,12 @@ impl ValueSchemas {
     }
 
     /// Returns the distinct IDs that are not cached yet.
-    fn unknown(&self, keys: impl IntoIterator<Item = SchemaKey>) -> Vec<SchemaKey> {
+    fn uncached_keys(&self, keys: impl IntoIterator<Item = SchemaKey>) -> Vec<SchemaKey> {
         let Catalog::Registry(client, _) = &self.catalog else { return Vec::new() };
         let mut keys = BTreeSet::from_iter(keys);
-        keys.retain(|key| client.known_of(key, self.subject()).is_none() && !self.missing.lock().contains_key(key));
+        keys.retain(|key| {
+            client.known_of(key, self.subject()).is_none() && !self.lookup_errors.lock().contains_key(key)
+        });
         keys.into_iter().collect()
     }
 
@@ -324,7 +326,7 @@ impl ValueSchemas {
         if let Err(error) = &found
             && error.is_schema_error()
         {
-            self.missing.lock().insert(*key, error.clone());
+            self.lookup_errors.lock().insert(*key, error.clone());
         }
         found
     }

@@ -158,8 +158,8 @@ impl Cells {
 
     /// Appends a null for a value that the type cannot represent, and marks the column as needing a wider type.
     #[cold]
-    pub(crate) fn overflow(&mut self, budget: &Budget) -> Decoded {
-        budget.overflow();
+    pub(crate) fn push_overflow(&mut self, budget: &Budget) -> Decoded {
+        budget.mark_overflowed();
         self.overflowed = true;
         self.push_null();
         Ok(())
@@ -175,26 +175,26 @@ impl Cells {
     }
 
     /// Collects the paths of the overflowed columns into `found`. `path` is this column's path.
-    pub(crate) fn overflows(&mut self, path: &mut Path, found: &mut HashSet<Path>) {
+    pub(crate) fn collect_overflows(&mut self, path: &mut Path, found: &mut HashSet<Path>) {
         if self.overflowed {
             found.insert(path.clone());
         }
         for (index, child) in self.children().into_iter().enumerate() {
             path.push(index);
-            child.overflows(path, found);
+            child.collect_overflows(path, found);
             path.pop();
         }
     }
 
-    /// Drains `lacks` from this column and its nested columns into `found`, as dotted paths. `name` is this column's
+    /// Drains `unmapped_fields` from this column and its nested columns into `found`, as dotted paths. `name` is this column's
     /// path.
-    pub(crate) fn take_lacks(&mut self, name: &str, found: &mut Vec<String>) {
+    pub(crate) fn take_unmapped_fields(&mut self, name: &str, found: &mut Vec<String>) {
         found.extend(self.unmapped_fields.drain(..).map(|field| format!("{name}.{field}")));
         let fields = if let DataType::Struct(fields) = &self.kind { fields.clone() } else { Fields::empty() };
         for (index, child) in self.children().into_iter().enumerate().filter(|(_, child)| child.kind.is_nested()) {
             match fields.get(index) {
-                Some(field) => child.take_lacks(&format!("{name}.{}", field.name()), found),
-                None => child.take_lacks(name, found),
+                Some(field) => child.take_unmapped_fields(&format!("{name}.{}", field.name()), found),
+                None => child.take_unmapped_fields(name, found),
             }
         }
     }
@@ -211,7 +211,7 @@ impl Cells {
 
     /// Completes a non-null cell after its value has been pushed to the store.
     #[inline]
-    pub(crate) fn done(&mut self) {
+    pub(crate) fn complete_cell(&mut self) {
         self.len += 1;
         self.valid.append_non_null();
     }
@@ -225,18 +225,18 @@ impl Cells {
             Store::Text(run) | Store::Binary(run) => run.push(bytes),
             _ => return Err(MISFIT),
         }
-        self.done();
+        self.complete_cell();
         Ok(())
     }
 
     /// Completes a list or map cell after its items have been appended.
-    pub(crate) fn done_list(&mut self) {
+    pub(crate) fn complete_list(&mut self) {
         match &mut self.store {
             Store::List(ends, items) => ends.push(i32::try_from(items.len).unwrap_or(i32::MAX)),
             Store::Map(ends, keys, _) => ends.push(i32::try_from(keys.len).unwrap_or(i32::MAX)),
             _ => {}
         }
-        self.done();
+        self.complete_cell();
     }
 
     /// Adds a null cell.

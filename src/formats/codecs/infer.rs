@@ -45,7 +45,7 @@ pub struct Sample<'a> {
     schemas: &'a Arc<ValueSchemas>,
     latest: Option<RegisteredSchema>,
     /// The schemas that the sampled records reference, by ID.
-    found: BTreeMap<SchemaKey, SeenSchema>,
+    seen_schemas: BTreeMap<SchemaKey, SeenSchema>,
     /// Infers the fields of JSON values.
     objects: Inference,
     changes: Changes,
@@ -53,7 +53,7 @@ pub struct Sample<'a> {
     /// The fields declared by the embedded schemas of change events. `None` until a JSON value has been seen.
     declared: Option<Fields>,
     /// The error from the first sampled value that had no schema ID or could not be converted to a JSON object.
-    other: Option<String>,
+    first_error: Option<String>,
 }
 
 impl<'a> Sample<'a> {
@@ -65,7 +65,16 @@ impl<'a> Sample<'a> {
             found.insert(PLAIN_KEY, (Some(plain.parsed.clone()), message));
         }
         let (objects, changes, marks) = Default::default();
-        Sample { schemas, latest: None, found, objects, changes, marks, declared: None, other: None }
+        Sample {
+            schemas,
+            latest: None,
+            seen_schemas: found,
+            objects,
+            changes,
+            marks,
+            declared: None,
+            first_error: None,
+        }
     }
 
     /// Adds a record's value. `header` is the record header that may contain the schema ID.
@@ -87,16 +96,16 @@ impl<'a> Sample<'a> {
             }
             Err(reason) => Err(format!("{reason}. {PLAIN_ADVICE}")),
             Ok((key, framed)) => {
-                if !self.found.contains_key(&key) {
+                if !self.seen_schemas.contains_key(&key) {
                     let schema = match self.schemas.get(&key) {
                         Ok(schema) => Some(schema.parsed),
                         // Records with this schema are reported later, when they are decoded.
                         Err(error) if error.is_schema_error() => None,
                         Err(error) => return Err(error.into()),
                     };
-                    self.found.insert(key, (schema, BTreeMap::new()));
+                    self.seen_schemas.insert(key, (schema, BTreeMap::new()));
                 }
-                let Some((Some(schema), messages)) = self.found.get_mut(&key) else { return Ok(()) };
+                let Some((Some(schema), messages)) = self.seen_schemas.get_mut(&key) else { return Ok(()) };
 
                 let indexes = match **schema {
                     ParsedSchema::Protobuf(_) => framed.message().map(|(indexes, _)| indexes).unwrap_or_default(),
@@ -107,8 +116,8 @@ impl<'a> Sample<'a> {
                 }
 
                 let Some((_, Some(as_json))) = messages.get(indexes) else { return Ok(()) };
-                if matches!(as_json, AsJson::Value(preparer) if preparer.spreads()) {
-                    self.marks.see(framed.data);
+                if matches!(as_json, AsJson::Value(preparer) if preparer.has_fields_as_columns()) {
+                    self.marks.observe(framed.data);
                 }
                 match as_json {
                     // Only undeclared fields matter here, and an object needs no preparation to infer those.
@@ -129,7 +138,7 @@ impl<'a> Sample<'a> {
                 }
             }
             Ok(None) => {}
-            Err(reason) => self.other = self.other.take().or(Some(reason)),
+            Err(reason) => self.first_error = self.first_error.take().or(Some(reason)),
         }
         Ok(())
     }
@@ -140,13 +149,13 @@ impl<'a> Sample<'a> {
         let mut versions: Vec<(&ParsedSchema, &[u8])> = Vec::new();
         if let Some((key, parsed)) = latest {
             let indexes = self
-                .found
+                .seen_schemas
                 .get(&key)
-                .or(self.found.values().next_back())
+                .or(self.seen_schemas.values().next_back())
                 .and_then(|(_, by_indexes)| by_indexes.keys().next());
             versions.push((parsed, indexes.map_or(&[], Vec::as_slice)));
         }
-        let found = self.found.values().rev().flat_map(|(_, messages)| messages.iter().rev());
+        let found = self.seen_schemas.values().rev().flat_map(|(_, messages)| messages.iter().rev());
         versions.extend(found.map(|(indexes, (parsed, _))| (&**parsed, indexes.as_slice())));
 
         let avro_schemas = versions
@@ -251,7 +260,7 @@ impl Sample<'_> {
     /// Fails if the registry is unavailable.
     pub fn has_schema(&mut self, topic: &str, counts_changes: bool) -> Result<bool, Error> {
         self.latest = self.schemas.latest(&self.schemas.form().subject(topic))?;
-        Ok(self.latest.is_some() || !self.found.is_empty() || counts_changes && self.declared.is_some())
+        Ok(self.latest.is_some() || !self.seen_schemas.is_empty() || counts_changes && self.declared.is_some())
     }
 
     /// Returns the columns for a table of `rows` rows, with types wide enough for every value that `each` yields.
@@ -271,7 +280,7 @@ impl Sample<'_> {
 
         // Among JSON change events, a value that starts with a zero byte is just a corrupt record. Only report the
         // missing registry if no columns were found.
-        if let Some(key) = self.found.keys().next().filter(|_| declared.is_none() && schemas.has_no_registry()) {
+        if let Some(key) = self.seen_schemas.keys().next().filter(|_| declared.is_none() && schemas.has_no_registry()) {
             schemas.get(key).map_err(Error::from)?;
         }
 
@@ -283,15 +292,16 @@ impl Sample<'_> {
             fields => fields.unwrap_or_default(),
         };
 
-        if let Some(reason) = self.other.filter(|_| fields.is_empty()) {
+        if let Some(reason) = self.first_error.filter(|_| fields.is_empty()) {
             let what = if form == ColumnForm::Key { KEY } else { VALUE };
             let message = format!("no {what} of topic {topic} has a schema that defines columns: {reason}");
             return Err(Error::Invalid(message).into());
         }
 
-        let versions = self.found.values().filter_map(|(schema, _)| schema.as_deref());
+        let versions = self.seen_schemas.values().filter_map(|(schema, _)| schema.as_deref());
         // The latest version can have a smaller ID than older versions if another subject registered it first.
-        let is_latest_used = latest.as_ref().is_some_and(|version| self.found.contains_key(&SchemaKey::Id(version.id)));
+        let is_latest_used =
+            latest.as_ref().is_some_and(|version| self.seen_schemas.contains_key(&SchemaKey::Id(version.id)));
         let used = versions.clone().count() + usize::from(is_latest_used);
         let versions = versions.chain(latest.as_ref().map(|version| &*version.parsed));
         let json_schemas: Option<Vec<_>> =
@@ -306,7 +316,7 @@ impl Sample<'_> {
         };
         let fields = widen_to_fit(schemas, fields, has_text_times, each)?;
         Ok(Schema::new(match json_schemas {
-            Some(json_schemas) => self.marks.put(&fields, &json_schemas, used),
+            Some(json_schemas) => self.marks.annotate(&fields, &json_schemas, used),
             None => fields,
         }))
     }

@@ -106,7 +106,7 @@ impl PlainSchema {
         match &*self.parsed {
             ParsedSchema::Avro(schema) if has_raw_root(schema) => {
                 let mut input = avro::Input::new(schema, payload);
-                let bytes = input.run()?;
+                let bytes = input.length_prefixed()?;
                 input.end().map(|_| bytes)
             }
             _ => Ok(payload),

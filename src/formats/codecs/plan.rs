@@ -133,7 +133,7 @@ impl Read {
         match (schema, self) {
             (ParsedSchema::Avro(schema), Read::Avro(whole)) => {
                 let mut input = avro::Input::new(schema, data);
-                input.whole(whole, cells, row)?;
+                input.decode_top_level(whole, cells, row)?;
                 input.end()
             }
             (ParsedSchema::Protobuf(schema), Read::Message(plan)) => {
@@ -143,7 +143,7 @@ impl Read {
             }
             (ParsedSchema::Protobuf(schema), Read::SingleMessage(read)) => {
                 let input = protobuf::Input::new(schema, data);
-                cells.iter_mut().try_for_each(|key| input.one(read, Value::Bytes(data), key, 0))?;
+                cells.iter_mut().try_for_each(|key| input.decode_value(read, Value::Bytes(data), key, 0))?;
                 input.budget.end()
             }
             (schema, Read::Change(plan)) => plan.read(schema, data, cells, row),

@@ -25,10 +25,10 @@ pub(crate) enum Preset {
 impl Preset {
     /// Returns a column's default, or `Null` if it has none.
     pub(crate) fn for_column(column: &Field) -> Preset {
-        model::default_cell(column).map_or(Preset::Null, |cell| Preset::at(&cell, 0))
+        model::default_cell(column).map_or(Preset::Null, |cell| Preset::from_cell(&cell, 0))
     }
 
-    fn at(cells: &ArrayRef, row: usize) -> Preset {
+    fn from_cell(cells: &ArrayRef, row: usize) -> Preset {
         use DataType::*;
         match cells.data_type() {
             _ if cells.is_null(row) => Preset::Null,
@@ -41,15 +41,16 @@ impl Preset {
             Binary => Preset::Bytes(cells.as_binary::<i32>().value(row).into()),
             List(_) => {
                 let items = cells.as_list::<i32>().value(row);
-                Preset::List((0..items.len()).map(|index| Preset::at(&items, index)).collect())
+                Preset::List((0..items.len()).map(|index| Preset::from_cell(&items, index)).collect())
             }
             Map(..) => {
                 let entries = cells.as_map().value(row);
-                let entry = |index| [Preset::at(entries.column(0), index), Preset::at(entries.column(1), index)];
+                let entry =
+                    |index| [Preset::from_cell(entries.column(0), index), Preset::from_cell(entries.column(1), index)];
                 Preset::Map((0..entries.len()).map(entry).collect())
             }
             Struct(_) => {
-                Preset::Struct(cells.as_struct().columns().iter().map(|child| Preset::at(child, row)).collect())
+                Preset::Struct(cells.as_struct().columns().iter().map(|child| Preset::from_cell(child, row)).collect())
             }
             _ => Preset::Null,
         }
@@ -77,6 +78,6 @@ impl Preset {
             _ => return cells.push_null(),
         }
         // `done_list` also completes cells that are not lists.
-        cells.done_list();
+        cells.complete_list();
     }
 }

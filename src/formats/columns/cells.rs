@@ -35,7 +35,7 @@ pub(crate) struct Notes {
     /// Whether any value so far [is loose](is_loose).
     pub(crate) has_loose_values: bool,
     /// Why the whole value was rejected even though it is valid JSON.
-    pub(crate) refusal: Option<String>,
+    pub(crate) rejection_reason: Option<String>,
     /// The warnings accumulated over all values so far.
     pub(crate) warnings: BTreeSet<String>,
 }
@@ -81,8 +81,8 @@ struct Column {
     path: String,
     /// Whether to keep checking numeric timestamps for a mistaken time unit. Cleared after the first warning.
     checks_unit: bool,
-    /// The [`Target::rank`] of the field name that supplied the most recent cell.
-    rank: u32,
+    /// The [`Target::alias_rank`] of the field name that supplied the most recent cell.
+    alias_rank: u32,
 }
 
 /// The column that a JSON field name maps to.
@@ -90,7 +90,7 @@ struct Column {
 struct Target {
     index: u32,
     /// The name's position among the column's aliases. If an object contains several aliases, the lowest rank wins.
-    rank: u32,
+    alias_rank: u32,
 }
 
 /// The column builders for the fields of a JSON object.
@@ -102,11 +102,11 @@ pub(crate) struct Object {
     has_aliases: bool,
     /// The field order of recent objects, with each field's column, if any. Most objects repeat the same order, so this
     /// predicts the next field.
-    expected: Vec<(FieldPrefix, Option<Target>)>,
+    predicted_fields: Vec<(FieldPrefix, Option<Target>)>,
     /// The path prefix of this object's fields, such as `order.`.
     prefix: String,
     /// Whether a field without a column must be reported.
-    notes_others: bool,
+    reports_unknown_fields: bool,
     /// The indexes of the non-nullable columns.
     required: Vec<usize>,
     /// The index of each column that has a default, with the default as JSON.
@@ -141,7 +141,7 @@ impl Column {
         let nulls = NullBufferBuilder::new(0);
         let field = field.clone();
         let path = path.to_owned();
-        Column { cells, rows: 0, nulls, field, kind, path, checks_unit, rank: 0 }
+        Column { cells, rows: 0, nulls, field, kind, path, checks_unit, alias_rank: 0 }
     }
 
     /// Appends a null even if the column is not nullable, because the enclosing struct may be null too.
@@ -155,7 +155,7 @@ impl Column {
             Cells::Texts(_, ends) | Cells::Bytes(_, ends) | Cells::Lists(_, ends) | Cells::Maps(_, ends) => {
                 ends.push(ends.last().copied().unwrap_or(0));
             }
-            Cells::Objects(object) => object.fill(self.rows),
+            Cells::Objects(object) => object.fill_with_nulls(self.rows),
         }
         if self.rows > self.nulls.len() {
             self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
@@ -167,7 +167,7 @@ impl Column {
     /// Appends a null, or rejects the whole value if the column is not nullable.
     fn null(&mut self, notes: &mut Notes) -> Option<()> {
         if !self.field.is_nullable() {
-            notes.refusal =
+            notes.rejection_reason =
                 Some(format!("{} is missing or has the wrong type, and its column is not nullable", self.path));
             return None;
         }
@@ -397,9 +397,9 @@ impl Object {
             },
             has_aliases,
             defaults: fields.iter().enumerate().filter_map(default).collect(),
-            expected: Vec::new(),
+            predicted_fields: Vec::new(),
             prefix: prefix.to_owned(),
-            notes_others,
+            reports_unknown_fields: notes_others,
             required: (0..fields.len()).filter(|index| !fields[*index].is_nullable()).collect(),
         }
     }
@@ -414,12 +414,14 @@ impl Object {
         let mut guess = 0;
         for position in 0.. {
             let name_start = json.position();
-            let column = match self.expected.get(position) {
-                Some((lead, column)) if (column.is_some() || !self.notes_others) && json.lead(lead) => *column,
+            let column = match self.predicted_fields.get(position) {
+                Some((lead, column)) if (column.is_some() || !self.reports_unknown_fields) && json.lead(lead) => {
+                    *column
+                }
                 _ if json.closes(b'}')? || position > 0 && !json.more(b'}')? => break,
                 _ => self.read_name(json, name_start, position, guess, notes)?,
             };
-            let Some(Target { index, rank }) = column else {
+            let Some(Target { index, alias_rank: rank }) = column else {
                 json.skip()?;
                 continue;
             };
@@ -427,7 +429,7 @@ impl Object {
             let index = index as usize;
             let column = &mut self.columns[index];
             if column.rows > row {
-                if rank > column.rank {
+                if rank > column.alias_rank {
                     json.skip()?;
                     continue;
                 }
@@ -435,7 +437,7 @@ impl Object {
                 filled -= 1;
             }
 
-            column.rank = rank;
+            column.alias_rank = rank;
             column.read(json, notes)?;
             filled += 1;
             guess = index + 1;
@@ -455,7 +457,7 @@ impl Object {
             if let Some(index) = self.required.iter().find(|index| self.columns[**index].rows == row) {
                 return self.columns[*index].null(notes);
             }
-            self.fill(row);
+            self.fill_with_nulls(row);
         }
         Some(())
     }
@@ -472,7 +474,7 @@ impl Object {
     ) -> Option<Option<Target>> {
         let name = json.name()?;
         let mut column = self.find(&name, guess);
-        if column.is_none() && (self.notes_others || !name.is_ascii() || name.contains(&0)) {
+        if column.is_none() && (self.reports_unknown_fields || !name.is_ascii() || name.contains(&0)) {
             let is_utf8 = str::from_utf8(&name).is_ok();
             let name = raw::lossy(name);
             column = self.find(column_name(&name).as_bytes(), guess);
@@ -483,13 +485,15 @@ impl Object {
                     self.prefix
                 ));
             }
-            notes.left_out.extend((column.is_none() && self.notes_others).then(|| format!("{}{name}", self.prefix)));
+            notes
+                .left_out
+                .extend((column.is_none() && self.reports_unknown_fields).then(|| format!("{}{name}", self.prefix)));
         }
 
-        if position == self.expected.len() && position < MAX_EXPECTED {
-            self.expected.push(Default::default());
+        if position == self.predicted_fields.len() && position < MAX_EXPECTED {
+            self.predicted_fields.push(Default::default());
         }
-        if let Some((lead, target)) = self.expected.get_mut(position) {
+        if let Some((lead, target)) = self.predicted_fields.get_mut(position) {
             lead.set(json.since(name_start));
             *target = column;
         }
@@ -505,11 +509,11 @@ impl Object {
             _ if self.by_name.is_empty() => self.columns.iter().position(has_name)?,
             _ => return self.by_name.get(name).copied(),
         };
-        Some(Target { index: index as u32, rank: 0 })
+        Some(Target { index: index as u32, alias_rank: 0 })
     }
 
     /// Appends a null to every column that has no cell for `row` yet.
-    pub(crate) fn fill(&mut self, row: usize) {
+    pub(crate) fn fill_with_nulls(&mut self, row: usize) {
         self.columns.iter_mut().filter(|column| column.rows == row).for_each(Column::push_null);
     }
 
@@ -529,9 +533,9 @@ fn targets(fields: &Fields) -> HashMap<Vec<u8>, Target> {
     for (index, field) in (0..).zip(fields) {
         let names = model::names(field).unwrap_or_else(|| vec![field.name().clone()]);
         for (rank, name) in (0..).zip(names) {
-            let target = Target { index, rank };
+            let target = Target { index, alias_rank: rank };
             let known = targets.entry(name.into_bytes()).or_insert(target);
-            if rank < known.rank {
+            if rank < known.alias_rank {
                 *known = target;
             }
         }

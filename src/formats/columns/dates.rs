@@ -48,7 +48,7 @@ impl From<bool> for DateFields {
 
 impl Dates {
     /// Observes a JSON string literal, including its quotes.
-    pub(crate) fn see(&mut self, string: &[u8]) {
+    pub(crate) fn observe(&mut self, string: &[u8]) {
         self.has_other_text = self.has_other_text || self.add(string).is_none();
     }
 

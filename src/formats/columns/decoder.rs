@@ -95,15 +95,15 @@ impl JsonBuilder {
     /// Creates a builder for the columns in `schema`, which must have passed [`check`]. With an empty schema, values
     /// are only validated.
     pub fn new(schema: &Schema, inferred: SchemaOrigin) -> JsonBuilder {
-        JsonBuilder::with(schema, Rules { inferred, has_schema: false })
+        JsonBuilder::with_rules(schema, Rules { inferred, has_schema: false })
     }
 
     /// Creates a builder for values that were written with a schema, so numbers are never rounded.
     pub fn exact(schema: &Schema, inferred: SchemaOrigin) -> JsonBuilder {
-        JsonBuilder::with(schema, Rules { inferred, has_schema: true })
+        JsonBuilder::with_rules(schema, Rules { inferred, has_schema: true })
     }
 
-    fn with(schema: &Schema, rules: Rules) -> JsonBuilder {
+    fn with_rules(schema: &Schema, rules: Rules) -> JsonBuilder {
         let object = Object::new(schema.fields(), "", rules, rules.inferred == SchemaOrigin::Fields);
         JsonBuilder { object, notes: Notes::default(), rows: 0, size: 0, bad: Vec::new(), left_out: BTreeMap::new() }
     }
@@ -166,11 +166,11 @@ impl JsonBuilder {
         let mut json = Reader::new(value);
         let read = match json.peek() {
             Some(b'{') => self.object.read(&mut json, self.rows, &mut self.notes),
-            Some(b'n') => json.literal(b"null").map(|()| self.object.fill(self.rows)),
+            Some(b'n') => json.literal(b"null").map(|()| self.object.fill_with_nulls(self.rows)),
             _ => json.skip().and(None),
         };
         if read.is_none() {
-            return Err(self.notes.refusal.take().unwrap_or_else(|| json.error().to_string()));
+            return Err(self.notes.rejection_reason.take().unwrap_or_else(|| json.error().to_string()));
         }
         match json.peek() {
             Some(b'{') => Err("it contains more than one object".to_owned()),
@@ -190,7 +190,7 @@ impl JsonBuilder {
         let row = self.rows;
         if let Err(reason) = read {
             self.discard();
-            self.object.fill(row);
+            self.object.fill_with_nulls(row);
             let reason = MismatchReason::Value(explained(value, reason));
             self.bad.push(BadValue { row, bytes: value.to_vec(), reason });
         }

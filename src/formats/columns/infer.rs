@@ -65,9 +65,9 @@ pub struct Inference {
 #[derive(Debug, Default)]
 struct Kind {
     /// The join of the values' types, or [`Type::Json`] after a conflict.
-    own: Type,
+    joined_type: Type,
     /// Whether the field must remain a list or an object. See [`Inference::keep`].
-    is_kept: bool,
+    keeps_shape: bool,
     has_negative: bool,
     has_string: bool,
     dates: Dates,
@@ -75,13 +75,13 @@ struct Kind {
     has_point: bool,
     /// The statistics for list items, and the total number of items.
     item: Option<Box<Kind>>,
-    items: u64,
+    item_count: u64,
     /// The fields of objects, in the order in which they first occurred.
     fields: Vec<FieldKind>,
     by_name: HashMap<String, usize>,
     /// The number of objects seen, and the maximum number of fields in any one object.
-    objects: u64,
-    widest: usize,
+    object_count: u64,
+    max_field_count: usize,
 }
 
 #[derive(Debug, Default)]
@@ -89,7 +89,7 @@ struct FieldKind {
     name: String,
     kind: Kind,
     /// The sequence number of the last object that contained this field, used to skip duplicate keys.
-    last: u64,
+    last_object_number: u64,
 }
 
 impl Inference {
@@ -97,7 +97,7 @@ impl Inference {
     pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> Inference {
         let mut new = Inference::default();
         for name in names {
-            new.root.index(name, 0);
+            new.root.field_index(name, 0);
         }
         new
     }
@@ -111,7 +111,7 @@ impl Inference {
     /// Forces the lists and structs in `fields` to keep their shape, for readers that cannot change those columns to
     /// strings. Values of a different type are ignored in those fields, and the objects are never treated as maps.
     pub fn keep(&mut self, fields: &Fields) {
-        self.root.keep(&DataType::Struct(fields.clone()));
+        self.root.keep_shape(&DataType::Struct(fields.clone()));
     }
 
     /// Adds the value of a record.
@@ -119,7 +119,7 @@ impl Inference {
         self.rows += 1;
         self.bytes += value.len() as u64;
         if let Some(members) = raw::members(data(value)) {
-            self.root.see_object(&members, 0, self.date_fields != DateFields::None);
+            self.root.observe_object(&members, 0, self.date_fields != DateFields::None);
         }
     }
 
@@ -167,7 +167,7 @@ impl Inference {
 
 impl Kind {
     /// Returns the index of the named field, trying `guess` first. Adds the field if it is new.
-    fn index(&mut self, name: &str, guess: usize) -> usize {
+    fn field_index(&mut self, name: &str, guess: usize) -> usize {
         if self.fields.get(guess).is_some_and(|field| field.name == name) {
             return guess;
         }
@@ -179,19 +179,19 @@ impl Kind {
         })
     }
 
-    fn keep(&mut self, kind: &DataType) {
+    fn keep_shape(&mut self, kind: &DataType) {
         match kind {
             DataType::List(item) => {
-                self.own = Type::List;
-                self.is_kept = true;
-                self.item.get_or_insert_default().keep(item.data_type());
+                self.joined_type = Type::List;
+                self.keeps_shape = true;
+                self.item.get_or_insert_default().keep_shape(item.data_type());
             }
             DataType::Struct(fields) => {
-                self.own = Type::Object;
-                self.is_kept = true;
+                self.joined_type = Type::Object;
+                self.keeps_shape = true;
                 for field in fields {
-                    let index = self.index(field.name(), 0);
-                    self.fields[index].kind.keep(field.data_type());
+                    let index = self.field_index(field.name(), 0);
+                    self.fields[index].kind.keep_shape(field.data_type());
                 }
             }
             _ => {}
@@ -199,26 +199,26 @@ impl Kind {
     }
 
     /// Observes a value at nesting depth `level`.
-    fn see(&mut self, value: &[u8], level: usize, parses_dates: bool) {
+    fn observe(&mut self, value: &[u8], level: usize, parses_dates: bool) {
         let mut value_type = Type::of_value(value).unwrap_or(Type::Json);
         match value_type {
-            _ if self.is_kept && value_type != self.own => return,
+            _ if self.keeps_shape && value_type != self.joined_type => return,
             // Ignore a string with invalid UTF-8, so that it does not change the type inferred from the other values.
-            Type::Text if self.own != Type::Text && is_unreadable(value) => return,
-            Type::Text if parses_dates => self.dates.see(value),
+            Type::Text if self.joined_type != Type::Text && is_unreadable(value) => return,
+            Type::Text if parses_dates => self.dates.observe(value),
             Type::List | Type::Object if level >= MAX_LEVELS => {
                 value_type = Type::Text;
-                self.dates.see(value);
+                self.dates.observe(value);
             }
             Type::List => {
                 let items = raw::items(value).unwrap_or_default();
                 let kind = self.item.get_or_insert_default();
-                self.items += items.len() as u64;
+                self.item_count += items.len() as u64;
                 for item in items {
-                    kind.see(item, level + 1, parses_dates);
+                    kind.observe(item, level + 1, parses_dates);
                 }
             }
-            Type::Object => self.see_object(&raw::members(value).unwrap_or_default(), level, parses_dates),
+            Type::Object => self.observe_object(&raw::members(value).unwrap_or_default(), level, parses_dates),
             Type::Double | Type::Json => match number::integer(value).map(Type::of_integer) {
                 Some(Type::Small) => {
                     value_type = Type::Small;
@@ -233,26 +233,26 @@ impl Kind {
 
         self.has_string |= value_type == Type::Text;
         self.has_negative |= value.starts_with(b"-");
-        self.own = join_json(self.own, value_type).unwrap_or(Type::Json);
+        self.joined_type = join_json(self.joined_type, value_type).unwrap_or(Type::Json);
     }
 
-    fn see_object(&mut self, members: &[Member<'_>], level: usize, parses_dates: bool) {
+    fn observe_object(&mut self, members: &[Member<'_>], level: usize, parses_dates: bool) {
         if self.fields.len() > MAX_FIELDS {
             return;
         }
 
-        self.objects += 1;
-        self.widest = self.widest.max(members.len());
+        self.object_count += 1;
+        self.max_field_count = self.max_field_count.max(members.len());
 
         let mut indexes: Vec<usize> = Vec::with_capacity(members.len());
         for (name, _) in members {
-            indexes.push(self.index(name, indexes.last().map_or(0, |last| last + 1)));
+            indexes.push(self.field_index(name, indexes.last().map_or(0, |last| last + 1)));
         }
 
         for (index, (_, value)) in indexes.into_iter().zip(members).rev() {
             let field = &mut self.fields[index];
-            if std::mem::replace(&mut field.last, self.objects) != self.objects {
-                field.kind.see(value, level + 1, parses_dates);
+            if std::mem::replace(&mut field.last_object_number, self.object_count) != self.object_count {
+                field.kind.observe(value, level + 1, parses_dates);
             }
         }
     }
@@ -271,27 +271,27 @@ impl Kind {
     }
 
     fn has_too_many_names(&self) -> bool {
-        self.fields.len() > MANY_FIELDS.max(4 * self.widest).min(MAX_FIELDS)
+        self.fields.len() > MANY_FIELDS.max(4 * self.max_field_count).min(MAX_FIELDS)
     }
 
     /// Converts objects to strings if their struct would have more than `max_cells` cells in a column of `rows` rows.
     /// Returns the number of cells per row.
     fn find_maps(&mut self, rows: u64, max_cells: u64) -> u64 {
         if let Some(item) = &mut self.item {
-            item.find_maps(self.items, max_cells);
+            item.find_maps(self.item_count, max_cells);
         }
 
         let width: u64 = self.fields.iter_mut().map(|field| field.kind.find_maps(rows, max_cells)).sum();
-        if !self.is_kept && (self.has_too_many_names() || width.saturating_mul(rows) > max_cells) {
-            self.own = Type::Json;
+        if !self.keeps_shape && (self.has_too_many_names() || width.saturating_mul(rows) > max_cells) {
+            self.joined_type = Type::Json;
             self.fields = Vec::new();
         }
-        if self.own == Type::Object { width.max(1) } else { 1 }
+        if self.joined_type == Type::Object { width.max(1) } else { 1 }
     }
 
     /// Returns the type that represents every value exactly.
     fn data_type(&self) -> DataType {
-        match (self.own, &self.item) {
+        match (self.joined_type, &self.item) {
             (Type::Unknown, _) => DataType::Null,
             (Type::Boolean, _) => DataType::Boolean,
             (Type::Small, _) if self.has_point => DataType::Float64,
@@ -318,7 +318,7 @@ impl Kind {
 
     /// Returns whether only the string type can represent all the values.
     fn has_conflict(&self) -> bool {
-        self.own == Type::Json || self.own == Type::Unsigned && self.has_negative
+        self.joined_type == Type::Json || self.joined_type == Type::Unsigned && self.has_negative
     }
 
     fn has_text_without_strings(&self) -> bool {

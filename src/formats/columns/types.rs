@@ -31,26 +31,26 @@ pub struct EnclosingTypes<T> {
     types: Vec<T>,
     seen: HashSet<T>,
     depth: usize,
-    left: usize,
+    remaining_budget: usize,
 }
 
 impl<T: Eq + Hash + Copy> EnclosingTypes<T> {
     /// Creates an empty tracker for the root of a schema.
     #[allow(clippy::new_without_default)]
     pub fn new() -> EnclosingTypes<T> {
-        EnclosingTypes { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MAX_REPEATED }
+        EnclosingTypes { types: Vec::new(), seen: HashSet::new(), depth: 0, remaining_budget: MAX_REPEATED }
     }
 
     /// Calls `make` to build the column type for the named type `id`, which has `fields` fields. Returns the string
     /// type instead if the type is recursive or exceeds a limit.
     pub fn column(&mut self, id: T, fields: usize, make: impl FnOnce(&mut EnclosingTypes<T>) -> DataType) -> DataType {
         if self.types.contains(&id) {
-            self.left = self.left.saturating_sub(RECURSION);
+            self.remaining_budget = self.remaining_budget.saturating_sub(RECURSION);
             return DataType::Utf8;
         }
         if !self.seen.insert(id) {
-            let Some(left) = self.left.checked_sub(fields + 1) else { return DataType::Utf8 };
-            self.left = left;
+            let Some(left) = self.remaining_budget.checked_sub(fields + 1) else { return DataType::Utf8 };
+            self.remaining_budget = left;
         }
         self.types.push(id);
         let kind = self.inside(1, make);

@@ -38,13 +38,13 @@ const LONGEST_BOUND: usize = 16;
 pub struct DataWriter {
     schema: Schema,
     arrow: SchemaRef,
-    by: Partitioning,
+    partitioning: Partitioning,
     /// The target file size in bytes. A file is closed once it reaches this size.
-    full: usize,
+    target_file_bytes: usize,
     options: ArrowWriterOptions,
     /// The open files, least recently written first.
-    open: Vec<(Option<i32>, ArrowWriter<Vec<u8>>)>,
-    done: Vec<WrittenDataFile>,
+    open_files: Vec<(Option<i32>, ArrowWriter<Vec<u8>>)>,
+    closed_files: Vec<WrittenDataFile>,
     /// Maps a nested field's ID to its name in the input arrays, if that differs from its name in the table.
     sources: BTreeMap<i32, String>,
 }
@@ -76,11 +76,11 @@ impl DataWriter {
         DataWriter {
             arrow: schema.to_arrow(),
             schema,
-            by,
-            full,
+            partitioning: by,
+            target_file_bytes: full,
             options,
-            open: Vec::new(),
-            done: Vec::new(),
+            open_files: Vec::new(),
+            closed_files: Vec::new(),
             sources: BTreeMap::new(),
         }
     }
@@ -103,11 +103,12 @@ impl DataWriter {
         let batch = RecordBatch::try_new(self.arrow.clone(), converted.collect::<Result<_, _>>()?)?;
 
         let time_index = self.schema.fields.iter().position(|field| field.id == TIMESTAMP);
-        let time_index = time_index.filter(|_| self.by != Partitioning::None);
+        let time_index = time_index.filter(|_| self.partitioning != Partitioning::None);
         let Some(time_index) = time_index else { return self.write_to(None, &batch) };
 
         let times = batch.column(time_index).as_primitive::<TimestampMicrosecondType>();
-        let partition = |row: usize| times.is_valid(row).then(|| self.by.partition_for(times.value(row))).flatten();
+        let partition =
+            |row: usize| times.is_valid(row).then(|| self.partitioning.partition_for(times.value(row))).flatten();
 
         let mut rows_by_partition: BTreeMap<Option<i32>, Vec<u32>> = BTreeMap::new();
         let mut start = 0;
@@ -129,11 +130,11 @@ impl DataWriter {
     }
 
     fn write_to(&mut self, partition: Option<i32>, batch: &RecordBatch) -> Result<(), IcebergError> {
-        let mut writer = match self.open.iter().position(|(open, _)| *open == partition) {
-            Some(index) => self.open.remove(index).1,
+        let mut writer = match self.open_files.iter().position(|(open, _)| *open == partition) {
+            Some(index) => self.open_files.remove(index).1,
             None => {
-                if self.open.len() >= MAX_OPEN {
-                    let (oldest, writer) = self.open.remove(0);
+                if self.open_files.len() >= MAX_OPEN {
+                    let (oldest, writer) = self.open_files.remove(0);
                     self.close(oldest, writer)?;
                 }
                 ArrowWriter::try_new_with_options(Vec::new(), self.arrow.clone(), self.options.clone())?
@@ -141,14 +142,14 @@ impl DataWriter {
         };
 
         writer.write(batch)?;
-        if size(&writer) >= self.full {
+        if size(&writer) >= self.target_file_bytes {
             return self.close(partition, writer);
         }
 
-        self.open.push((partition, writer));
+        self.open_files.push((partition, writer));
         // Open files are buffered in memory, so limit their total size.
-        while self.open.iter().map(|(_, writer)| size(writer)).sum::<usize>() >= 2 * self.full {
-            let (oldest, writer) = self.open.remove(0);
+        while self.open_files.iter().map(|(_, writer)| size(writer)).sum::<usize>() >= 2 * self.target_file_bytes {
+            let (oldest, writer) = self.open_files.remove(0);
             self.close(oldest, writer)?;
         }
         Ok(())
@@ -164,13 +165,13 @@ impl DataWriter {
             bytes: bytes.len() as i64,
             columns: summaries(&metadata),
         };
-        self.done.push(WrittenDataFile { bytes, file });
+        self.closed_files.push(WrittenDataFile { bytes, file });
         Ok(())
     }
 
     /// Removes and returns the completed files.
     pub fn take_done(&mut self) -> Vec<WrittenDataFile> {
-        std::mem::take(&mut self.done)
+        std::mem::take(&mut self.closed_files)
     }
 
     /// Closes all open files, and returns every file that has not been taken yet.
@@ -178,10 +179,10 @@ impl DataWriter {
     /// # Errors
     /// Returns [`IcebergError::Parquet`] if a file cannot be finished.
     pub fn finish(mut self) -> Result<Vec<WrittenDataFile>, IcebergError> {
-        for (partition, writer) in std::mem::take(&mut self.open) {
+        for (partition, writer) in std::mem::take(&mut self.open_files) {
             self.close(partition, writer)?;
         }
-        Ok(self.done)
+        Ok(self.closed_files)
     }
 }
 

@@ -87,10 +87,10 @@ impl ColumnAnnotations {
     /// them. Engines read a dot as nested field access, and many are case-insensitive. An older column is renamed only
     /// if its name would make the table unreadable.
     pub fn settle_names(&mut self, schema: &mut Schema, first_new: i32) {
-        self.settle(&mut schema.fields, first_new, true);
+        self.settle_names_in(&mut schema.fields, first_new, true);
     }
 
-    fn settle(&mut self, fields: &mut [Field], first_new: i32, is_top: bool) {
+    fn settle_names_in(&mut self, fields: &mut [Field], first_new: i32, is_top: bool) {
         let reserved = RESERVED.into_iter().chain(PARTITION_COLUMNS).filter(|_| is_top);
         let mut taken: HashSet<String> = reserved.map(str::to_owned).collect();
         let parents = fields.iter().filter(|field| !matches!(field.kind, Type::Plain(_)));
@@ -123,7 +123,7 @@ impl ColumnAnnotations {
             }
 
             if let Some(inner) = field.kind.fields_mut() {
-                self.settle(inner, first_new, false);
+                self.settle_names_in(inner, first_new, false);
             }
         }
     }

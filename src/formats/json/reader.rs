@@ -65,7 +65,7 @@ pub fn check(text: &[u8], strictness: Strictness) -> Result<(), Error> {
 #[derive(Debug)]
 pub struct Reader<'a> {
     text: &'a [u8],
-    at: usize,
+    position: usize,
     strictness: Strictness,
     problem: &'static str,
 }
@@ -80,13 +80,13 @@ impl<'a> Reader<'a> {
     /// Creates a reader with the given strictness.
     #[inline]
     pub fn with(text: &'a [u8], strictness: Strictness) -> Reader<'a> {
-        Reader { text, at: 0, strictness, problem: "the value cannot be read" }
+        Reader { text, position: 0, strictness, problem: "the value cannot be read" }
     }
 
     /// Returns the reason the last method returned `None`.
     pub fn error(&self) -> Error {
-        if self.at < self.text.len() {
-            Error { at: Some(self.at), problem: self.problem }
+        if self.position < self.text.len() {
+            Error { at: Some(self.position), problem: self.problem }
         } else {
             Error { at: None, problem: "it is incomplete" }
         }
@@ -101,26 +101,26 @@ impl<'a> Reader<'a> {
     /// Returns the number of bytes consumed.
     #[inline]
     pub fn position(&self) -> usize {
-        self.at
+        self.position
     }
 
     /// Returns the bytes consumed since position `start`.
     #[inline]
     pub fn since(&self, start: usize) -> &'a [u8] {
-        self.text.get(start..self.at).unwrap_or_default()
+        self.text.get(start..self.position).unwrap_or_default()
     }
 
     #[inline]
     fn rest(&self) -> &'a [u8] {
-        self.text.get(self.at..).unwrap_or_default()
+        self.text.get(self.position..).unwrap_or_default()
     }
 
     /// Skips whitespace, and returns the next byte without consuming it.
     #[inline]
     pub fn peek(&mut self) -> Option<u8> {
         loop {
-            match *self.text.get(self.at)? {
-                b' ' | b'\n' | b'\r' | b'\t' => self.at += 1,
+            match *self.text.get(self.position)? {
+                b' ' | b'\n' | b'\r' | b'\t' => self.position += 1,
                 byte => return Some(byte),
             }
         }
@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
     /// Consumes an opening bracket and returns whether an element follows. If none does, also consumes `close`.
     #[inline]
     pub fn open(&mut self, close: u8) -> Option<bool> {
-        self.at += 1;
+        self.position += 1;
         Some(!self.closes(close)?)
     }
 
@@ -143,7 +143,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn closes(&mut self, close: u8) -> Option<bool> {
         let is_next = self.peek()? == close;
-        self.at += usize::from(is_next);
+        self.position += usize::from(is_next);
         Some(is_next)
     }
 
@@ -162,7 +162,7 @@ impl<'a> Reader<'a> {
     /// Consumes the field prefix `lead` if it comes next, and returns whether it did.
     #[inline]
     pub fn lead(&mut self, lead: &FieldPrefix) -> bool {
-        lead.length_in(self.rest()).inspect(|length| self.at += length).is_some()
+        lead.length_in(self.rest()).inspect(|length| self.position += length).is_some()
     }
 
     /// Checks that a field name comes next.
@@ -189,11 +189,11 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn literal(&mut self, word: &[u8]) -> Option<()> {
         if self.rest().starts_with(word) {
-            self.at += word.len();
+            self.position += word.len();
             return Some(());
         }
         if word.starts_with(self.rest()) {
-            self.at = self.text.len();
+            self.position = self.text.len();
         }
         self.fail("a value is missing")
     }
@@ -201,7 +201,7 @@ impl<'a> Reader<'a> {
     /// Reads a number, and returns its text.
     #[inline(always)]
     pub fn number(&mut self) -> Option<&'a [u8]> {
-        let start = self.at;
+        let start = self.position;
         let allows_words = self.strictness != Strictness::Standard;
         match self.rest() {
             [b'N', ..] if allows_words => self.literal(b"NaN")?,
@@ -209,7 +209,7 @@ impl<'a> Reader<'a> {
             [b'-', b'I', ..] if allows_words => self.literal(b"-Infinity")?,
             rest @ [b'-' | b'0'..=b'9', ..] => {
                 let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'-' | b'+' | b'e' | b'E');
-                self.at += rest.iter().take_while(is_part).count();
+                self.position += rest.iter().take_while(is_part).count();
                 if self.strictness != Strictness::Lenient && !number::is_number(self.since(start)) {
                     return self.fail("a number is malformed");
                 }
@@ -236,7 +236,7 @@ impl<'a> Reader<'a> {
 
         let is_usual = (1..=18).contains(&(end - sign)) && ((end == 1) | (rest[sign] != b'0'));
         (is_usual && matches!(rest.get(end), Some(b',' | b'}' | b']'))).then(|| {
-            self.at += end;
+            self.position += end;
             if sign == 1 { -number } else { number }
         })
     }
@@ -244,31 +244,31 @@ impl<'a> Reader<'a> {
     /// Consumes string bytes up to and including the next quote or backslash. Returns the number of bytes before that
     /// delimiter, and whether it was the closing quote.
     #[inline(always)]
-    fn run(&mut self) -> Option<(usize, bool)> {
+    fn scan_to_delimiter(&mut self) -> Option<(usize, bool)> {
         let rest = self.rest();
         let Some(end) = quote_or_backslash(rest) else {
-            self.at = self.text.len();
+            self.position = self.text.len();
             return None;
         };
 
         if self.strictness != Strictness::Lenient
             && rest[..end].iter().fold(false, |found, byte| found | (*byte < b' '))
         {
-            self.at += rest.iter().take_while(|byte| **byte >= b' ').count();
+            self.position += rest.iter().take_while(|byte| **byte >= b' ').count();
             return self.fail("a string has a line break or another control character");
         }
 
-        self.at += end + 1;
+        self.position += end + 1;
         Some((end, rest[end] == b'"'))
     }
 
     /// Reads the next string and appends its unescaped content to `into`.
     #[inline(always)]
     pub fn text(&mut self, into: &mut Vec<u8>) -> Option<()> {
-        self.at += 1;
+        self.position += 1;
         loop {
             let rest = self.rest();
-            let (end, is_last) = self.run()?;
+            let (end, is_last) = self.scan_to_delimiter()?;
             match rest.first_chunk::<32>() {
                 // A fixed-size copy is inlined instead of calling `memcpy`.
                 Some(short) if end <= short.len() => {
@@ -292,9 +292,9 @@ impl<'a> Reader<'a> {
     /// Reads the next string and returns its unescaped content.
     #[inline]
     pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
-        let start = self.at;
-        self.at += 1;
-        match self.run()? {
+        let start = self.position;
+        self.position += 1;
+        match self.scan_to_delimiter()? {
             (length, true) => Some(Cow::Borrowed(&self.text[start + 1..][..length])),
             (_, false) => self.unescaped(start).map(Cow::Owned),
         }
@@ -303,7 +303,7 @@ impl<'a> Reader<'a> {
     #[inline(never)]
     fn unescaped(&mut self, start: usize) -> Option<Vec<u8>> {
         let mut content = Vec::new();
-        self.at = start;
+        self.position = start;
         self.text(&mut content).map(|()| content)
     }
 
@@ -317,29 +317,29 @@ impl<'a> Reader<'a> {
             b'r' => '\r',
             b't' => '\t',
             b'u' => {
-                let mut code = self.unit()?;
+                let mut code = self.utf16_code_unit()?;
                 if let (0xD800..0xDC00, [b'\\', b'u', b'd' | b'D', b'c'..=b'f' | b'C'..=b'F', ..]) = (code, self.rest())
                 {
-                    self.at += 1;
-                    code = 0x1_0000 + ((code - 0xD800) << 10) + (self.unit()? - 0xDC00);
+                    self.position += 1;
+                    code = 0x1_0000 + ((code - 0xD800) << 10) + (self.utf16_code_unit()? - 0xDC00);
                 }
                 return Some(char::from_u32(code));
             }
             _ => return self.fail("an escape sequence is invalid"),
         };
-        self.at += 1;
+        self.position += 1;
         Some(Some(character))
     }
 
     /// Reads `u` and four hexadecimal digits.
-    fn unit(&mut self) -> Option<u32> {
+    fn utf16_code_unit(&mut self) -> Option<u32> {
         let mut unit = 0;
         for _ in 0..4 {
-            self.at += 1;
+            self.position += 1;
             let digit = char::from(*self.rest().first()?).to_digit(16);
             unit = unit * 16 + digit.or_else(|| self.fail("an escape sequence is invalid"))?;
         }
-        self.at += 1;
+        self.position += 1;
         Some(unit)
     }
 
@@ -347,7 +347,7 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     pub fn skip(&mut self) -> Option<&'a [u8]> {
         let first = self.peek()?;
-        let start = self.at;
+        let start = self.position;
         match first {
             b'{' | b'[' => self.skip_nested()?,
             _ => self.skip_single(first)?,
@@ -365,7 +365,7 @@ impl<'a> Reader<'a> {
             _ => {
                 let digits = Digits::scan(self.rest()).count;
                 if matches!(first, b'1'..=b'9') && matches!(self.rest().get(digits), Some(b',' | b'}' | b']')) {
-                    self.at += digits;
+                    self.position += digits;
                     return Some(());
                 }
                 self.number().map(drop)
@@ -375,8 +375,8 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     fn skip_string(&mut self) -> Option<()> {
-        self.at += 1;
-        while !self.run()?.1 {
+        self.position += 1;
+        while !self.scan_to_delimiter()?.1 {
             self.escaped()?;
         }
         Some(())

@@ -69,15 +69,15 @@ pub(crate) fn needs_escape(bytes: &[u8; 32]) -> bool {
 pub struct FieldPrefix {
     bytes: Vec<u8>,
     /// The first 32 bytes. `mask` is 0xFF at each position that is in use.
-    first: [u8; 32],
+    first_bytes: [u8; 32],
     mask: [u8; 32],
 }
 
 impl FieldPrefix {
     /// Sets the expected bytes.
     pub fn set(&mut self, bytes: &[u8]) {
-        let length = bytes.len().min(self.first.len());
-        self.first[..length].copy_from_slice(&bytes[..length]);
+        let length = bytes.len().min(self.first_bytes.len());
+        self.first_bytes[..length].copy_from_slice(&bytes[..length]);
         self.mask = [0; 32];
         self.mask[..length].fill(0xFF);
         bytes.clone_into(&mut self.bytes);
@@ -89,7 +89,7 @@ impl FieldPrefix {
         let is_next = match rest.first_chunk::<32>() {
             Some(next) if self.bytes.len() <= next.len() => {
                 let half = |bytes: &[u8; 32], at: usize| u128::from_le_bytes(bytes.as_chunks().0[at]);
-                let differs = |at| (half(next, at) ^ half(&self.first, at)) & half(&self.mask, at);
+                let differs = |at| (half(next, at) ^ half(&self.first_bytes, at)) & half(&self.mask, at);
                 differs(0) | differs(1) == 0
             }
             _ => rest.starts_with(&self.bytes),

@@ -28,22 +28,21 @@ pub(crate) struct Odd {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
     /// The number of cells, excluding missing-value placeholders.
-    cells: u64,
+    cell_count: u64,
     /// The number of non-numeric cells. The first few are kept in `first_texts`.
-    texts: u64,
+    text_count: u64,
     first_texts: Vec<Odd>,
     /// The number of cells that do not start with a digit, unlike numbers, dates and codes.
-    words: u64,
+    word_count: u64,
     /// The number of cells that are not booleans.
     not_booleans: u64,
     /// The number of missing-value placeholders. The first two are kept in `first_missing`.
-    missing: u64,
+    missing_count: u64,
     first_missing: Vec<Odd>,
-    /// Whether some cell rules out the decimal point (`no_point`) or the decimal comma (`no_comma`).
-    no_point: bool,
-    no_comma: bool,
+    rules_out_point: bool,
+    rules_out_comma: bool,
     /// The first number whose value depends on the decimal separator.
-    pub(crate) unclear: Option<String>,
+    pub(crate) ambiguous_number: Option<String>,
 }
 
 /// The type of a column.
@@ -83,58 +82,58 @@ fn starts_with_digit(cell: &str) -> bool {
 impl Seen {
     /// Observes a cell. Returns whether it may be an outlier, because it does not start with a digit.
     #[inline]
-    pub(crate) fn see(&mut self, cell: &str, row: u64, line: u64) -> bool {
+    pub(crate) fn observe(&mut self, cell: &str, row: u64, line: u64) -> bool {
         if !is_integer(cell) {
-            return self.see_any(cell, row, line);
+            return self.observe_slow(cell, row, line);
         }
-        self.cells += 1;
+        self.cell_count += 1;
         self.not_booleans += 1;
         false
     }
 
-    /// The general path of [`Seen::see`].
-    fn see_any(&mut self, cell: &str, row: u64, line: u64) -> bool {
+    /// The general path of [`Seen::observe`].
+    fn observe_slow(&mut self, cell: &str, row: u64, line: u64) -> bool {
         let odd = || Odd { row, line, cell: cell.to_owned() };
         if is_missing(cell) {
-            self.missing += 1;
+            self.missing_count += 1;
             if self.first_missing.len() < 2 {
                 self.first_missing.push(odd());
             }
             return false;
         }
 
-        self.cells += 1;
+        self.cell_count += 1;
         self.not_booleans += u64::from(boolean(cell).is_none());
         let is_word = !starts_with_digit(cell);
-        self.words += u64::from(is_word);
+        self.word_count += u64::from(is_word);
 
         // Once a column is clearly text, there is no need to parse its cells as numbers.
-        if self.texts <= MAX_ODD {
+        if self.text_count <= MAX_ODD {
             match (DecimalSeparator::Point.number(cell), DecimalSeparator::Comma.number(cell)) {
                 (None, None) => {
-                    self.texts += 1;
+                    self.text_count += 1;
                     self.first_texts.push(odd());
                 }
-                (Some(_), None) => self.no_comma = true,
-                (None, Some(_)) => self.no_point = true,
+                (Some(_), None) => self.rules_out_comma = true,
+                (None, Some(_)) => self.rules_out_point = true,
                 (Some(point), Some(comma)) if point != comma => {
-                    self.unclear.get_or_insert_with(|| cell.to_owned());
+                    self.ambiguous_number.get_or_insert_with(|| cell.to_owned());
                 }
                 (Some(_), Some(_)) => {}
             }
         }
-        is_word && self.words <= MAX_ODD
+        is_word && self.word_count <= MAX_ODD
     }
 
     /// Returns whether a cell is an outlier: a word in a column where most cells start with a digit.
     pub(crate) fn is_odd(&self, cell: &str) -> bool {
-        let has_digits = self.words <= MAX_ODD && self.cells >= 2 + self.words;
+        let has_digits = self.word_count <= MAX_ODD && self.cell_count >= 2 + self.word_count;
         has_digits && !cell.is_empty() && !starts_with_digit(cell) && !is_missing(cell)
     }
 
     /// Returns the number of cells that do not start with a digit.
     pub(crate) fn words(&self) -> u64 {
-        self.words
+        self.word_count
     }
 
     /// Removes a cell from the statistics, because its row is skipped.
@@ -143,20 +142,20 @@ impl Seen {
             return;
         }
         if is_missing(cell) {
-            self.missing -= 1;
+            self.missing_count -= 1;
             return self.first_missing.retain(|odd| odd.row != row);
         }
 
-        self.cells -= 1;
+        self.cell_count -= 1;
         self.not_booleans -= u64::from(boolean(cell).is_none());
         let is_text = DecimalSeparator::Point.number(cell).or(DecimalSeparator::Comma.number(cell)).is_none();
-        self.texts -= u64::from(is_text && self.texts <= MAX_ODD);
+        self.text_count -= u64::from(is_text && self.text_count <= MAX_ODD);
         self.first_texts.retain(|odd| odd.row != row);
     }
 
     /// Returns the decimal separator, if the cells determine it.
     pub(crate) fn decimal(&self) -> Option<DecimalSeparator> {
-        match (self.texts > 0, self.no_point, self.no_comma) {
+        match (self.text_count > 0, self.rules_out_point, self.rules_out_comma) {
             (false, false, true) => Some(DecimalSeparator::Point),
             (false, true, false) => Some(DecimalSeparator::Comma),
             _ => None,
@@ -167,7 +166,10 @@ impl Seen {
     /// inferred from the other columns. Returns `None` if the type depends on a separator that is unknown.
     pub(crate) fn kind(&self, given: Option<DecimalSeparator>, file: Option<DecimalSeparator>) -> Option<Type> {
         let is_boolean = self.not_booleans == 0;
-        if self.cells == 0 || (self.texts > 0 && !is_boolean) || (self.no_point && self.no_comma) {
+        if self.cell_count == 0
+            || (self.text_count > 0 && !is_boolean)
+            || (self.rules_out_point && self.rules_out_comma)
+        {
             return Some(Type::Text);
         }
         if is_boolean {
@@ -175,27 +177,29 @@ impl Seen {
         }
 
         match given {
-            Some(DecimalSeparator::Point) if self.no_point => return Some(Type::Text),
-            Some(DecimalSeparator::Comma) if self.no_comma => return Some(Type::Text),
+            Some(DecimalSeparator::Point) if self.rules_out_point => return Some(Type::Text),
+            Some(DecimalSeparator::Comma) if self.rules_out_comma => return Some(Type::Text),
             Some(given) => return Some(Type::Number(given)),
             None => {}
         }
 
         match self.decimal().or(file) {
             Some(decimal) => Some(Type::Number(decimal)),
-            None if self.unclear.is_none() => Some(Type::Number(DecimalSeparator::Point)),
+            None if self.ambiguous_number.is_none() => Some(Type::Number(DecimalSeparator::Point)),
             None => None,
         }
     }
 
     /// Returns the first missing-value placeholder, and the number of further placeholders.
     pub(crate) fn missing(&self) -> Option<(&Odd, u64)> {
-        Some((self.first_missing.first()?, self.missing - 1))
+        Some((self.first_missing.first()?, self.missing_count - 1))
     }
 
     /// Returns the first non-numeric cell if the column is mostly numeric, to explain why the column is text.
-    pub(crate) fn exception(&self) -> Option<&Odd> {
-        let is_rare = self.texts <= MAX_ODD && self.cells >= 2 + self.texts && self.cells > 2 * self.texts;
+    pub(crate) fn first_outlier(&self) -> Option<&Odd> {
+        let is_rare = self.text_count <= MAX_ODD
+            && self.cell_count >= 2 + self.text_count
+            && self.cell_count > 2 * self.text_count;
         self.first_texts.first().filter(|_| is_rare)
     }
 }
@@ -209,7 +213,7 @@ mod tests {
     fn kind(cells: &[&str], file: Option<DecimalSeparator>) -> Option<Type> {
         let mut seen = Seen::default();
         for cell in cells {
-            seen.see(cell, 0, 0);
+            seen.observe(cell, 0, 0);
         }
         seen.kind(None, file)
     }
@@ -256,7 +260,7 @@ mod tests {
         assert_eq!(kind(&["TRUE", "1"], None), Some(Type::Text));
         assert_eq!(kind(&[], None), Some(Type::Text));
         let mut seen = Seen::default();
-        seen.see("1,5", 0, 0);
+        seen.observe("1,5", 0, 0);
         assert_eq!(seen.kind(Some(DecimalSeparator::Point), None), Some(Type::Text));
     }
 
@@ -272,15 +276,15 @@ mod tests {
         let seen = |cells: &[&str]| {
             let mut seen = Seen::default();
             for (cell, line) in cells.iter().zip(2..) {
-                seen.see(cell, line - 2, line);
+                seen.observe(cell, line - 2, line);
             }
             seen
         };
         let numbers = ["1", "2", "3", "4", "5"];
         let house = seen(&[&numbers[..], &["12a"]].concat());
-        assert_eq!(house.exception().map(|odd| (odd.line, &*odd.cell)), Some((7, "12a")));
+        assert_eq!(house.first_outlier().map(|odd| (odd.line, &*odd.cell)), Some((7, "12a")));
         assert!(!house.is_odd("12a") && house.is_odd("Total"));
-        assert_eq!(seen(&["1", "2", "a", "b"]).exception(), None);
+        assert_eq!(seen(&["1", "2", "a", "b"]).first_outlier(), None);
         assert!(!seen(&["Ann", "Bob", "Eve"]).is_odd("Total"));
         assert!(seen(&["2026-01-01", "2026-01-02", "Total"]).is_odd("Total"));
     }
@@ -294,7 +298,7 @@ mod tests {
             let mut general = Seen::default();
             for (cell, row) in cells.iter().zip(0..) {
                 prop_assert_eq!(trimmed(cell), cell.trim());
-                prop_assert_eq!(fast.see(cell, row, row), general.see_any(cell, row, row));
+                prop_assert_eq!(fast.observe(cell, row, row), general.observe_slow(cell, row, row));
                 prop_assert_eq!(&fast, &general);
             }
         }

@@ -67,14 +67,14 @@ fn field_name<'a>(name: &'a str, columns: &[String], fields: &'a [String]) -> &'
 pub struct Csv {
     separator: u8,
     /// The number of non-empty rows before the first record.
-    above: usize,
+    rows_above_records: usize,
     /// The name and type of each column, or `None` for a column that is omitted from the values.
     columns: Vec<Option<(String, Type)>>,
     key: Option<usize>,
     /// The indexes of the non-data rows after the header, such as units and totals.
     skipped: BTreeSet<u64>,
     /// The number of rows between the header and the footer.
-    count: u64,
+    row_count: u64,
     /// Messages for the user: lines that were skipped, and columns that stay text.
     pub notices: Vec<String>,
 }
@@ -89,7 +89,7 @@ struct Rows<R> {
     /// The number of cells per row, estimated from the sample.
     width: usize,
     /// The number of leading lines that were removed before parsing.
-    taken: u64,
+    removed_lines: u64,
     record: csv::StringRecord,
     line: u64,
     /// The number of the first line after the current row.
@@ -97,11 +97,11 @@ struct Rows<R> {
     /// Whether the last cell of the current row spans several lines.
     ends_with_lines: bool,
     /// Whether `next` must return the same row again.
-    again: bool,
+    repeats_row: bool,
     /// The number of columns, or 0 until the header has been read.
     columns: usize,
     /// The line number of the first empty row skipped after the header, and the number of such rows.
-    empty: Option<(u64, u64)>,
+    empty_rows: Option<(u64, u64)>,
     /// The Markdown code fence above the header, if there is one.
     fence: Option<Fence>,
 }
@@ -141,21 +141,21 @@ impl<R: Read> Rows<R> {
             reader,
             separator,
             width,
-            taken,
+            removed_lines: taken,
             record: csv::StringRecord::new(),
             line: 0,
             next_line: 0,
             ends_with_lines: false,
-            again: false,
+            repeats_row: false,
             columns: 0,
-            empty: None,
+            empty_rows: None,
             fence: None,
         })
     }
 
     /// Advances to the next non-empty row. Returns `false` at the end of the file.
     fn next(&mut self) -> Result<bool, String> {
-        if std::mem::take(&mut self.again) {
+        if std::mem::take(&mut self.repeats_row) {
             return Ok(true);
         }
 
@@ -163,12 +163,12 @@ impl<R: Read> Rows<R> {
             // The record's own position precedes any skipped empty lines, so count back from the reader's position: one
             // newline ends the row, and cells may contain more.
             let inner_newlines = memchr::memchr_iter(b'\n', self.record.as_slice().as_bytes()).count() as u64;
-            self.line = self.reader.position().line().saturating_sub(inner_newlines + 1) + self.taken;
+            self.line = self.reader.position().line().saturating_sub(inner_newlines + 1) + self.removed_lines;
             self.ends_with_lines = inner_newlines > 0 && self.cells().last().is_some_and(|cell| cell.contains('\n'));
 
             // In a single-column file, an empty line may be a missing value, and `""` certainly is one.
             if self.columns == 1 && self.line > self.next_line {
-                self.empty.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
+                self.empty_rows.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
             }
             self.next_line = self.line + inner_newlines + 1;
 
@@ -176,7 +176,7 @@ impl<R: Read> Rows<R> {
                 return Ok(true);
             }
             if self.columns > 0 && self.record.len() > 1 {
-                self.empty.get_or_insert((self.line, 0)).1 += 1;
+                self.empty_rows.get_or_insert((self.line, 0)).1 += 1;
             }
         }
 
@@ -220,16 +220,16 @@ struct Split {
     width: usize,
     /// The candidate's score. It prefers more lines in rows of 2 to `width` cells, then fewer later rows that are not
     /// split, then fewer rows before the first split row.
-    order: (usize, Reverse<usize>, Reverse<usize>),
+    score: (usize, Reverse<usize>, Reverse<usize>),
 }
 
 /// Detects the separator from a sample of the start of the file.
 fn find_separator(beginning: &[u8]) -> Result<u8, String> {
     let mut splits: Vec<Split> = SEPARATORS.iter().filter_map(|separator| split(beginning, *separator)).collect();
-    splits.sort_by_key(|split| Reverse(split.order));
+    splits.sort_by_key(|split| Reverse(split.score));
     match &splits[..] {
         [] => Ok(b','),
-        [one, other, ..] if one.order == other.order => Err(format!(
+        [one, other, ..] if one.score == other.score => Err(format!(
             "its separator may be {:?} or {:?}: choose one with --separator",
             char::from(one.separator),
             char::from(other.separator)
@@ -260,7 +260,7 @@ fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     let later = rows[first + 1..].iter().filter(|(cells, _)| (2..=width).contains(cells));
     let matching_lines = 1 + later.map(|(_, lines)| lines).sum::<usize>();
     let unsplit_rows = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
-    Some(Split { separator, width, order: (matching_lines, Reverse(unsplit_rows), Reverse(first)) })
+    Some(Split { separator, width, score: (matching_lines, Reverse(unsplit_rows), Reverse(first)) })
 }
 
 /// Returns whether every separator in the first row is followed by a space, in which case the space is part of the
@@ -289,7 +289,8 @@ impl Csv {
             return Err(InputError(format!("it has no column {unknown:?}: its columns are {}", names.join(", "))));
         }
 
-        let Survey { mut seen, odd, count } = survey(&mut rows, &names, options, &mut notices)?;
+        let Survey { columns: mut seen, odd_rows: odd, row_count: count } =
+            survey(&mut rows, &names, options, &mut notices)?;
         add_row_notices(&rows, &mut notices);
         let skipped = skip_non_data_rows(odd, count, &names, &mut seen, options, &mut notices);
 
@@ -304,12 +305,20 @@ impl Csv {
             columns[key] = None;
         }
 
-        Ok(Csv { separator: rows.separator, above, key, columns, skipped, count, notices })
+        Ok(Csv {
+            separator: rows.separator,
+            rows_above_records: above,
+            key,
+            columns,
+            skipped,
+            row_count: count,
+            notices,
+        })
     }
 
     /// Returns the number of records.
     pub fn record_count(&self) -> u64 {
-        self.count - self.skipped.len() as u64
+        self.row_count - self.skipped.len() as u64
     }
 
     /// Reads the same file again, and returns its records.
@@ -318,7 +327,7 @@ impl Csv {
     /// Fails if the source cannot be read.
     pub fn records<'a>(&'a self, source: Box<dyn Read + 'a>) -> Result<RecordBatches<'a>, InputError> {
         let mut rows = Rows::new(source, Some(self.separator))?;
-        for _ in 0..self.above {
+        for _ in 0..self.rows_above_records {
             rows.next()?;
         }
         rows.columns = self.columns.len();
@@ -327,7 +336,7 @@ impl Csv {
         let mut row = 0;
         let mut json = Vec::new();
         Ok(batches(move |pairs| {
-            let has_row = row < self.count && rows.next().map_err(ArrowError::CsvError)?;
+            let has_row = row < self.row_count && rows.next().map_err(ArrowError::CsvError)?;
             if has_row && !self.skipped.contains(&row) {
                 write_row(&fields, &rows.record, &mut json);
                 let key = self.key.and_then(|key| rows.record.get(key)).filter(|key| !key.trim().is_empty());
@@ -407,7 +416,7 @@ fn header<R: Read>(
 
         if given == Some(0) {
             let names = (1..=rows.record.len()).map(|number| format!("column{number}")).collect();
-            rows.again = true;
+            rows.repeats_row = true;
             return Ok((names, above));
         }
 
@@ -452,11 +461,11 @@ fn header<R: Read>(
 /// What one pass over the rows below the header found.
 struct Survey {
     /// The kinds of cells in each column.
-    seen: Vec<Seen>,
+    columns: Vec<Seen>,
     /// The rows that may be units or totals.
-    odd: OddRows,
+    odd_rows: OddRows,
     /// The number of rows between the header and the footer.
-    count: u64,
+    row_count: u64,
 }
 
 /// Reads and validates all rows below the header.
@@ -510,7 +519,7 @@ fn survey<R: Read>(
                          to the header line"
                 ));
             }
-            is_odd |= seen[index].see(cell, count, rows.line);
+            is_odd |= seen[index].observe(cell, count, rows.line);
             odd.sums.add(index, cell, 1.0);
         }
 
@@ -520,18 +529,18 @@ fn survey<R: Read>(
         count += 1;
     }
 
-    Ok(Survey { seen, odd, count })
+    Ok(Survey { columns: seen, odd_rows: odd, row_count: count })
 }
 
 /// Reports the stray quotation marks and empty rows that the reader passed.
 fn add_row_notices<R: Read>(rows: &Rows<R>, notices: &mut Vec<String>) {
-    if let Some(line) = rows.reader.get_ref().stray_mark.map(|line| line + rows.taken) {
+    if let Some(line) = rows.reader.get_ref().stray_quote_line.map(|line| line + rows.removed_lines) {
         notices.push(format!(
             "line {line} has text after a closing quotation mark. Both marks are dropped, and all lines between \
                  them become one cell: quote the entire cell, and double the marks within it"
         ));
     }
-    if let Some((line, count)) = rows.empty {
+    if let Some((line, count)) = rows.empty_rows {
         let others = if count == 1 { String::new() } else { format!(" (and {} more)", count - 1) };
         notices.push(format!("line {line}{others} is not sent: it has no values"));
     }
@@ -615,7 +624,7 @@ fn typed_column(
     }
 
     let unclear = || {
-        let cell = seen.unclear.as_deref().unwrap_or_default();
+        let cell = seen.ambiguous_number.as_deref().unwrap_or_default();
         let read = |decimal: DecimalSeparator| decimal.number(cell).unwrap_or_default();
         let point = read(DecimalSeparator::Point);
         let comma = read(DecimalSeparator::Comma);
@@ -634,7 +643,7 @@ fn typed_column(
         kind => kind.unwrap_or_else(unclear),
     };
 
-    if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.exception()) {
+    if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.first_outlier()) {
         notices.push(format!("column {name:?} is sent as text: {cell:?} in line {line} is not a number"));
     }
     if let (Type::Number(_) | Type::Boolean, Some((Odd { line, cell, .. }, others))) = (kind, seen.missing()) {

@@ -66,7 +66,7 @@ impl Sums {
 
     /// Subtracts the last row from the sums. Returns whether the row has a nonzero number, and each of its numbers
     /// equals the sum of the cells above.
-    fn end_with(&mut self, cells: &[String]) -> bool {
+    fn subtract_and_check_total(&mut self, cells: &[String]) -> bool {
         cells.iter().enumerate().for_each(|(column, cell)| self.add(column, cell, -1.0));
         let pairs = || cells.iter().map(|cell| numbers(cell)).zip(&self.0).filter(|(values, _)| *values != [None; 2]);
         let is_sum = |sign: usize| {
@@ -145,7 +145,8 @@ impl OddRows {
         for (row, rows_after) in last.into_iter().rev().zip(0..) {
             let Some(column) = label_column(&row).filter(|_| row.row + rows_after + 1 == count) else { break };
             let mut words = row.cells[column].split(|letter: char| !letter.is_alphabetic());
-            let is_total = sums.end_with(&row.cells) || words.any(|word| TOTALS.contains(&&*word.to_lowercase()));
+            let is_total =
+                sums.subtract_and_check_total(&row.cells) || words.any(|word| TOTALS.contains(&&*word.to_lowercase()));
             let rows = if is_total { &mut totals } else { &mut sent };
             rows.insert(0, (row, column));
         }

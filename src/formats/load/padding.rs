@@ -28,16 +28,24 @@ pub(crate) struct Unpadded<R> {
     separator: u8,
     input: Vec<u8>,
     /// The index of the next byte of `input`.
-    at: usize,
+    position: usize,
     state: State,
     line: u64,
     /// The first line that has text directly after a cell's closing quote.
-    pub(crate) stray_mark: Option<u64>,
+    pub(crate) stray_quote_line: Option<u64>,
 }
 
 impl<R: Read> Unpadded<R> {
     pub(crate) fn new(source: R, separator: u8) -> Unpadded<R> {
-        Unpadded { source, separator, input: Vec::new(), at: 0, state: State::CellStart, line: 1, stray_mark: None }
+        Unpadded {
+            source,
+            separator,
+            input: Vec::new(),
+            position: 0,
+            state: State::CellStart,
+            line: 1,
+            stray_quote_line: None,
+        }
     }
 
     /// Returns whether the input ended inside a quoted cell.
@@ -48,13 +56,13 @@ impl<R: Read> Unpadded<R> {
     /// Returns the byte at lookahead offset `ahead`, or `None` past the end of the input.
     #[inline]
     fn peek(&mut self, ahead: usize) -> io::Result<Option<u8>> {
-        while self.at + ahead >= self.input.len() {
-            self.input.drain(..std::mem::take(&mut self.at));
+        while self.position + ahead >= self.input.len() {
+            self.input.drain(..std::mem::take(&mut self.position));
             if self.source.by_ref().take(BLOCK).read_to_end(&mut self.input)? == 0 {
                 return Ok(None);
             }
         }
-        Ok(Some(self.input[self.at + ahead]))
+        Ok(Some(self.input[self.position + ahead]))
     }
 
     /// Returns the lookahead offset of the first non-blank byte at or after `ahead`.
@@ -106,13 +114,13 @@ impl<R: Read> Unpadded<R> {
             State::AfterMark => self.cell_end(0)?.unwrap_or(0),
             State::Unquoted | State::Quoted => 0,
         };
-        self.at += skipped;
+        self.position += skipped;
 
         let Some(mut byte) = self.peek(0)? else { return Ok(None) };
-        self.at += 1;
+        self.position += 1;
         // The parser ends a row at CR, but counts lines only at LF, so normalize CR and CRLF to LF.
         if byte == b'\r' && !matches!(self.state, State::Quoted) {
-            self.at += usize::from(self.peek(0)? == Some(b'\n'));
+            self.position += usize::from(self.peek(0)? == Some(b'\n'));
             byte = b'\n';
         }
 
@@ -122,7 +130,7 @@ impl<R: Read> Unpadded<R> {
             (State::Quoted, _) | (State::CellStart | State::AfterMark, b'"') => State::Quoted,
             _ if self.ends_cell(byte) => State::CellStart,
             (State::AfterMark, _) => {
-                self.stray_mark.get_or_insert(self.line);
+                self.stray_quote_line.get_or_insert(self.line);
                 State::Unquoted
             }
             _ => State::Unquoted,
@@ -133,7 +141,7 @@ impl<R: Read> Unpadded<R> {
     /// The fast path: copies buffered bytes up to the first byte that may need [`Unpadded::next_byte`]. Returns the
     /// number of bytes copied.
     fn copy_plain(&mut self, output: &mut [u8]) -> usize {
-        let buffered = &self.input[self.at..];
+        let buffered = &self.input[self.position..];
         let buffered = &buffered[..buffered.len().min(output.len())];
         let length = match (self.state, buffered.first()) {
             (State::Quoted, _) => memchr(b'"', buffered).unwrap_or(buffered.len()),
@@ -148,7 +156,7 @@ impl<R: Read> Unpadded<R> {
         let Some(last) = plain.last() else { return 0 };
 
         output[..length].copy_from_slice(plain);
-        self.at += length;
+        self.position += length;
         self.line += memchr_iter(b'\n', plain).count() as u64;
         if !matches!(self.state, State::Quoted) {
             self.state = if self.ends_cell(*last) { State::CellStart } else { State::Unquoted };
@@ -196,7 +204,7 @@ mod tests {
                 let expected: Vec<u8> = std::iter::from_fn(|| general.next_byte().unwrap()).take(read_size).collect();
                 prop_assert_eq!(&output[..length], &expected[..]);
                 prop_assert_eq!(fast.line, general.line);
-                prop_assert_eq!(fast.stray_mark, general.stray_mark);
+                prop_assert_eq!(fast.stray_quote_line, general.stray_quote_line);
                 prop_assert_eq!(fast.lacks_closing_mark(), general.lacks_closing_mark());
                 if length == 0 {
                     break;

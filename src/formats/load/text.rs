@@ -19,10 +19,10 @@ pub struct Utf8Reader<'a> {
     encoding: &'static Encoding,
     decoder: Option<Decoder>,
     decoded: Vec<u8>,
-    given: usize,
+    returned_bytes: usize,
     /// The line number of the next byte.
     line: u64,
-    ended: bool,
+    is_at_end: bool,
 }
 
 /// Returns the encoding with this name, such as `windows-1252`.
@@ -53,16 +53,24 @@ impl<'a> Utf8Reader<'a> {
     pub fn new(source: impl Read + 'a, encoding: Option<&'static Encoding>) -> Utf8Reader<'a> {
         let source = Box::new(source);
         let encoding = encoding.unwrap_or(UTF_8);
-        Utf8Reader { source, encoding, decoder: None, decoded: Vec::new(), given: 0, line: 1, ended: false }
+        Utf8Reader {
+            source,
+            encoding,
+            decoder: None,
+            decoded: Vec::new(),
+            returned_bytes: 0,
+            line: 1,
+            is_at_end: false,
+        }
     }
 
     fn fill(&mut self) -> io::Result<()> {
         let mut block = vec![0; BLOCK];
         let mut len = 0;
         // Read at least 4 bytes, which encoding detection needs.
-        while len < 4 && !self.ended {
+        while len < 4 && !self.is_at_end {
             match self.source.read(&mut block[len..]) {
-                Ok(0) => self.ended = true,
+                Ok(0) => self.is_at_end = true,
                 Ok(read) => len += read,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -77,12 +85,12 @@ impl<'a> Utf8Reader<'a> {
         });
 
         self.decoded.clear();
-        self.given = 0;
+        self.returned_bytes = 0;
         loop {
             let written = self.decoded.len();
             self.decoded.resize(written + BLOCK, 0);
             let (result, read, decoded_len) =
-                decoder.decode_to_utf8_without_replacement(rest, &mut self.decoded[written..], self.ended);
+                decoder.decode_to_utf8_without_replacement(rest, &mut self.decoded[written..], self.is_at_end);
             self.decoded.truncate(written + decoded_len);
             self.line += memchr::memchr_iter(b'\n', &self.decoded[written..]).count() as u64;
             rest = &rest[read..];
@@ -108,13 +116,13 @@ impl<'a> Utf8Reader<'a> {
 
 impl Read for Utf8Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.given == self.decoded.len() && !self.ended {
+        while self.returned_bytes == self.decoded.len() && !self.is_at_end {
             self.fill()?;
         }
-        let waiting = &self.decoded[self.given..];
+        let waiting = &self.decoded[self.returned_bytes..];
         let len = waiting.len().min(buffer.len());
         buffer[..len].copy_from_slice(&waiting[..len]);
-        self.given += len;
+        self.returned_bytes += len;
         Ok(len)
     }
 }

@@ -10,15 +10,15 @@ const BLOCK: usize = 64 << 10;
 /// A streaming reader of the JSON values in a UTF-8 source.
 pub(crate) struct Values<R> {
     source: R,
-    /// The read buffer. The first `used` bytes have been consumed.
+    /// The read buffer. The first `consumed_bytes` have been read.
     block: Vec<u8>,
-    used: usize,
+    consumed_bytes: usize,
     is_at_end: bool,
     /// The line number of the next byte, and whether the previous byte was a CR, which can end a line on its own.
     line: u64,
     after_cr: bool,
     /// The line on which the top-level array starts, while that array is open.
-    list: Option<u64>,
+    array_start_line: Option<u64>,
 }
 
 /// A JSON value, and the line on which it starts.
@@ -29,7 +29,15 @@ pub(crate) struct Found {
 
 impl<R: Read> Values<R> {
     pub(crate) fn new(source: R) -> Values<R> {
-        Values { source, block: Vec::new(), used: 0, is_at_end: false, line: 1, after_cr: false, list: None }
+        Values {
+            source,
+            block: Vec::new(),
+            consumed_bytes: 0,
+            is_at_end: false,
+            line: 1,
+            after_cr: false,
+            array_start_line: None,
+        }
     }
 
     /// Returns the next value; `None` at the end.
@@ -38,9 +46,9 @@ impl<R: Read> Values<R> {
     /// Fails if the source cannot be read, or contains invalid JSON.
     pub(crate) fn next(&mut self) -> Result<Option<Found>, String> {
         loop {
-            match (self.block.get(self.used), self.list) {
-                (Some(b'['), None) => self.list = Some(self.line),
-                (Some(b']'), Some(_)) => self.list = None,
+            match (self.block.get(self.consumed_bytes), self.array_start_line) {
+                (Some(b'['), None) => self.array_start_line = Some(self.line),
+                (Some(b']'), Some(_)) => self.array_start_line = None,
                 // Some tools write JSON Lines with trailing commas.
                 (Some(b',' | b' ' | b'\t' | b'\r' | b'\n' | 0x1E), _) => {}
                 (None, None) if self.is_at_end => return Ok(None),
@@ -58,13 +66,13 @@ impl<R: Read> Values<R> {
 
     /// Parses the next value. If the buffer ends before the value does, this reads more input and returns `None`.
     fn value(&mut self) -> Result<Option<Found>, String> {
-        let rest = &self.block[self.used..];
+        let rest = &self.block[self.consumed_bytes..];
         let line = self.line;
         // The value is sent verbatim, so validate it strictly enough that other programs can parse it.
         let mut json = Reader::with(rest, Strictness::Python);
         match (json.skip(), json.error()) {
             (_, error) if error.at.is_none() && !self.is_at_end => {
-                self.block.drain(..std::mem::take(&mut self.used));
+                self.block.drain(..std::mem::take(&mut self.consumed_bytes));
                 let read_len = self.block.len().max(BLOCK) as u64;
                 let read = self.source.by_ref().take(read_len).read_to_end(&mut self.block);
                 self.is_at_end = read.map_err(|error| error.to_string())? == 0;
@@ -73,7 +81,7 @@ impl<R: Read> Values<R> {
             (Some(value), _) => {
                 let text = str::from_utf8(value).map_err(|error| error.to_string())?;
                 if memchr::memchr2(b'\n', b'\r', value).is_none() {
-                    self.used += value.len();
+                    self.consumed_bytes += value.len();
                     self.after_cr = false;
                     return Ok(Some(Found { line, text: text.to_owned() }));
                 }
@@ -93,12 +101,12 @@ impl<R: Read> Values<R> {
     }
 
     fn advance(&mut self, bytes: usize) {
-        for byte in &self.block[self.used..][..bytes] {
+        for byte in &self.block[self.consumed_bytes..][..bytes] {
             // CRLF counts as a single line ending.
             self.line += u64::from(*byte == b'\r' || (*byte == b'\n' && !self.after_cr));
             self.after_cr = *byte == b'\r';
         }
-        self.used += bytes;
+        self.consumed_bytes += bytes;
     }
 }
 

@@ -19,7 +19,7 @@ pub struct Document {
     /// Shared between clones, so that node addresses stay stable.
     root: Arc<Value>,
     /// The exact text of each number that is rounded in the tree, keyed by node address.
-    digits: HashMap<usize, String>,
+    exact_numbers: HashMap<usize, String>,
 }
 
 /// Members to add or replace in a document's objects, keyed by the object's [`address`].
@@ -43,12 +43,16 @@ impl Document {
     /// Fails if the text is not valid JSON or is nested too deeply.
     pub fn parse(text: &[u8]) -> Result<Document, SchemaParseError> {
         let mut parser = Parser::default();
-        let root = Arc::new(parser.whole(text)?);
+        let root = Arc::new(parser.parse_document(text)?);
         let mut digits = HashMap::new();
         if parser.has_rounded {
-            find_digits(&root, &Parser { quotes: true, ..Parser::default() }.whole(text)?, &mut digits);
+            find_digits(
+                &root,
+                &Parser { quotes_inexact_numbers: true, ..Parser::default() }.parse_document(text)?,
+                &mut digits,
+            );
         }
-        Ok(Document { root, digits })
+        Ok(Document { root, exact_numbers: digits })
     }
 
     /// Returns the tree.
@@ -58,13 +62,13 @@ impl Document {
 
     /// Returns whether no number was rounded by conversion to a double.
     pub(crate) fn has_only_doubles(&self) -> bool {
-        self.digits.is_empty()
+        self.exact_numbers.is_empty()
     }
 
     /// Returns a node's exact number, or `None` if the node is not a number.
     pub(crate) fn number(&self, value: &Value) -> Option<NumberParts> {
         let number = value.as_number()?;
-        self.digits.get(&address(value)).map_or_else(
+        self.exact_numbers.get(&address(value)).map_or_else(
             || NumberParts::parse(number.to_string().as_bytes()),
             |text| NumberParts::parse(text.as_bytes()),
         )
@@ -123,7 +127,7 @@ impl Document {
                 }
                 out.push(']');
             }
-            _ => out.push_str(&self.digits.get(&address(value)).cloned().unwrap_or_else(|| value.to_string())),
+            _ => out.push_str(&self.exact_numbers.get(&address(value)).cloned().unwrap_or_else(|| value.to_string())),
         }
     }
 }
@@ -145,16 +149,16 @@ fn find_digits(own: &Value, quoted: &Value, digits: &mut HashMap<usize, String>)
 #[derive(Default)]
 struct Parser {
     /// Whether to parse a number that would be rounded as a string of its digits.
-    quotes: bool,
+    quotes_inexact_numbers: bool,
     has_rounded: bool,
-    is_deep: bool,
+    is_too_deep: bool,
 }
 
 impl Parser {
-    fn whole(&mut self, text: &[u8]) -> Result<Value, String> {
+    fn parse_document(&mut self, text: &[u8]) -> Result<Value, String> {
         let mut json = Reader::with(text, Strictness::Standard);
         self.value(&mut json, 0).filter(|_| json.end().is_some()).ok_or_else(|| {
-            if self.is_deep {
+            if self.is_too_deep {
                 format!("its JSON is nested more than {MAX_DEPTH} deep")
             } else {
                 format!("it is not valid JSON: {}", json.error())
@@ -163,9 +167,9 @@ impl Parser {
     }
 
     fn value(&mut self, json: &mut Reader<'_>, depth: usize) -> Option<Value> {
-        self.is_deep = depth > MAX_DEPTH;
+        self.is_too_deep = depth > MAX_DEPTH;
         let utf8 = |bytes: Cow<'_, [u8]>| String::from_utf8(bytes.into_owned()).ok();
-        Some(match json.peek().filter(|_| !self.is_deep)? {
+        Some(match json.peek().filter(|_| !self.is_too_deep)? {
             b'[' => {
                 let mut items = Vec::new();
                 let mut has_more = json.open(b']')?;
@@ -193,7 +197,7 @@ impl Parser {
                 let is_rounded = may_be_rounded
                     && NumberParts::parse(text.as_bytes()) != NumberParts::parse(value.to_string().as_bytes());
                 self.has_rounded |= is_rounded;
-                if is_rounded && self.quotes { text.into() } else { value }
+                if is_rounded && self.quotes_inexact_numbers { text.into() } else { value }
             }
         })
     }

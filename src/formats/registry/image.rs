@@ -26,7 +26,7 @@ pub struct RegistryImage {
     configs: HashMap<Subject, Map<String, Value>>,
     modes: HashMap<Subject, Mode>,
     /// The number of versions that reference each version.
-    referenced: HashMap<(Subject, i32), usize>,
+    reference_counts: HashMap<(Subject, i32), usize>,
 }
 
 /// A version of a subject.
@@ -45,7 +45,7 @@ pub(crate) struct Version {
 pub(super) struct Ids {
     pub(super) schemas: BTreeMap<i32, Arc<Definition>>,
     by_hash: HashMap<[u8; 16], i32>,
-    last: i32,
+    last_id: i32,
 }
 
 impl RegistryImage {
@@ -92,7 +92,7 @@ impl RegistryImage {
     fn add(&mut self, subject: Subject, number: i32, schema: StoredSchema) {
         let StoredSchema { id, definition, is_deleted } = schema;
         let ids = self.contexts.entry(subject.context.clone()).or_default();
-        ids.last = ids.last.max(id);
+        ids.last_id = ids.last_id.max(id);
 
         let hash = definition.hash();
         // Versions with the same schema share one definition, so that it is only parsed once.
@@ -102,7 +102,7 @@ impl RegistryImage {
         ids.by_hash.entry(hash).or_insert(id);
 
         for target in definition.references.iter().map(|reference| referred(reference, &subject)) {
-            *self.referenced.entry(target).or_default() += 1;
+            *self.reference_counts.entry(target).or_default() += 1;
         }
 
         let version = Version { id, definition, is_deleted };
@@ -128,10 +128,10 @@ impl RegistryImage {
 
     fn forget_references(&mut self, subject: &Subject, version: &Version) {
         for target in version.definition.references.iter().map(|reference| referred(reference, subject)) {
-            if let Some(count) = self.referenced.get_mut(&target) {
+            if let Some(count) = self.reference_counts.get_mut(&target) {
                 *count -= 1;
                 if *count == 0 {
-                    self.referenced.remove(&target);
+                    self.reference_counts.remove(&target);
                 }
             }
         }
@@ -148,13 +148,13 @@ impl RegistryImage {
     }
 
     /// Returns the versions of a subject that are not deleted.
-    pub(super) fn live(&self, subject: &Subject) -> impl DoubleEndedIterator<Item = (i32, &Version)> {
+    pub(super) fn live_versions(&self, subject: &Subject) -> impl DoubleEndedIterator<Item = (i32, &Version)> {
         self.versions(subject).filter(|(_, version)| !version.is_deleted)
     }
 
     /// Returns the next unused id of a context.
     pub(super) fn next_id(&self, context: &str) -> i32 {
-        self.contexts.get(context).map_or(1, |ids| ids.last.saturating_add(1))
+        self.contexts.get(context).map_or(1, |ids| ids.last_id.saturating_add(1))
     }
 
     /// Returns the ID of an identical schema in a context.
@@ -174,7 +174,7 @@ impl RegistryImage {
 
     /// Returns whether other schemas refer to a version.
     pub(super) fn is_referenced(&self, subject: &Subject, version: i32) -> bool {
-        self.referenced.contains_key(&(subject.clone(), version))
+        self.reference_counts.contains_key(&(subject.clone(), version))
     }
 
     /// Returns the config set directly on a subject, without inherited values.
@@ -269,7 +269,7 @@ impl RegistryImage {
     /// Returns the schema ID and parsed schema of a subject's latest version, or `None` if there is none.
     pub fn latest(&self, subject: &str) -> Option<Result<(i32, Arc<ParsedSchema>), RegistryApiError>> {
         let subject = Subject::parse(subject, DEFAULT_CONTEXT);
-        let (_, version) = self.live(&subject).next_back()?;
+        let (_, version) = self.live_versions(&subject).next_back()?;
         let parsed = self.parsed(&version.definition, &subject).map(|parsed| (version.id, parsed));
         Some(parsed.map_err(|problem| RegistryApiError::new(42201, format!("schema {}: {problem}", version.id))))
     }
@@ -279,14 +279,14 @@ impl RegistryImage {
     /// # Errors
     /// Fails if the schema or one of its references is invalid.
     pub(super) fn parsed(&self, definition: &Definition, subject: &Subject) -> Result<Arc<ParsedSchema>, String> {
-        definition.parsed(|| self.resolved(&definition.references, subject))
+        definition.parsed(|| self.resolve_references(&definition.references, subject))
     }
 
     /// Resolves references transitively, and returns their schemas with dependencies first.
     ///
     /// # Errors
     /// Fails if a reference does not exist or there are too many references.
-    pub(super) fn resolved(
+    pub(super) fn resolve_references(
         &self,
         references: &[Reference],
         subject: &Subject,
@@ -302,7 +302,7 @@ impl RegistryImage {
 
             let (target, number) = referred(&reference, &parent);
             let version = match number {
-                -1 => self.live(&target).next_back().map(|(_, version)| version),
+                -1 => self.live_versions(&target).next_back().map(|(_, version)| version),
                 number => self.subjects.get(&target).and_then(|versions| versions.get(&number)),
             };
             let version = version.ok_or_else(|| {

@@ -62,17 +62,17 @@ impl RegistryImage {
                 Ok(list(paged(contexts.into_iter(), *page).map(Value::from)))
             }
             Operation::Subjects(listing) => {
-                let subjects = self.listed(listing).map(|subject| subject.to_string());
+                let subjects = self.list_subjects(listing).map(|subject| subject.to_string());
                 Ok(list(paged(subjects, listing.page).map(Value::from)))
             }
             Operation::Schemas(listing) => self.schemas(listing),
             Operation::Lookup(subject, posted) => self.lookup(subject, posted),
             Operation::Check(subject, version, posted) => self.check(subject, *version, posted),
             Operation::WithMetadata(subject, wanted, shown) => {
-                self.with_metadata(&self.aliased(subject), wanted, shown)
+                self.with_metadata(&self.resolve_alias(subject), wanted, shown)
             }
             Operation::Versions(subject, shown, page) => {
-                let subject = self.aliased(subject);
+                let subject = self.resolve_alias(subject);
                 let versions = self.versions(&subject).filter(|(_, version)| is_shown(version, shown));
                 let numbers: Vec<Value> = versions.map(|(number, _)| number.into()).collect();
                 if numbers.is_empty() {
@@ -82,27 +82,27 @@ impl RegistryImage {
                 }
             }
             Operation::Version(subject, number, shown) => {
-                let subject = self.aliased(subject);
+                let subject = self.resolve_alias(subject);
                 self.version(&subject, *number, shown.deleted).map(|(number, version)| {
-                    RegistryResponse::Json(self.described(&subject, number, version, &shown.format))
+                    RegistryResponse::Json(self.version_json(&subject, number, version, &shown.format))
                 })
             }
             Operation::VersionText(subject, number, shown) => {
-                let subject = self.aliased(subject);
+                let subject = self.resolve_alias(subject);
                 self.version(&subject, *number, shown.deleted).map(|(_, version)| {
-                    RegistryResponse::Text(self.formatted(&version.definition, &subject, &shown.format))
+                    RegistryResponse::Text(self.schema_text(&version.definition, &subject, &shown.format))
                 })
             }
             Operation::ReferencedBy(subject, number, shown) => self.referenced_by(subject, *number, shown),
             Operation::ById(id, hint) => self.schema_response(*id, hint),
             Operation::TextById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
-                RegistryResponse::Text(self.formatted(&definition, &Subject::all_of(&context), &hint.shown.format))
+                RegistryResponse::Text(self.schema_text(&definition, &Subject::all_of(&context), &hint.shown.format))
             }),
-            Operation::SubjectsById(id, hint) => self.with_id(*id, hint).map(|found| {
+            Operation::SubjectsById(id, hint) => self.versions_with_id(*id, hint).map(|found| {
                 let subjects: BTreeSet<String> = found.into_iter().map(|(subject, _)| subject).collect();
                 list(subjects.into_iter().map(Value::from))
             }),
-            Operation::VersionsById(id, hint) => self.with_id(*id, hint).map(|found| {
+            Operation::VersionsById(id, hint) => self.versions_with_id(*id, hint).map(|found| {
                 list(found.into_iter().map(|(subject, version)| json!({"subject": subject, "version": version})))
             }),
             Operation::ByGuid(hash, shown) => {
@@ -110,7 +110,7 @@ impl RegistryImage {
                     self.by_hash(hash).next().and_then(|(context, id)| Some((context, self.by_id(context, id)?)));
                 let found = found.ok_or_else(|| RegistryApiError::no_schema(super::definition::guid(hash)));
                 found.map(|(context, definition)| {
-                    let text = self.formatted(definition, &Subject::all_of(context), &shown.format);
+                    let text = self.schema_text(definition, &Subject::all_of(context), &shown.format);
                     let mut response = Map::new();
                     response.insert("schemaType".to_owned(), definition.kind.name().into());
                     response.insert("schema".to_owned(), text.into());
@@ -166,7 +166,7 @@ impl RegistryImage {
 
         let mut response = Map::new();
         response.insert("schemaType".to_owned(), definition.kind.name().into());
-        response.insert("schema".to_owned(), self.formatted(&definition, &scope, &hint.shown.format).into());
+        response.insert("schema".to_owned(), self.schema_text(&definition, &scope, &hint.shown.format).into());
         response.insert("guid".to_owned(), definition.guid().into());
 
         let mut definition = (*definition).clone();
@@ -193,7 +193,7 @@ impl RegistryImage {
     }
 
     /// Resolves a subject alias. A subject that has versions of its own is returned unchanged.
-    pub(super) fn aliased(&self, subject: &Subject) -> Subject {
+    pub(super) fn resolve_alias(&self, subject: &Subject) -> Subject {
         let alias = self.own_config(subject).and_then(|config| config.get("alias")).and_then(Value::as_str);
         match alias.filter(|_| !self.subjects.contains_key(subject)) {
             Some(alias) => Subject::parse(alias, &subject.context),
@@ -202,7 +202,7 @@ impl RegistryImage {
     }
 
     /// Returns the subjects that match a list query, sorted by context and name.
-    pub(super) fn listed(&self, listing: &ListQuery) -> impl Iterator<Item = &Subject> {
+    pub(super) fn list_subjects(&self, listing: &ListQuery) -> impl Iterator<Item = &Subject> {
         let prefix = listing.prefix.clone();
         self.subjects
             .iter()
@@ -220,7 +220,7 @@ impl RegistryImage {
     }
 
     fn schemas(&self, listing: &ListQuery) -> Result<RegistryResponse, RegistryApiError> {
-        let versions = self.listed(listing).flat_map(|subject| {
+        let versions = self.list_subjects(listing).flat_map(|subject| {
             let shown = self.versions(subject).filter(|(_, version)| is_shown(version, &listing.shown));
             let max_versions = if listing.latest_only { 1 } else { usize::MAX };
             let mut shown: Vec<_> = shown.rev().take(max_versions).collect();
@@ -228,7 +228,9 @@ impl RegistryImage {
             shown.into_iter().map(move |(number, version)| (subject, number, version))
         });
         let page = Page { limit: listing.page.limit.min(MAX_SCHEMAS), ..listing.page };
-        Ok(list(paged(versions, page).map(|(subject, number, version)| self.described(subject, number, version, ""))))
+        Ok(list(
+            paged(versions, page).map(|(subject, number, version)| self.version_json(subject, number, version, "")),
+        ))
     }
 
     /// Returns a version of a subject.
@@ -252,7 +254,7 @@ impl RegistryImage {
     }
 
     /// Returns the JSON representation of a version for a response.
-    pub(super) fn described(&self, subject: &Subject, number: i32, version: &Version, format: &str) -> Value {
+    pub(super) fn version_json(&self, subject: &Subject, number: i32, version: &Version, format: &str) -> Value {
         let definition = &version.definition;
         let mut response = Map::new();
         response.insert("subject".to_owned(), subject.to_string().into());
@@ -261,7 +263,7 @@ impl RegistryImage {
         response.insert("guid".to_owned(), definition.guid().into());
         response.insert("schemaType".to_owned(), definition.kind.name().into());
         definition.describe(&mut response);
-        response.insert("schema".to_owned(), self.formatted(definition, subject, format).into());
+        response.insert("schema".to_owned(), self.schema_text(definition, subject, format).into());
         if version.is_deleted {
             response.insert("deleted".to_owned(), true.into());
         }
@@ -269,7 +271,7 @@ impl RegistryImage {
     }
 
     /// Returns a schema's text in the requested format, or the stored text if the format is unknown.
-    fn formatted(&self, definition: &Definition, subject: &Subject, format: &str) -> String {
+    fn schema_text(&self, definition: &Definition, subject: &Subject, format: &str) -> String {
         let parsed = (!format.is_empty()).then(|| self.parsed(definition, subject).ok()).flatten();
         parsed.and_then(|parsed| parsed.formatted(format)).unwrap_or_else(|| definition.text.clone())
     }
@@ -290,7 +292,7 @@ impl RegistryImage {
         let mut found = self.versions(subject).filter(|(_, version)| is_shown(version, shown) && has(version));
         let (number, version) =
             found.next_back().ok_or_else(|| RegistryApiError::no_schema("with these properties"))?;
-        Ok(RegistryResponse::Json(self.described(subject, number, version, &shown.format)))
+        Ok(RegistryResponse::Json(self.version_json(subject, number, version, &shown.format)))
     }
 
     /// Looks up a schema by ID, and returns its context and definition.
@@ -301,7 +303,7 @@ impl RegistryImage {
     }
 
     /// Returns the subjects and version numbers that use a schema ID.
-    fn with_id(&self, id: i32, hint: &LookupHint) -> Result<Vec<(String, i32)>, RegistryApiError> {
+    fn versions_with_id(&self, id: i32, hint: &LookupHint) -> Result<Vec<(String, i32)>, RegistryApiError> {
         let (context, _) = self.find(id, hint)?;
         let versions = self.in_context(&context).flat_map(|(subject, versions)| {
             let wanted = hint.subject.is_context() || subject.name == hint.subject.name;
@@ -360,7 +362,7 @@ impl RegistryImage {
         is_lookup: bool,
     ) -> Result<Option<(i32, &Version)>, RegistryApiError> {
         let includes_deleted = is_lookup && posted.shown.deleted;
-        let wanted = self.prepared(subject, posted)?;
+        let wanted = self.to_definition(subject, posted)?;
         let hash = wanted.hash();
         let known = || self.versions(subject).rev().filter(|(_, version)| includes_deleted || !version.is_deleted);
         if let Some(found) = known().find(|(_, version)| version.definition.hash() == hash) {
@@ -397,12 +399,16 @@ impl RegistryImage {
     ///
     /// # Errors
     /// Returns 42201 if the schema cannot be parsed.
-    pub(super) fn prepared(&self, subject: &Subject, posted: &PostedSchema) -> Result<Definition, RegistryApiError> {
+    pub(super) fn to_definition(
+        &self,
+        subject: &Subject,
+        posted: &PostedSchema,
+    ) -> Result<Definition, RegistryApiError> {
         let mut definition = posted.definition.clone();
         for reference in &mut definition.references {
             if reference.version == -1
                 && let (target, _) = referred(reference, subject)
-                && let Some((latest, _)) = self.live(&target).next_back()
+                && let Some((latest, _)) = self.live_versions(&target).next_back()
             {
                 reference.version = latest;
             }
@@ -420,12 +426,16 @@ impl RegistryImage {
         Ok(definition)
     }
 
-    /// Like [`RegistryImage::prepared`], but also validates the rules for new schemas.
+    /// Like [`RegistryImage::to_definition`], but also validates the rules for new schemas.
     ///
     /// # Errors
     /// Returns 42201 if the schema is invalid.
-    pub(super) fn checked(&self, subject: &Subject, posted: &PostedSchema) -> Result<Definition, RegistryApiError> {
-        let mut definition = self.prepared(subject, posted)?;
+    pub(super) fn to_valid_definition(
+        &self,
+        subject: &Subject,
+        posted: &PostedSchema,
+    ) -> Result<Definition, RegistryApiError> {
+        let mut definition = self.to_definition(subject, posted)?;
         // Parse the stored text again, because that is what readers will get.
         definition.parsed.take();
         let checked = self.parsed(&definition, subject).and_then(|parsed| parsed.check());
@@ -439,10 +449,10 @@ impl RegistryImage {
         }
         let found = self.find_equivalent(subject, posted, true)?;
         if found.is_none() {
-            self.checked(subject, posted)?;
+            self.to_valid_definition(subject, posted)?;
         }
         let (number, version) = found.ok_or_else(|| RegistryApiError::new(40403, "Schema not found"))?;
-        Ok(RegistryResponse::Json(self.described(subject, number, version, &posted.shown.format)))
+        Ok(RegistryResponse::Json(self.version_json(subject, number, version, &posted.shown.format)))
     }
 
     fn check(
@@ -451,16 +461,16 @@ impl RegistryImage {
         version: Option<Number>,
         posted: &PostedSchema,
     ) -> Result<RegistryResponse, RegistryApiError> {
-        let definition = self.checked(subject, posted)?;
+        let definition = self.to_valid_definition(subject, posted)?;
         let level = self.level(subject);
-        let latest = || self.live(subject).next_back().into_iter().collect::<Vec<_>>();
+        let latest = || self.live_versions(subject).next_back().into_iter().collect::<Vec<_>>();
         let versions = match version {
-            None if level.transitive => self.live(subject).rev().collect(),
+            None if level.transitive => self.live_versions(subject).rev().collect(),
             None | Some(None) => latest(),
             Some(number) => vec![self.version(subject, number, false)?],
         };
 
-        let found = self.incompatible(subject, &definition, level, &versions)?;
+        let found = self.incompatibilities(subject, &definition, level, &versions)?;
         let mut response = Map::new();
         response.insert("is_compatible".to_owned(), found.is_empty().into());
         if posted.verbose {
@@ -471,7 +481,7 @@ impl RegistryImage {
 
     /// Returns messages that explain why a schema is incompatible with the first of `versions` that it conflicts with.
     /// Empty if the schema is compatible with all of them.
-    pub(super) fn incompatible(
+    pub(super) fn incompatibilities(
         &self,
         subject: &Subject,
         definition: &Definition,

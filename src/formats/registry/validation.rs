@@ -110,7 +110,7 @@ impl RegistryImage {
     }
 
     fn has_live_version(&self, context: &str, name: &str, id: i32) -> bool {
-        let subject = self.aliased(&Subject { context: context.to_owned(), name: name.to_owned() });
-        self.live(&subject).rev().any(|(_, version)| version.id == id)
+        let subject = self.resolve_alias(&Subject { context: context.to_owned(), name: name.to_owned() });
+        self.live_versions(&subject).rev().any(|(_, version)| version.id == id)
     }
 }

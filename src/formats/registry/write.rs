@@ -113,7 +113,7 @@ impl RegistryImage {
             && let Some((number, version)) = self.find_equivalent(subject, posted, false)?
             && posted.id.is_none_or(|id| id == version.id)
         {
-            return Ok(WritePlan::answer(self.described(subject, number, version, &posted.shown.format)));
+            return Ok(WritePlan::answer(self.version_json(subject, number, version, &posted.shown.format)));
         }
 
         self.check_writable(subject)?;
@@ -131,7 +131,7 @@ impl RegistryImage {
             _ => {}
         }
 
-        let definition = self.checked(subject, posted)?;
+        let definition = self.to_valid_definition(subject, posted)?;
         let last = self.versions(subject).next_back().map_or(0, |(number, _)| number);
         if let Some(version) = posted.version.filter(|version| *version != last + 1) {
             let message = format!("version is {version}: the next version of subject {subject} is {}", last + 1);
@@ -152,12 +152,12 @@ impl RegistryImage {
             }
         }
 
-        Ok(self.added(subject, last + 1, StoredSchema { id, definition, is_deleted: false }, records))
+        Ok(self.plan_new_version(subject, last + 1, StoredSchema { id, definition, is_deleted: false }, records))
     }
 
     /// Returns the plan that adds a version. The new version is written before `others`, which delete older versions,
     /// so that the schema is never left without a version.
-    fn added(&self, subject: &Subject, number: i32, schema: StoredSchema, others: Vec<Record>) -> WritePlan {
+    fn plan_new_version(&self, subject: &Subject, number: i32, schema: StoredSchema, others: Vec<Record>) -> WritePlan {
         let mut response = Map::new();
         response.insert("subject".to_owned(), subject.to_string().into());
         response.insert("version".to_owned(), number.into());
@@ -183,7 +183,7 @@ impl RegistryImage {
         }
         let last = self.versions(subject).next_back().map_or(0, |(number, _)| number);
         let number = posted.version.unwrap_or(last + 1);
-        Ok(self.added(subject, number, StoredSchema { id, definition, is_deleted: false }, Vec::new()))
+        Ok(self.plan_new_version(subject, number, StoredSchema { id, definition, is_deleted: false }, Vec::new()))
     }
 
     fn check_compatible(
@@ -199,11 +199,13 @@ impl RegistryImage {
             metadata.as_ref()?.get("properties")?.get(group).cloned()
         };
         let new_group = group_value(&definition.metadata);
-        let live =
-            self.live(subject).rev().filter(|(_, version)| group_value(&version.definition.metadata) == new_group);
+        let live = self
+            .live_versions(subject)
+            .rev()
+            .filter(|(_, version)| group_value(&version.definition.metadata) == new_group);
         let versions: Vec<_> = live.take(if level.transitive { usize::MAX } else { 1 }).collect();
 
-        let found = self.incompatible(subject, definition, level, &versions)?;
+        let found = self.incompatibilities(subject, definition, level, &versions)?;
         if found.is_empty() {
             return Ok(());
         }
@@ -227,7 +229,7 @@ impl RegistryImage {
     fn delete_subject(&self, subject: &Subject, permanent: bool) -> Result<WritePlan, RegistryApiError> {
         self.check_writable(subject)?;
         let all: Vec<i32> = self.versions(subject).map(|(number, _)| number).collect();
-        let live: Vec<i32> = self.live(subject).map(|(number, _)| number).collect();
+        let live: Vec<i32> = self.live_versions(subject).map(|(number, _)| number).collect();
 
         match (all.last(), permanent, live.is_empty()) {
             (None, ..) => Err(RegistryApiError::no_subject(subject)),
@@ -241,7 +243,7 @@ impl RegistryImage {
             }
             (_, true, true) => {
                 self.check_unreferenced(subject, true)?;
-                let mut records = self.removal(subject, &all);
+                let mut records = self.removal_records(subject, &all);
                 records.extend(self.settings_tombstones(subject));
                 Ok(WritePlan { records, answer: RegistryResponse::Json(all.into()) })
             }
@@ -268,7 +270,7 @@ impl RegistryImage {
         Ok(())
     }
 
-    fn removal(&self, subject: &Subject, versions: &[i32]) -> Vec<Record> {
+    fn removal_records(&self, subject: &Subject, versions: &[i32]) -> Vec<Record> {
         let record = |version: &i32| Record::Schema { subject: subject.to_string(), version: *version, schema: None };
         versions.iter().map(record).collect()
     }
@@ -305,7 +307,7 @@ impl RegistryImage {
         }
 
         let records = if permanent {
-            let mut records = self.removal(subject, &[number]);
+            let mut records = self.removal_records(subject, &[number]);
             if self.versions(subject).count() == 1 {
                 records.extend(self.settings_tombstones(subject));
             }
@@ -326,7 +328,7 @@ impl RegistryImage {
             } else {
                 self.subjects.get_key_value(scope).map(|(subject, _)| subject).into_iter().collect()
             };
-            if !force && affected.iter().any(|subject| self.live(subject).next().is_some()) {
+            if !force && affected.iter().any(|subject| self.live_versions(subject).next().is_some()) {
                 let message = "Cannot import since found existing subjects: delete them, or add force=true";
                 return Err(RegistryApiError::forbidden_by_mode(message));
             }

@@ -85,7 +85,7 @@ impl<'a> Compiler<'a> {
         let is_text = column.is_string();
         let is_binary = column.is_binary();
         let fits = match (&avro_type.kind, logical, &column) {
-            (.., Union(kinds, _)) => return self.kinds(id, kinds, all),
+            (.., Union(kinds, _)) => return self.compile_mixed(id, kinds, all),
             (Kind::Union(branches), ..) => return self.union(id, branches, &column, all)?.ok_or_else(misfit),
             (Kind::Null, _, Null) | (Kind::Boolean, _, Boolean) => true,
             (_, Some(Logical::Date), Date32 | Date64 | Timestamp(_, None)) => true,
@@ -113,11 +113,15 @@ impl<'a> Compiler<'a> {
             (Kind::Array(items), ..) => {
                 let item = item_of(&column).ok_or_else(misfit)?;
                 let all = merged_part(all, None, item.data_type());
-                return Ok(View::List(Box::new(self.inner(*items, item.data_type(), written_as(item, &all))?)));
+                return Ok(View::List(Box::new(self.compile_nested(
+                    *items,
+                    item.data_type(),
+                    written_as(item, &all),
+                )?)));
             }
             (Kind::Map(values), ..) => {
                 let has_objects = self.has_objects;
-                let value = |kind: &DataType| self.inner(*values, kind, &merged(kind)).map(Some);
+                let value = |kind: &DataType| self.compile_nested(*values, kind, &merged(kind)).map(Some);
                 return View::of_entries(&column, has_objects, value)?.ok_or_else(misfit);
             }
             _ => false,
@@ -133,7 +137,7 @@ impl<'a> Compiler<'a> {
 
     /// Compiles a nested type. A null column, such as the items of lists that are all empty, matches any type. In a
     /// mixed-type column, values with no matching type in the schema are written as strings.
-    fn inner(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
+    fn compile_nested(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
         match self.compile(id, column, all) {
             Err(_) if column.is_null() => Ok(View::Nothing),
             Err(misfit @ Misfit::Type(_)) if *all == DataType::Utf8 => {
@@ -146,7 +150,7 @@ impl<'a> Compiler<'a> {
 
     /// Compiles each type in a mixed-type column. The column matches if any of its types does; rows of the other types
     /// fail.
-    fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<View, Misfit> {
+    fn compile_mixed(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<View, Misfit> {
         let mut views = Vec::new();
         let mut fits = false;
         let mut first_misfit = None;
@@ -164,7 +168,7 @@ impl<'a> Compiler<'a> {
                 views.push((number, View::Null));
                 continue;
             }
-            let view = self.inner(id, kind.data_type(), written_as(kind, all));
+            let view = self.compile_nested(id, kind.data_type(), written_as(kind, all));
             fits |= view.is_ok() && !kind.data_type().is_null();
             match view {
                 Ok(view) => views.push((number, view)),
@@ -178,7 +182,7 @@ impl<'a> Compiler<'a> {
         self.converts_zones = converted_zones;
 
         match first_misfit.filter(|_| !fits) {
-            Some(_) if has_mixed_numbers(kinds, all) => self.kinds(id, kinds, &DataType::Utf8),
+            Some(_) if has_mixed_numbers(kinds, all) => self.compile_mixed(id, kinds, &DataType::Utf8),
             misfit => misfit.map_or(Ok(View::Kinds(views)), Err),
         }
     }
@@ -207,7 +211,7 @@ impl<'a> Compiler<'a> {
             let indexes: Option<Vec<usize>> = fields.iter().map(|field| branch_index(field.name())).collect();
             if let Some(indexes) = indexes.filter(|indexes| !indexes.is_empty()) {
                 let views = indexes.into_iter().zip(fields).map(|(index, field)| {
-                    Ok((index, self.inner(branch_ids[index], field.data_type(), &merged(field.data_type()))?))
+                    Ok((index, self.compile_nested(branch_ids[index], field.data_type(), &merged(field.data_type()))?))
                 });
                 return Ok(Some(View::Branches(views.collect::<Result<_, _>>()?)));
             }
@@ -302,14 +306,14 @@ impl<'a> Compiler<'a> {
             let was_in_objects = self.has_objects;
             self.has_fractions = has_fractions(column);
             self.has_objects = was_in_objects || has_objects(column);
-            let mut view = self.inner(field.schema, column.data_type(), written_as(column, &all));
+            let mut view = self.compile_nested(field.schema, column.data_type(), written_as(column, &all));
             self.has_fractions = false;
             self.has_objects = was_in_objects;
 
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
             if is_empty(column) && is_optional && (view.is_err() || self.changes.len() > change_count) {
                 self.changes.truncate(change_count);
-                view = self.inner(field.schema, &DataType::Null, &DataType::Null);
+                view = self.compile_nested(field.schema, &DataType::Null, &DataType::Null);
             }
 
             match view.or_else(|misfit| only_absent(column).ok_or(misfit)) {

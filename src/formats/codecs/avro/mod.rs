@@ -57,7 +57,7 @@ impl<'a, 's> Input<'a, 's> {
     }
 
     #[inline]
-    pub(crate) fn run(&mut self) -> Decoded<&'a [u8]> {
+    pub(crate) fn length_prefixed(&mut self) -> Decoded<&'a [u8]> {
         let length = usize::try_from(self.long()?).map_err(|_| "a length is negative")?;
         self.bytes.slice(length).ok_or(TRUNCATED)
     }
@@ -80,9 +80,9 @@ impl<'a, 's> Input<'a, 's> {
             }
 
             let count = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-            self.budget.work(count.saturating_sub(self.bytes.rest().len()).saturating_mul(STEP))?;
-            self.budget.work(count)?;
-            self.budget.grow(count.saturating_mul(width))?;
+            self.budget.charge_work(count.saturating_sub(self.bytes.rest().len()).saturating_mul(STEP))?;
+            self.budget.charge_work(count)?;
+            self.budget.charge_growth(count.saturating_mul(width))?;
 
             for _ in 0..count {
                 each(self)?;
@@ -92,7 +92,7 @@ impl<'a, 's> Input<'a, 's> {
 
     /// Decodes a top-level value into the next row of `columns`, which already contain `row` rows.
     #[inline]
-    pub(crate) fn whole(&mut self, whole: &Whole, columns: &mut [Cells], row: usize) -> Decoded {
+    pub(crate) fn decode_top_level(&mut self, whole: &Whole, columns: &mut [Cells], row: usize) -> Decoded {
         let top = match whole {
             Whole::One(top) => top,
             Whole::Union(branches) => &branches[self.index(branches.len())?],
@@ -109,7 +109,7 @@ impl<'a, 's> Input<'a, 's> {
 
     /// Decodes a record's fields into `columns`.
     pub(crate) fn fields(&mut self, fields: &Fields, columns: &mut [Cells]) -> Decoded {
-        for field in &fields.written {
+        for field in &fields.writer_fields {
             match field {
                 Ok((index, read)) => self.cell(read, &mut columns[*index])?,
                 Err(id) => self.skip(*id, 0)?,
@@ -141,12 +141,12 @@ impl<'a, 's> Input<'a, 's> {
             }
             (Read::Integer, Store::F64(values)) => match self.long()? {
                 number if number as f64 as i128 == i128::from(number) => values.push(number as f64),
-                _ => return cells.overflow(&self.budget),
+                _ => return cells.push_overflow(&self.budget),
             },
             (Read::Within(range), store) => match (self.long()?, store) {
                 (number, Store::I64(values)) if range.contains(&number) => values.push(number),
                 (number, Store::I32(values)) if range.contains(&number) => values.push(number as i32),
-                _ => return cells.overflow(&self.budget),
+                _ => return cells.push_overflow(&self.budget),
             },
             (Read::Scaled { times, by, range }, store) => {
                 let number = self.long()?;
@@ -155,15 +155,15 @@ impl<'a, 's> Input<'a, 's> {
                 match (scaled, store) {
                     (Some(scaled), Store::I64(values)) => values.push(scaled),
                     (Some(scaled), Store::I32(values)) => values.push(scaled as i32),
-                    _ => return cells.overflow(&self.budget),
+                    _ => return cells.push_overflow(&self.budget),
                 }
             }
             (Read::Rest, _) => {
                 let rest = self.bytes.slice(self.bytes.rest().len()).unwrap_or_default();
                 return cells.push_bytes(rest);
             }
-            (Read::Bytes, Store::Text(run)) => run.push(utf8(self.run()?)?.as_bytes()),
-            (Read::Bytes, Store::Binary(run)) => run.push(self.run()?),
+            (Read::Bytes, Store::Text(run)) => run.push(utf8(self.length_prefixed()?)?.as_bytes()),
+            (Read::Bytes, Store::Binary(run)) => run.push(self.length_prefixed()?),
             (Read::Boolean, Store::Bool(values)) => values.append(self.bytes.take::<1>().ok_or(TRUNCATED)? != [0]),
             (Read::Float, Store::F32(values)) => values.push(f32::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?)),
             (Read::Float, Store::F64(values)) => {
@@ -174,10 +174,10 @@ impl<'a, 's> Input<'a, 's> {
             (Read::Decimal { size, factor, limit }, store) => {
                 let bytes = match size {
                     Some(size) => self.bytes.slice(*size).ok_or(TRUNCATED)?,
-                    None => self.run()?,
+                    None => self.length_prefixed()?,
                 };
                 if push_unscaled_decimal(bytes, *factor, *limit, store).is_none() {
-                    return cells.overflow(&self.budget);
+                    return cells.push_overflow(&self.budget);
                 }
             }
             (Read::Fixed(size), Store::Fixed(_, values)) => {
@@ -186,7 +186,7 @@ impl<'a, 's> Input<'a, 's> {
             (Read::Fixed(size), Store::Binary(run)) => run.push(self.bytes.slice(*size).ok_or(TRUNCATED)?),
             (Read::Array(item), Store::List(_, items)) => {
                 self.blocks(items.width(), |input| input.cell(item, items))?;
-                cells.done_list();
+                cells.complete_list();
                 return Ok(());
             }
             (Read::Map(value), Store::Map(_, keys, values)) => {
@@ -194,7 +194,7 @@ impl<'a, 's> Input<'a, 's> {
                     input.cell(&Read::Bytes, keys)?;
                     input.cell(value, values)
                 })?;
-                cells.done_list();
+                cells.complete_list();
                 return Ok(());
             }
             (Read::Record(fields), Store::Struct(columns)) => self.fields(fields, columns)?,
@@ -213,7 +213,7 @@ impl<'a, 's> Input<'a, 's> {
             _ => return Err(MISFIT),
         }
 
-        cells.done();
+        cells.complete_cell();
         Ok(())
     }
 
@@ -230,11 +230,11 @@ impl<'a, 's> Input<'a, 's> {
             Kind::Int | Kind::Long | Kind::Enum(_) => drop(self.long()?),
             Kind::Float => drop(self.bytes.take::<4>().ok_or(TRUNCATED)?),
             Kind::Double => drop(self.bytes.take::<8>().ok_or(TRUNCATED)?),
-            Kind::Bytes | Kind::String => drop(self.run()?),
+            Kind::Bytes | Kind::String => drop(self.length_prefixed()?),
             Kind::Fixed(fixed) => drop(self.bytes.slice(fixed.size).ok_or(TRUNCATED)?),
             Kind::Array(items) => self.blocks(0, |input| input.skip(*items, depth + 1))?,
             Kind::Map(values) => self.blocks(0, |input| {
-                input.run()?;
+                input.length_prefixed()?;
                 input.skip(*values, depth + 1)
             })?,
             Kind::Union(branches) => {
@@ -242,7 +242,7 @@ impl<'a, 's> Input<'a, 's> {
                 self.skip(branches[index], depth)?;
             }
             Kind::Record(record) => {
-                self.budget.work(record.fields.len() * STEP)?;
+                self.budget.charge_work(record.fields.len() * STEP)?;
                 record.fields.iter().try_for_each(|field| self.skip(field.schema, depth + 1))?;
             }
         }

@@ -64,7 +64,7 @@ pub(crate) enum Read {
 #[derive(Debug)]
 pub(crate) struct Fields {
     /// One entry per field, in writer order: the column index and its plan, or the type to skip.
-    pub(crate) written: Vec<Result<(usize, Read), TypeId>>,
+    pub(crate) writer_fields: Vec<Result<(usize, Read), TypeId>>,
     /// The columns that are missing from the writer schema, with their default values.
     pub(crate) missing: Vec<(usize, Preset)>,
 }
@@ -102,14 +102,14 @@ impl<'a> Targets<'a> {
     }
 
     /// Returns the indexes of the columns that are not in `used`.
-    pub(crate) fn others(&self, used: impl Iterator<Item = usize>) -> Vec<usize> {
+    pub(crate) fn unused_columns(&self, used: impl Iterator<Item = usize>) -> Vec<usize> {
         let used: HashSet<usize> = used.collect();
         (0..self.fields.len()).filter(|index| !used.contains(index)).collect()
     }
 
     /// Returns the index and default value of each column that is not in `used`.
     pub(crate) fn missing(&self, used: impl Iterator<Item = usize>) -> Vec<(usize, Preset)> {
-        self.others(used).into_iter().map(|index| (index, Preset::for_column(&self.fields[index]))).collect()
+        self.unused_columns(used).into_iter().map(|index| (index, Preset::for_column(&self.fields[index]))).collect()
     }
 
     /// Resolves column aliases against a schema's field `names`. A column with aliases maps to the first alias that the
@@ -320,5 +320,5 @@ pub(crate) fn record(
             }
         });
     }
-    Ok(Fields { missing: targets.missing(written.iter().flatten().map(|(index, _)| *index)), written })
+    Ok(Fields { missing: targets.missing(written.iter().flatten().map(|(index, _)| *index)), writer_fields: written })
 }

@@ -80,7 +80,7 @@ async fn find(
         let writes_null = is_optional && !matches!(view, View::Kinds(_));
         let declared = DeclaredSchema::inferred(parsed, SchemaType::Avro, None)?;
         declared.set_id(id);
-        Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, alone).writing_null(writes_null))
+        Ok(DeclaredRows::from_view(Arc::new(declared), columns, view, alone).writing_null(writes_null))
     };
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
 

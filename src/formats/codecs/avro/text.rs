@@ -39,13 +39,13 @@ impl Input<'_, '_> {
         let branches =
             if let (Kind::Union(branches), 1..) = (schema.kind(union), kinds) { branches.as_slice() } else { &[] };
         let similar = branches.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & kinds != 0);
-        self.budget.work(similar.unwrap_or(branches.len()))?;
+        self.budget.charge_work(similar.unwrap_or(branches.len()))?;
         if similar.is_none() {
             return self.json(id, out, depth);
         }
 
         let (_, name) = branch_names(schema.kind(id));
-        self.budget.grow(name.len() + STEP)?;
+        self.budget.charge_growth(name.len() + STEP)?;
         out.push(b'{');
         put_name(out, &name);
         self.json(id, out, depth.max(1))?;
@@ -59,10 +59,10 @@ impl Input<'_, '_> {
             Logical::Decimal { scale, .. } => {
                 let bytes = match self.schema.kind(id) {
                     Kind::Fixed(fixed) => self.bytes.slice(fixed.size).ok_or(TRUNCATED)?,
-                    _ => self.run()?,
+                    _ => self.length_prefixed()?,
                 };
                 let digits = decimal(bytes, scale)?;
-                self.budget.grow(digits.len())?;
+                self.budget.charge_growth(digits.len())?;
                 out.extend_from_slice(digits.as_bytes());
             }
             Logical::Uuid => text(&guid(&self.bytes.take().ok_or(TRUNCATED)?), out, depth),
@@ -91,12 +91,12 @@ impl Input<'_, '_> {
             Kind::Int | Kind::Long => out.extend_from_slice(self.long()?.to_string().as_bytes()),
             Kind::Float => number(f32::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?), out, depth),
             Kind::Double => number(f64::from_le_bytes(self.bytes.take().ok_or(TRUNCATED)?), out, depth),
-            Kind::String => text(utf8(self.run()?)?, out, depth),
-            Kind::Bytes => text(&hex(self.run()?), out, depth),
+            Kind::String => text(utf8(self.length_prefixed()?)?, out, depth),
+            Kind::Bytes => text(&hex(self.length_prefixed()?), out, depth),
             Kind::Fixed(fixed) => text(&hex(self.bytes.slice(fixed.size).ok_or(TRUNCATED)?), out, depth),
             Kind::Enum(enum_type) => {
                 let index = self.index(enum_type.symbols.len())?;
-                self.budget.grow(enum_type.symbols[index].len())?;
+                self.budget.charge_growth(enum_type.symbols[index].len())?;
                 text(&enum_type.symbols[index], out, depth);
             }
             Kind::Union(branches) => {
@@ -115,7 +115,7 @@ impl Input<'_, '_> {
             Kind::Map(values) => {
                 out.push(b'{');
                 self.blocks(0, |input| {
-                    put_name(out, str::from_utf8(input.run()?).map_err(|_| "a key is not UTF-8")?);
+                    put_name(out, str::from_utf8(input.length_prefixed()?).map_err(|_| "a key is not UTF-8")?);
                     input.json(*values, out, depth + 1)
                 })?;
                 out.push(b'}');
@@ -123,7 +123,7 @@ impl Input<'_, '_> {
             Kind::Record(record) => {
                 out.push(b'{');
                 for field in &record.fields {
-                    self.budget.grow(field.name.len() + STEP)?;
+                    self.budget.charge_growth(field.name.len() + STEP)?;
                     put_name(out, &field.name);
                     self.json(field.schema, out, depth + 1)?;
                 }

@@ -60,7 +60,7 @@ impl Connect {
             "struct" => Connect::Struct(schema["fields"].as_array().into_iter().flatten().filter_map(named).collect()),
             "array" => Connect::List(Box::new(inner(&schema["items"]))),
             "map" => Connect::map([inner(&schema["keys"]), inner(&schema["values"])]),
-            kind => Connect::single(kind, &schema["name"], &schema["parameters"]),
+            kind => Connect::of_scalar(kind, &schema["name"], &schema["parameters"]),
         }
     }
 
@@ -101,7 +101,7 @@ impl Connect {
                 Connect::Plain(DataType::Utf8),
                 convert(Node { value: &json["additionalProperties"], ..node }),
             ]),
-            kind => Connect::single(kind, &json["title"], &json["connect.parameters"]),
+            kind => Connect::of_scalar(kind, &json["title"], &json["connect.parameters"]),
         }
     }
 
@@ -119,7 +119,7 @@ impl Connect {
         }
     }
 
-    fn single(kind: &str, name: &Value, parameters: &Value) -> Connect {
+    fn of_scalar(kind: &str, name: &Value, parameters: &Value) -> Connect {
         let name = name.as_str().unwrap_or_default();
         let number = |key: &str| parameters[key].as_i64().or_else(|| parameters[key].as_str()?.parse().ok());
         if let ("org.apache.kafka.connect.data.Decimal", Some(scale)) = (name, number("scale")) {
@@ -242,7 +242,7 @@ const NO_ENVELOPE: &str = "it is not a Kafka Connect envelope with the fields sc
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// The names of the operation and source time columns, if they are selected.
-    own: [Option<String>; 2],
+    metadata_columns: [Option<String>; 2],
     /// The bytes of the most recent embedded schema. `row` caches the row type parsed from them.
     schema: Vec<u8>,
     pub(crate) row: Arc<Connect>,
@@ -255,7 +255,7 @@ pub(crate) struct Changes {
 
 impl Changes {
     pub(crate) fn new(own: [Option<String>; 2]) -> Changes {
-        Changes { own, ..Changes::default() }
+        Changes { metadata_columns: own, ..Changes::default() }
     }
 
     /// Returns the columns declared by the most recent event's embedded schema, if it had one.
@@ -355,7 +355,7 @@ impl Changes {
         let mut out = Vec::with_capacity(content.len() + 64);
         out.push(b'{');
         for (index, (name, value)) in fields.iter().enumerate() {
-            if self.own.iter().flatten().any(|own| own == name) {
+            if self.metadata_columns.iter().flatten().any(|own| own == name) {
                 // This field collides with a metadata column because inference did not see it. Rename it so that it is
                 // reported as omitted.
                 raw::put_name(&mut out, &format!("after.{name}"));
@@ -365,11 +365,11 @@ impl Changes {
             row.field(name, index).write(value, &mut out)?;
         }
 
-        if let Some(name) = &self.own[0] {
+        if let Some(name) = &self.metadata_columns[0] {
             raw::put_name(&mut out, name);
             out.extend_from_slice(operation);
         }
-        if let Some(name) = &self.own[1]
+        if let Some(name) = &self.metadata_columns[1]
             && let Some(source) = raw::get(&change, "source").and_then(raw::members)
             && let Some(time) = raw::get(&source, "ts_ms")
         {

@@ -115,12 +115,12 @@ impl MetadataColumns {
                 (None, _) => cells.push_null(),
                 (Some(time), Store::I64(values)) if range.contains(&time) => {
                     values.push(time);
-                    cells.done();
+                    cells.complete_cell();
                 }
                 (Some(time), Store::Text(_)) => {
                     cells.push_bytes(Logical::Timestamp(TimeUnit::Millisecond, true).shown(time)?.as_bytes())?;
                 }
-                _ => cells.overflow(budget)?,
+                _ => cells.push_overflow(budget)?,
             }
         }
 
@@ -253,7 +253,7 @@ impl Plan {
                             input.skip(*id, 0)?;
                         }
                         Step::Operation(id) => match schema.kind(input.branch(*id)?) {
-                            Kind::String => operation = Some(input.run()?),
+                            Kind::String => operation = Some(input.length_prefixed()?),
                             Kind::Enum(enum_type) => {
                                 operation = Some(enum_type.symbols[input.index(enum_type.symbols.len())?].as_bytes())
                             }

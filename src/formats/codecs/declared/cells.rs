@@ -100,13 +100,13 @@ impl<'a> Cells<'a> {
             Values::Decimal(values, scale) => Datum::Decimal(values[row], *scale),
             Values::Date(values) => Datum::Date(i128::from(values[row]) * DAY),
             Values::Timestamp(values, unit, has_zone) => Datum::Timestamp(i128::from(values[row]) * unit, *has_zone),
-            _ => return self.other(row, &mut take),
+            _ => return self.uncommon_cell(row, &mut take),
         };
         take(datum)
     }
 
     #[inline(never)]
-    fn other(&self, row: usize, take: Take<'_>) -> EncodeResult {
+    fn uncommon_cell(&self, row: usize, take: Take<'_>) -> EncodeResult {
         let range = |ends: &[i64]| ends[row] as usize..ends[row + 1] as usize;
         match &self.values {
             Values::Record(fields) => take(Datum::Map(&Row { fields, row, skips_nulls: false }, "")),
@@ -116,7 +116,7 @@ impl<'a> Cells<'a> {
             Values::Pair(ends, pair) => take(Datum::List(&Pair(pair, range(ends)))),
             Values::Kinds(union, kinds) => match kinds.iter().find(|(id, _)| *id == union.type_id(row)) {
                 Some((_, cells)) => cells.cell(union.value_offset(row), take),
-                None => self.unfit(row, take),
+                None => self.mismatched_cell(row, take),
             },
             Values::Choices(choices) => take(Datum::Choices(&Choices(choices, row))),
             Values::Branches(branches) => {
@@ -129,8 +129,8 @@ impl<'a> Cells<'a> {
             }
             Values::NanAsNull(_) if is_nan(self.column, row) => take(Datum::Null),
             Values::NanAsNull(cells) => cells.cell(row, take),
-            Values::Rare(view) => self.rare(view, row, take),
-            _ => self.unfit(row, take),
+            Values::Rare(view) => self.viewed_cell(view, row, take),
+            _ => self.mismatched_cell(row, take),
         }
     }
 
@@ -147,7 +147,7 @@ impl<'a> Cells<'a> {
         (!has_null && !vector.has_nan()).then_some(vector)
     }
 
-    fn rare(&self, view: &View, row: usize, take: Take<'_>) -> EncodeResult {
+    fn viewed_cell(&self, view: &View, row: usize, take: Take<'_>) -> EncodeResult {
         use DataType::*;
         let column = self.column;
         let integer = || match column.data_type() {
@@ -162,12 +162,12 @@ impl<'a> Cells<'a> {
             }
             (View::Single(Duration(unit)), Int64) => take(Datum::Duration(integer() * nanos(1, *unit))),
             (View::Single(_) | View::Key, Int32 | UInt64) => take(Datum::Int(integer())),
-            (View::Single(_) | View::Key, Decimal256(..)) => take(Datum::Digits(&self.shown(row))),
+            (View::Single(_) | View::Key, Decimal256(..)) => take(Datum::Digits(&self.display_text(row))),
             (View::Single(_), Interval(IntervalUnit::MonthDayNano)) => {
                 let interval = column.as_primitive::<IntervalMonthDayNanoType>().value(row);
                 match interval.months {
                     0 => take(Datum::Duration(i128::from(interval.days) * DAY + i128::from(interval.nanoseconds))),
-                    _ => self.unfit(row, take),
+                    _ => self.mismatched_cell(row, take),
                 }
             }
             (View::Json, LargeUtf8) => take(Datum::Json(column.as_string::<i64>().value(row))),
@@ -191,17 +191,17 @@ impl<'a> Cells<'a> {
                 Err(problem) => take(Datum::Other(&format!("a value that cannot be converted to text ({problem})"))),
             },
             _ if self.is_null(row) => take(Datum::Null),
-            _ => self.unfit(row, take),
+            _ => self.mismatched_cell(row, take),
         }
     }
 
     /// Calls `take` with a description of a cell that matches no schema type.
     #[cold]
-    fn unfit(&self, row: usize, take: Take<'_>) -> EncodeResult {
-        take(Datum::Other(&self.shown(row)))
+    fn mismatched_cell(&self, row: usize, take: Take<'_>) -> EncodeResult {
+        take(Datum::Other(&self.display_text(row)))
     }
 
-    fn shown(&self, row: usize) -> String {
+    fn display_text(&self, row: usize) -> String {
         array_value_to_string(self.column, row).unwrap_or_default()
     }
 }

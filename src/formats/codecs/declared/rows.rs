@@ -20,10 +20,10 @@ pub struct DeclaredRows {
     declared: Arc<DeclaredSchema>,
     /// Each column's index in the table, and the type that it is cast to.
     columns: Vec<(usize, DataType)>,
-    /// The view of the single column if `is_alone` is set, otherwise the view of a struct of all columns.
+    /// The view of the single column if `is_single_column` is set, otherwise the view of a struct of all columns.
     view: View,
-    is_alone: bool,
-    /// With `is_alone`, whether a null cell is encoded with the schema instead of producing a null record value.
+    is_single_column: bool,
+    /// With `is_single_column`, whether a null cell is encoded with the schema instead of producing a null record value.
     writes_null: bool,
     warnings: Mutex<FieldWarnings>,
 }
@@ -41,19 +41,26 @@ impl DeclaredRows {
             }
         };
         let view = View::for_field(&whole, declared.is_json());
-        DeclaredRows::viewed(declared, columns, view, is_alone)
+        DeclaredRows::from_view(declared, columns, view, is_alone)
     }
 
     /// Creates a plan from an existing view: of the single column if `is_alone` is set, otherwise of a struct of all
     /// columns.
-    pub(crate) fn viewed(
+    pub(crate) fn from_view(
         declared: Arc<DeclaredSchema>,
         columns: &[(usize, &Field)],
         view: View,
         is_alone: bool,
     ) -> DeclaredRows {
         let columns = columns.iter().map(|(index, field)| (*index, widest(field.data_type()))).collect();
-        DeclaredRows { declared, columns, view, is_alone, writes_null: false, warnings: Mutex::default() }
+        DeclaredRows {
+            declared,
+            columns,
+            view,
+            is_single_column: is_alone,
+            writes_null: false,
+            warnings: Mutex::default(),
+        }
     }
 
     /// Sets whether a null in a single-column value is encoded with the schema.
@@ -77,7 +84,7 @@ impl DeclaredRows {
     pub fn prepared(&self, batch: &RecordBatch) -> Result<ArrayRef, ArrowError> {
         let cast = self.columns.iter().map(|(index, kind)| recast(batch.column(*index), kind));
         let columns: Vec<ArrayRef> = cast.collect::<Result<_, _>>()?;
-        if let ([only], true) = (&columns[..], self.is_alone) {
+        if let ([only], true) = (&columns[..], self.is_single_column) {
             return Ok(only.clone());
         }
         let fields = columns.iter().map(|column| Field::new("", column.data_type().clone(), true)).collect();
@@ -94,7 +101,7 @@ impl DeclaredRows {
             }
             _ => None,
         };
-        RowWriter { rows: self, cells, ordered, out: Vec::new() }
+        RowWriter { rows: self, cells, field_order: ordered, out: Vec::new() }
     }
 }
 
@@ -118,7 +125,7 @@ pub struct RowWriter<'a> {
     cells: Cells<'a>,
     /// Fast path: the schema's record and each field's column index. If `None`, fields are matched by name in every
     /// row.
-    ordered: Option<(&'a Record, Vec<Option<usize>>)>,
+    field_order: Option<(&'a Record, Vec<Option<usize>>)>,
     out: Vec<u8>,
 }
 
@@ -128,7 +135,7 @@ impl RowWriter<'_> {
     /// # Errors
     /// Returns a message that names the mismatched field, its value and its type.
     pub fn write(&mut self, row: usize) -> Result<Option<&[u8]>, ValueMismatch> {
-        let DeclaredRows { declared, is_alone, writes_null, warnings, .. } = self.rows;
+        let DeclaredRows { declared, is_single_column: is_alone, writes_null, warnings, .. } = self.rows;
         if *is_alone && !writes_null && self.cells.is_null(row) {
             return Ok(None);
         }
@@ -138,7 +145,7 @@ impl RowWriter<'_> {
         out.extend_from_slice(declared.prefix());
 
         let mut found = FieldWarnings::new();
-        match (&self.ordered, self.cells.fields()) {
+        match (&self.field_order, self.cells.fields()) {
             (Some((record, order)), Some(columns)) => {
                 let cells = order.iter().map(|index| index.map(|index| &columns[index].1));
                 write::write_row(declared, record, cells, row, out, &mut found).map_err(described)?;

@@ -20,14 +20,14 @@ use crate::texts::{decimal, nanos};
 
 impl Writer<'_> {
     pub(super) fn scalar(&mut self, node: &Node, datum: Datum<'_>) -> Option<()> {
-        let converts = self.fit == TypeCoercion::Exact;
+        let converts = self.coercion == TypeCoercion::Exact;
         match (&node.kind, datum) {
             (Type::Text, Datum::Text(_)) | (Type::Null, Datum::Null) | (Type::Bool, Datum::Bool(_))
-                if self.form == Json =>
+                if self.schema_type == Json =>
             {
                 datum.put_json(self.out)?;
             }
-            (Type::Text, Datum::Text(text)) => self.run(text.as_bytes()),
+            (Type::Text, Datum::Text(text)) => self.write_length_prefixed(text.as_bytes()),
             (Type::Int(min, max), _) => {
                 let number = match datum {
                     Datum::Int(number) => number,
@@ -37,9 +37,9 @@ impl Writer<'_> {
                 };
                 (*min..=*max).contains(&number).then(|| self.integer(node, number))?;
             }
-            (Type::Double, _) if self.form == Json => Datum::Float(self.double(datum)?).put_json(self.out)?,
+            (Type::Double, _) if self.schema_type == Json => Datum::Float(self.double(datum)?).put_json(self.out)?,
             (Type::Double, _) => self.out.extend_from_slice(&self.double(datum)?.to_le_bytes()),
-            (Type::Float, _) if self.fit != TypeCoercion::Own => {
+            (Type::Float, _) if self.coercion != TypeCoercion::Own => {
                 let float = self.float(datum)?;
                 self.out.extend_from_slice(&float.to_le_bytes());
             }
@@ -55,7 +55,7 @@ impl Writer<'_> {
             (Type::Enum(symbols), _) => {
                 let is_named = |(name, number): &&(String, i32)| match datum {
                     Datum::Text(text) => name == text,
-                    Datum::Int(given) => self.form == Protobuf && given == i128::from(*number),
+                    Datum::Int(given) => self.schema_type == Protobuf && given == i128::from(*number),
                     _ => false,
                 };
                 let (_, number) = symbols.iter().find(is_named)?;
@@ -72,7 +72,7 @@ impl Writer<'_> {
 
                 let digits = NumberParts::parse(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
                 let bytes = i256::from_string(&digits)?.to_be_bytes();
-                match self.form {
+                match self.schema_type {
                     Json | Protobuf => self.out.extend_from_slice(decimal(&bytes, *scale).ok()?.as_bytes()),
                     Avro => put_decimal(&bytes, *size, self.out).ok()?,
                 }
@@ -90,8 +90,8 @@ impl Writer<'_> {
             (Type::Uuid, Datum::Uuid(bytes) | Datum::Bytes(bytes)) => self.bytes(Some(16), bytes)?,
             (Type::Uuid, Datum::Text(text)) => self.bytes(Some(16), &guid_bytes(text)?)?,
             // Protobuf has no decimal type, so a decimal is written to a string field.
-            (Type::Text, Datum::Digits(digits)) if self.form == Protobuf && !self.is_from_json => {
-                self.run(digits.as_bytes())
+            (Type::Text, Datum::Digits(digits)) if self.schema_type == Protobuf && !self.is_from_json => {
+                self.write_length_prefixed(digits.as_bytes())
             }
             (Type::Text, Datum::Uuid(bytes)) => {
                 self.scalar(node, Datum::Text(&Uuid(bytes.try_into().ok()?).hyphenated()))?
@@ -103,8 +103,8 @@ impl Writer<'_> {
     }
 
     #[inline]
-    fn run(&mut self, bytes: &[u8]) {
-        if self.form == Avro {
+    fn write_length_prefixed(&mut self, bytes: &[u8]) {
+        if self.schema_type == Avro {
             long(self.out, bytes.len() as i64);
         }
         self.out.extend_from_slice(bytes);
@@ -113,9 +113,9 @@ impl Writer<'_> {
     fn bytes(&mut self, size: Option<usize>, bytes: &[u8]) -> Option<()> {
         match size {
             Some(size) => (size == bytes.len()).then(|| self.out.extend_from_slice(bytes)),
-            None if self.form == Json => Datum::Bytes(bytes).put_json(self.out),
+            None if self.schema_type == Json => Datum::Bytes(bytes).put_json(self.out),
             None => {
-                self.run(bytes);
+                self.write_length_prefixed(bytes);
                 Some(())
             }
         }
@@ -125,7 +125,7 @@ impl Writer<'_> {
     #[inline]
     pub(super) fn integer(&mut self, node: &Node, number: i128) {
         match node.scalar {
-            None if self.form == Json => strandline_json::write::integer(number, self.out),
+            None if self.schema_type == Json => strandline_json::write::integer(number, self.out),
             None | Some(Scalar::Sint32 | Scalar::Sint64) => put_varint(self.out, zigzag(number as i64)),
             Some(Scalar::Fixed32 | Scalar::Sfixed32) => self.out.extend_from_slice(&(number as u32).to_le_bytes()),
             Some(Scalar::Fixed64 | Scalar::Sfixed64) => self.out.extend_from_slice(&(number as u64).to_le_bytes()),
@@ -144,7 +144,7 @@ impl Writer<'_> {
             Datum::Digits(digits) => self.is_from_json && digits.contains(['.', 'e', 'E']),
             _ => false,
         };
-        let may_round = is_floating_point && self.fit == TypeCoercion::Exact && float.is_finite();
+        let may_round = is_floating_point && self.coercion == TypeCoercion::Exact && float.is_finite();
         let is_exact = f64::from(float) == number || number.is_nan();
         (may_round || is_exact || float.to_string().parse() == Ok(number)).then_some(float)
     }
@@ -153,12 +153,12 @@ impl Writer<'_> {
     #[inline]
     fn double(&self, datum: Datum<'_>) -> Option<f64> {
         match datum {
-            Datum::Float(number) => (self.fit != TypeCoercion::SchemaOrigin || !number.is_nan()).then_some(number),
-            Datum::Int(number) if self.fit != TypeCoercion::Own => {
+            Datum::Float(number) => (self.coercion != TypeCoercion::SchemaOrigin || !number.is_nan()).then_some(number),
+            Datum::Int(number) if self.coercion != TypeCoercion::Own => {
                 Some(number as f64).filter(|double| *double as i128 == number && number != i128::MAX)
             }
             Datum::Digits(digits) if self.is_from_json => number::exact(digits.as_bytes()),
-            Datum::Digits(digits) if self.fit == TypeCoercion::Exact => number::nearest(digits.as_bytes())
+            Datum::Digits(digits) if self.coercion == TypeCoercion::Exact => number::nearest(digits.as_bytes())
                 .or_else(|| digits.parse().ok().filter(|double: &f64| double.is_finite()))
                 .filter(|double| {
                     NumberParts::parse(format!("{double:e}").as_bytes()) == NumberParts::parse(digits.as_bytes())
@@ -190,14 +190,16 @@ impl Writer<'_> {
         let unit_nanos = time_unit.map_or(DAY, |unit| nanos(1, unit));
 
         let nanos = match (kind, datum) {
-            (Timestamp(_, None), Datum::Timestamp(_, true)) if self.form == Avro && self.fit != TypeCoercion::Exact => {
+            (Timestamp(_, None), Datum::Timestamp(_, true))
+                if self.schema_type == Avro && self.coercion != TypeCoercion::Exact =>
+            {
                 return None;
             }
             (Timestamp(..), Datum::Timestamp(nanos, _))
             | (Date32, Datum::Date(nanos))
             | (Time32(_) | Time64(_), Datum::Time(nanos))
             | (Duration(_), Datum::Duration(nanos)) => nanos,
-            _ if self.fit != TypeCoercion::Exact => return None,
+            _ if self.coercion != TypeCoercion::Exact => return None,
             (Timestamp(..), Datum::Date(nanos)) | (Date32, Datum::Timestamp(nanos, _)) => nanos,
             (Timestamp(..) | Date32, Datum::Text(text)) => datetime::parse_nanos(text)?,
             (Duration(_), Datum::Text(text)) => datetime::parse_duration_nanos(text)?,
@@ -207,11 +209,11 @@ impl Writer<'_> {
             // An integer is read in the field's unit. This is allowed for an Avro schema that was not generated from a
             // model, and for any field whose unit is milliseconds.
             (_, Datum::Int(number))
-                if self.form == Avro && self.declared.declaration.defaults.is_none()
+                if self.schema_type == Avro && self.declared.declaration.defaults.is_none()
                     || time_unit == Some(TimeUnit::Millisecond) =>
             {
-                if self.doubt.is_none() && self.time_unit_warning(number, kind, "").is_some() {
-                    self.doubt = Some((number, kind.clone()));
+                if self.suspicious_time.is_none() && self.time_unit_warning(number, kind, "").is_some() {
+                    self.suspicious_time = Some((number, kind.clone()));
                 }
                 number.checked_mul(unit_nanos)?
             }
@@ -222,7 +224,7 @@ impl Writer<'_> {
             return None;
         }
 
-        match (self.form, kind) {
+        match (self.schema_type, kind) {
             (Avro, Date32 | Time32(_)) => long(self.out, i32::try_from(nanos / unit_nanos).ok()?.into()),
             (Avro, _) => long(self.out, (nanos / unit_nanos).try_into().ok()?),
             (Protobuf, _) => {

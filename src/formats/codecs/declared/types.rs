@@ -75,7 +75,7 @@ pub(super) struct Record {
     pub(super) fields: Vec<Field>,
     pub(super) by_name: HashMap<String, usize>,
     /// The type of undeclared fields, if a JSON Schema allows additional properties.
-    pub(super) others: Option<usize>,
+    pub(super) additional_properties: Option<usize>,
     /// The model's fields that are never written.
     pub(super) excluded: Vec<String>,
 }
@@ -99,9 +99,9 @@ pub(super) struct Direct {
     /// The type of the field's non-null values.
     pub(super) kind: usize,
     /// The varint that precedes a non-null value: the Avro union branch index or the Protobuf tag.
-    pub(super) lead: Option<u64>,
+    pub(super) value_prefix: Option<u64>,
     /// The varint that selects the null branch of an Avro union.
-    pub(super) null: Option<u64>,
+    pub(super) null_branch: Option<u64>,
 }
 
 /// What to write when a value omits a field.
@@ -128,7 +128,7 @@ pub(super) struct CompiledTypes {
 impl CompiledTypes {
     pub(super) fn compile_schema(parsed: &ParsedSchema, declaration: &Declaration) -> Result<CompiledTypes, String> {
         let defaults = declaration.defaults.as_deref().and_then(|text| serde_json::from_str(text).ok());
-        let mut compiler = Compiler { nodes: Vec::new(), known: HashMap::new(), defaults, depth: 0 };
+        let mut compiler = Compiler { nodes: Vec::new(), index_by_address: HashMap::new(), defaults, depth: 0 };
         compiler.add(Type::Any, "a JSON-compatible value");
         compiler.add(Type::Text, "string");
 
@@ -212,7 +212,7 @@ fn of_column(kind: DataType) -> Type {
 
 fn record(fields: Vec<Field>, others: Option<usize>) -> Type {
     let by_name = fields.iter().map(|field| field.name.clone()).zip(0..).collect();
-    Type::Record(Record { by_name, fields, others, excluded: Vec::new() })
+    Type::Record(Record { by_name, fields, additional_properties: others, excluded: Vec::new() })
 }
 
 /// Returns the fast path for a field, if it has one.
@@ -223,14 +223,18 @@ fn direct(nodes: &[Node], field: &Field, parsed: &ParsedSchema) -> Option<Direct
         (ParsedSchema::Json(_), _) => None,
         (ParsedSchema::Protobuf(_), _) => {
             let tag = u64::from(field.number) << 3 | wire_type(node);
-            field.oneof.is_none().then_some(Direct { kind: field.kind, lead: Some(tag), null: None })
+            field.oneof.is_none().then_some(Direct { kind: field.kind, value_prefix: Some(tag), null_branch: None })
         }
         (ParsedSchema::Avro(_), Type::Union(branches)) => match branches[..] {
-            [null, kind] if is_null(null) => Some(Direct { kind, lead: Some(zigzag(1)), null: Some(zigzag(0)) }),
-            [kind, null] if is_null(null) => Some(Direct { kind, lead: Some(zigzag(0)), null: Some(zigzag(1)) }),
+            [null, kind] if is_null(null) => {
+                Some(Direct { kind, value_prefix: Some(zigzag(1)), null_branch: Some(zigzag(0)) })
+            }
+            [kind, null] if is_null(null) => {
+                Some(Direct { kind, value_prefix: Some(zigzag(0)), null_branch: Some(zigzag(1)) })
+            }
             _ => None,
         },
-        (ParsedSchema::Avro(_), _) => Some(Direct { kind: field.kind, lead: None, null: None }),
+        (ParsedSchema::Avro(_), _) => Some(Direct { kind: field.kind, value_prefix: None, null_branch: None }),
     }
 }
 
@@ -248,7 +252,7 @@ fn set_direct(nodes: &mut [Node], parsed: &ParsedSchema) {
 struct Compiler {
     nodes: Vec<Node>,
     /// Maps each definition's address to its index, so that recursive types are compiled once.
-    known: HashMap<usize, usize>,
+    index_by_address: HashMap<usize, usize>,
     /// See [`Declaration::defaults`].
     defaults: Option<Value>,
     depth: usize,
@@ -263,15 +267,15 @@ impl Compiler {
     }
 
     /// Returns the index of the definition at `address`, compiling it on first use.
-    fn once(&mut self, address: usize, compile: Compile<'_>) -> Result<usize, String> {
-        if let Some(id) = self.known.get(&address) {
+    fn compile_once(&mut self, address: usize, compile: Compile<'_>) -> Result<usize, String> {
+        if let Some(id) = self.index_by_address.get(&address) {
             return Ok(*id);
         }
         if self.depth == MAX_DEPTH {
             return Err(format!("the types of the schema are nested more than {MAX_DEPTH} deep"));
         }
         let id = self.add(Type::Any, "");
-        self.known.insert(address, id);
+        self.index_by_address.insert(address, id);
         self.depth += 1;
         let (kind, name) = compile(self)?;
         self.depth -= 1;
@@ -281,7 +285,7 @@ impl Compiler {
 
     fn avro(&mut self, schema: &AvroSchema, id: TypeId) -> Result<usize, String> {
         let avro_type = schema.get(id);
-        self.once(std::ptr::from_ref(avro_type) as usize, &mut |this| {
+        self.compile_once(std::ptr::from_ref(avro_type) as usize, &mut |this| {
             let size = if let Kind::Fixed(fixed) = &avro_type.kind { Some(fixed.size) } else { None };
             let logical = Logical::of_avro(avro_type);
             let kind = match (logical, &avro_type.kind) {
@@ -328,7 +332,7 @@ impl Compiler {
     }
 
     fn message(&mut self, schema: &ProtoSchema, scope: &str, message: &Message) -> Result<usize, String> {
-        self.once(std::ptr::from_ref(message) as usize, &mut |this| {
+        self.compile_once(std::ptr::from_ref(message) as usize, &mut |this| {
             let kind = match special(scope, message).filter(|_| this.depth > 1) {
                 Some(Special::Timestamp) => Type::Temporal(DataType::Timestamp(TimeUnit::Nanosecond, None)),
                 Some(Special::Duration) => Type::Temporal(DataType::Duration(TimeUnit::Nanosecond)),
@@ -402,7 +406,7 @@ impl Compiler {
     /// Compiles the type information in a JSON Schema. The other constraints are validated against the encoded JSON.
     fn json(&mut self, schema: &JsonSchema, node: json::Node<'_>) -> Result<usize, String> {
         let value = node.value;
-        self.once(address(value), &mut |this| {
+        self.compile_once(address(value), &mut |this| {
             let mut branches = Vec::new();
             let type_names = value["type"].as_array().into_iter().flatten().chain([&value["type"]]);
             for name in type_names.filter_map(Value::as_str) {

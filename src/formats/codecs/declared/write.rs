@@ -43,16 +43,16 @@ pub enum TypeCoercion {
 pub(super) struct Writer<'a> {
     pub(super) declared: &'a DeclaredSchema,
     nodes: &'a [Node],
-    pub(super) form: SchemaType,
+    pub(super) schema_type: SchemaType,
     pub(super) out: &'a mut Vec<u8>,
-    pub(super) fit: TypeCoercion,
+    pub(super) coercion: TypeCoercion,
     /// Whether the current value comes from JSON text.
     pub(super) is_from_json: bool,
     /// The field index and output range of each field written so far in the enclosing records.
-    written: Vec<(usize, Range<usize>)>,
+    written_fields: Vec<(usize, Range<usize>)>,
     /// An integer in the current field whose time unit looks wrong, and the temporal type that it was written as.
     /// Reported as a warning.
-    pub(super) doubt: Option<(i128, DataType)>,
+    pub(super) suspicious_time: Option<(i128, DataType)>,
     warnings: &'a mut FieldWarnings,
     depth: usize,
     attempts: usize,
@@ -66,13 +66,13 @@ pub(super) fn write(
     warnings: &mut FieldWarnings,
 ) -> EncodeResult {
     let mut writer = Writer::new(declared, fit, out, warnings);
-    writer.written.reserve(32);
+    writer.written_fields.reserve(32);
     // Confluent's serializers write top-level Avro bytes without a length prefix, like a Protobuf field's payload.
-    if writer.form == Avro
+    if writer.schema_type == Avro
         && matches!(writer.nodes[declared.types.root].kind, Type::Bytes(None))
         && !declared.is_plain()
     {
-        writer.form = Protobuf;
+        writer.schema_type = Protobuf;
     }
     let written = writer.value(declared.types.root, datum);
     writer.warn_about_time_unit(VALUE);
@@ -92,7 +92,7 @@ pub(super) fn write_row<'c>(
     let mut writer = Writer::new(declared, TypeCoercion::Exact, out, warnings);
     for (field, cells) in record.fields.iter().zip(columns) {
         let Some(cells) = cells.filter(|cells| !cells.is_absent(row)) else {
-            writer.missing(field, 0, &record.fields)?;
+            writer.write_missing_field(field, 0, &record.fields)?;
             continue;
         };
         let written = cells.cell(row, |datum| {
@@ -145,12 +145,12 @@ impl<'a> Writer<'a> {
         Writer {
             declared,
             nodes: &declared.types.nodes,
-            form: declared.kind,
+            schema_type: declared.kind,
             out,
-            fit,
+            coercion: fit,
             is_from_json: false,
-            written: Vec::new(),
-            doubt: None,
+            written_fields: Vec::new(),
+            suspicious_time: None,
             warnings,
             depth: 0,
             attempts: 0,
@@ -160,7 +160,7 @@ impl<'a> Writer<'a> {
     /// Records a warning for `field` if its value was an integer with a suspicious time unit.
     #[inline]
     fn warn_about_time_unit(&mut self, field: &str) {
-        if let Some((number, kind)) = self.doubt.take()
+        if let Some((number, kind)) = self.suspicious_time.take()
             && !self.warnings.contains_key(field)
             && let Some(warning) = self.time_unit_warning(number, &kind, field)
         {
@@ -177,7 +177,7 @@ impl<'a> Writer<'a> {
         match (&node.kind, datum) {
             (_, Datum::Json(json)) => self.json(json, &mut |this, datum| this.value(id, datum)),
             (_, Datum::Decimal(unscaled, scale)) => self.value(id, Datum::Digits(&decimal_digits(unscaled, scale))),
-            (_, Datum::Message(name, bytes)) if self.form == Protobuf && name == node.name => {
+            (_, Datum::Message(name, bytes)) if self.schema_type == Protobuf && name == node.name => {
                 self.out.extend_from_slice(bytes);
                 Ok(())
             }
@@ -222,11 +222,11 @@ impl<'a> Writer<'a> {
     fn nested(&mut self, id: usize, datum: Datum<'_>) -> EncodeResult {
         match (&self.nodes[id].kind, datum) {
             (Type::Union(branches), _) => self.union(id, branches, datum),
-            (Type::Wrapper(inner), _) => self.tagged(1, false, *inner, datum),
+            (Type::Wrapper(inner), _) => self.write_tagged(1, false, *inner, datum),
             (Type::Record(record), Datum::Map(parts, _)) => self.record(id, record, parts),
             (Type::List(item), Datum::List(parts)) => {
-                if self.form == Avro
-                    && self.fit != TypeCoercion::Own
+                if self.schema_type == Avro
+                    && self.coercion != TypeCoercion::Own
                     && let Some(vector) = parts.vector()
                     && vectors::write_avro(self.nodes, *item, vector, self.out)
                 {
@@ -255,7 +255,7 @@ impl<'a> Writer<'a> {
         write: &mut dyn FnMut(&mut Self, Datum<'_>, Datum<'_>) -> EncodeResult,
     ) -> EncodeResult {
         let start = self.out.len();
-        let is_json = self.form == Json;
+        let is_json = self.schema_type == Json;
         let mut count = 0;
         self.out.extend(is_json.then_some(open));
         parts.each(&mut |key, part| {
@@ -268,10 +268,10 @@ impl<'a> Writer<'a> {
             Ok(())
         })?;
 
-        if self.form == Avro && count > 0 {
+        if self.schema_type == Avro && count > 0 {
             self.insert(start, 2 * count);
         }
-        self.out.extend((self.form != Protobuf).then_some(if is_json { close } else { 0 }));
+        self.out.extend((self.schema_type != Protobuf).then_some(if is_json { close } else { 0 }));
         Ok(())
     }
 
@@ -300,20 +300,21 @@ impl<'a> Writer<'a> {
     fn key(&mut self, id: usize, key: Datum<'_>) -> EncodeResult {
         let digits;
         let key = match (&self.nodes[id].kind, key) {
-            (Type::Text, Datum::Int(number)) if self.fit == TypeCoercion::Exact => {
+            (Type::Text, Datum::Int(number)) if self.coercion == TypeCoercion::Exact => {
                 digits = number.to_string();
                 Datum::Text(&digits)
             }
             (Type::Int(..), Datum::Text(text)) if self.is_from_json => text.parse().map_or(key, Datum::Int),
             _ => key,
         };
-        let written = if self.form == Protobuf { self.tagged(1, false, id, key) } else { self.value(id, key) };
-        self.out.extend((self.form == Json).then_some(b':'));
+        let written =
+            if self.schema_type == Protobuf { self.write_tagged(1, false, id, key) } else { self.value(id, key) };
+        self.out.extend((self.schema_type == Json).then_some(b':'));
         written.map_err(|problem| format!(" has a key that{problem}"))
     }
 
     fn entry_value(&mut self, id: usize, value: Datum<'_>) -> EncodeResult {
-        if self.form == Protobuf { self.tagged(2, false, id, value) } else { self.value(id, value) }
+        if self.schema_type == Protobuf { self.write_tagged(2, false, id, value) } else { self.value(id, value) }
     }
 
     /// Inserts a varint into the output at position `start`.
@@ -325,7 +326,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a Protobuf field with its tag. A list of numbers uses the packed encoding.
-    fn tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> EncodeResult {
+    fn write_tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> EncodeResult {
         let node = &self.nodes[id];
         let tag = u64::from(number) << 3;
         let tag_start = self.out.len();
@@ -335,7 +336,8 @@ impl<'a> Writer<'a> {
                 if let Some(length) = node.length {
                     self.check_length(length, datum)?;
                 }
-                return self.collection([0; 2], parts, &mut |this, _, part| this.tagged(number, is_group, *item, part));
+                return self
+                    .collection([0; 2], parts, &mut |this, _, part| this.write_tagged(number, is_group, *item, part));
             }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
                 return self.collection([0; 2], parts, &mut |this, key, part| {
@@ -347,7 +349,7 @@ impl<'a> Writer<'a> {
                 });
             }
             (_, Datum::Json(json)) => {
-                return self.json(json, &mut |this, parsed| this.tagged(number, is_group, id, parsed));
+                return self.json(json, &mut |this, parsed| this.write_tagged(number, is_group, id, parsed));
             }
             _ => {}
         }
@@ -369,17 +371,17 @@ impl<'a> Writer<'a> {
     /// Writes a record's fields in the order given, then reorders them if the schema's order differs or fields are
     /// missing.
     fn record(&mut self, id: usize, record: &'a Record, parts: &dyn CompositeDatum) -> EncodeResult {
-        self.out.extend((self.form == Json).then_some(b'{'));
+        self.out.extend((self.schema_type == Json).then_some(b'{'));
         let fields = &record.fields;
         let start = self.out.len();
-        let first_written = self.written.len();
+        let first_written = self.written_fields.len();
         let mut next = 0;
         let mut is_sorted = true;
 
         let look_up = |name: &str| match record.by_name.get(name).map(|index| &fields[*index].missing) {
             Some(Missing::Refused) => FieldLookup::Required,
             Some(_) => FieldLookup::Optional,
-            None if record.others.is_some() => FieldLookup::Unnamed,
+            None if record.additional_properties.is_some() => FieldLookup::Unnamed,
             None => FieldLookup::Lacking,
         };
 
@@ -389,7 +391,7 @@ impl<'a> Writer<'a> {
             let found = if is_next { Some(next) } else { record.by_name.get(name).copied() };
             let field_start = self.out.len();
 
-            let written = match (found, record.others, part) {
+            let written = match (found, record.additional_properties, part) {
                 (Some(index), ..) if self.try_write_direct(&fields[index], part) => Ok(()),
                 (Some(index), ..) => self.field(&fields[index], part, first_written, fields),
                 (None, ..) if record.excluded.iter().any(|excluded_name| excluded_name == name) => return Ok(()),
@@ -397,7 +399,7 @@ impl<'a> Writer<'a> {
                     self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first_written, fields)
                 }
                 // Dropping an unknown field loses no data if its value is null.
-                (None, None, Datum::Null) if self.fit != TypeCoercion::SchemaOrigin => return Ok(()),
+                (None, None, Datum::Null) if self.coercion != TypeCoercion::SchemaOrigin => return Ok(()),
                 (None, None, _) => Err(format!(" is {part}, but {} has no such field", self.nodes[id].name)),
             };
             written.map_err(|problem| format!(".{name}{problem}"))?;
@@ -405,15 +407,15 @@ impl<'a> Writer<'a> {
             let index = found.unwrap_or(fields.len());
             is_sorted = is_sorted && found == Some(next);
             next = index + 1;
-            self.written.push((index, field_start..self.out.len()));
+            self.written_fields.push((index, field_start..self.out.len()));
             Ok(())
         });
 
         let is_complete = is_sorted && next == fields.len();
         let sorted = walked.and_then(|()| if is_complete { Ok(()) } else { self.sort(fields, start, first_written) });
-        self.written.truncate(first_written);
+        self.written_fields.truncate(first_written);
 
-        if self.form == Json {
+        if self.schema_type == Json {
             self.out.pop_if(|last| *last == b',');
             self.out.push(b'}');
         }
@@ -424,7 +426,7 @@ impl<'a> Writer<'a> {
     /// record's fields.
     fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
         let bytes = self.out.split_off(start);
-        let mut written = self.written.split_off(first);
+        let mut written = self.written_fields.split_off(first);
         written.sort_unstable_by_key(|(index, range)| (*index, range.start));
         let mut written =
             written.into_iter().map(|(index, span)| (index, &bytes[span.start - start..span.end - start])).peekable();
@@ -435,7 +437,7 @@ impl<'a> Writer<'a> {
                     return Err(format!(".{} appears twice", field.name));
                 }
                 Some((_, bytes)) => self.out.extend_from_slice(bytes),
-                None => self.missing(field, first, fields)?,
+                None => self.write_missing_field(field, first, fields)?,
             }
         }
         written.for_each(|(_, bytes)| self.out.extend_from_slice(bytes));
@@ -443,7 +445,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the default for a field that the value omits, or fails if the field is required.
-    fn missing(&mut self, field: &Field, first: usize, fields: &[Field]) -> EncodeResult {
+    fn write_missing_field(&mut self, field: &Field, first: usize, fields: &[Field]) -> EncodeResult {
         match &field.missing {
             Missing::Bytes(bytes) => {
                 self.out.extend_from_slice(bytes);
@@ -452,7 +454,9 @@ impl<'a> Writer<'a> {
             Missing::Json(json) => self
                 .field(field, Datum::Json(json), first, fields)
                 .map_err(|problem| format!(".{}{problem}", field.name)),
-            Missing::Refused => Err(format!(".{} is required: expected {}", field.name, self.expected(field.kind))),
+            Missing::Refused => {
+                Err(format!(".{} is required: expected {}", field.name, self.describe_type(field.kind)))
+            }
         }
     }
 
@@ -461,15 +465,15 @@ impl<'a> Writer<'a> {
     fn try_write_direct(&mut self, field: &Field, datum: Datum<'_>) -> bool {
         let Some(direct) = &field.direct else { return false };
         let node = &self.nodes[direct.kind];
-        let is_avro = self.form == Avro;
+        let is_avro = self.schema_type == Avro;
         let put_lead = |out: &mut Vec<u8>| {
-            if let Some(lead) = direct.lead {
+            if let Some(lead) = direct.value_prefix {
                 put_varint(out, lead);
             }
         };
 
         match (&node.kind, datum) {
-            (_, Datum::Null) => match direct.null {
+            (_, Datum::Null) => match direct.null_branch {
                 Some(branch) => put_varint(self.out, branch),
                 None => return field.omits_null,
             },
@@ -488,7 +492,7 @@ impl<'a> Writer<'a> {
                 self.out.extend_from_slice(&number.to_le_bytes());
             }
             (Type::Float, Datum::Float(number))
-                if f64::from(number as f32) == number && self.fit != TypeCoercion::Own =>
+                if f64::from(number as f32) == number && self.coercion != TypeCoercion::Own =>
             {
                 put_lead(self.out);
                 self.out.extend_from_slice(&(number as f32).to_le_bytes());
@@ -532,18 +536,18 @@ impl<'a> Writer<'a> {
 
     /// Writes one of a record's `fields`. `written[first..]` lists the record's fields written so far.
     fn field(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
-        let written = self.converted(field, datum, first, fields);
+        let written = self.write_converted(field, datum, first, fields);
         self.warn_about_time_unit(&field.name);
         written
     }
 
-    fn converted(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
+    fn write_converted(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
         let has_floats = || matches!(self.declared.types.without_null(field.kind), Type::Float | Type::Double);
-        match (datum, self.form) {
+        match (datum, self.schema_type) {
             (Datum::Json(json), _) => self.json(json, &mut |this, datum| this.field(field, datum, first, fields)),
             (Datum::Null, _) if field.omits_null => Ok(()),
             (Datum::Float(number), _)
-                if number.is_nan() && field.omits_null && self.fit == TypeCoercion::Exact && !has_floats() =>
+                if number.is_nan() && field.omits_null && self.coercion == TypeCoercion::Exact && !has_floats() =>
             {
                 Ok(())
             }
@@ -554,11 +558,13 @@ impl<'a> Writer<'a> {
                 self.value(field.kind, datum).map(|()| self.out.push(b','))
             }
             (_, Protobuf) => {
-                let mut written_fields =
-                    self.written[first..].iter().filter(|(_, span)| !span.is_empty()).map(|(index, _)| &fields[*index]);
+                let mut written_fields = self.written_fields[first..]
+                    .iter()
+                    .filter(|(_, span)| !span.is_empty())
+                    .map(|(index, _)| &fields[*index]);
                 match field.oneof.and_then(|_| written_fields.find(|other| other.oneof == field.oneof)) {
                     Some(other) => Err(format!(" is {datum}, but {} in the same oneof is also set", other.name)),
-                    None => self.tagged(field.number, field.is_group, field.kind, datum),
+                    None => self.write_tagged(field.number, field.is_group, field.kind, datum),
                 }
             }
         }
@@ -570,13 +576,13 @@ impl<'a> Writer<'a> {
     fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> EncodeResult {
         let nodes = self.nodes;
         let start = self.out.len();
-        let fit = self.fit;
+        let fit = self.coercion;
         let null_index = branches.iter().position(|branch_id| matches!(nodes[*branch_id].kind, Type::Null));
         let has_choice = branches.len() > 1 + usize::from(null_index.is_some());
 
         let write_branch = |this: &mut Self, index: usize, datum: Datum<'_>| {
             this.out.truncate(start);
-            if this.form == Avro {
+            if this.schema_type == Avro {
                 long(this.out, index as i64);
             }
             this.value(branches[index], datum)
@@ -615,7 +621,7 @@ impl<'a> Writer<'a> {
                     values += usize::from(!is_null);
                     if is_null { Ok(()) } else { write_branch(self, index, part) }
                 });
-                match (as_struct.is_ok() && self.form == Avro, values, null_index) {
+                match (as_struct.is_ok() && self.schema_type == Avro, values, null_index) {
                     (true, 1, _) => return Ok(()),
                     (true, 0, Some(index)) if names > 0 => return write_branch(self, index, Datum::Null),
                     _ => {}
@@ -629,9 +635,9 @@ impl<'a> Writer<'a> {
         let skips_own_type = !has_choice || fit == TypeCoercion::Own;
         for attempt in [TypeCoercion::Own, fit].into_iter().skip(usize::from(skips_own_type)) {
             for index in (0..branches.len()).filter(|index| Some(*index) != null_index) {
-                self.fit = attempt;
+                self.coercion = attempt;
                 let written = write_branch(self, index, datum);
-                self.fit = fit;
+                self.coercion = fit;
                 let Err(problem) = written else { return Ok(()) };
                 self.attempts += usize::from(is_nested && has_choice);
                 if self.attempts > MAX_ATTEMPTS {
@@ -662,12 +668,12 @@ impl<'a> Writer<'a> {
             }
             _ => "",
         };
-        format!(" is {datum}: it must be {}{advice}", self.expected(id))
+        format!(" is {datum}: it must be {}{advice}", self.describe_type(id))
     }
 
     /// Describes a type for an error message.
     #[cold]
-    fn expected(&self, id: usize) -> String {
+    fn describe_type(&self, id: usize) -> String {
         let shown = |node: &Node| match &node.kind {
             Type::Enum(symbols) => {
                 format!("one of {:.200}", symbols.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", "))
@@ -677,7 +683,7 @@ impl<'a> Writer<'a> {
             }
             Type::Decimal(precision, scale, _) => format!("decimal({precision},{scale})"),
             Type::Bytes(Some(size)) => format!("{size} bytes"),
-            Type::Int(min, max) if self.form == Json && *min > i64::MIN.into() => {
+            Type::Int(min, max) if self.schema_type == Json && *min > i64::MIN.into() => {
                 format!("integer from {min} to {max}")
             }
             Type::Union(_) => "of another type".to_owned(),

@@ -148,7 +148,7 @@ pub(crate) struct Marks {
 
 impl Marks {
     /// Observes a sampled value.
-    pub(crate) fn see(&mut self, value: &[u8]) {
+    pub(crate) fn observe(&mut self, value: &[u8]) {
         let json = data(value).trim_ascii();
         if !json.starts_with(b"{") {
             self.has_whole |= json != b"null";
@@ -159,7 +159,7 @@ impl Marks {
 
     /// Returns `columns` with their marks added. `schemas` ends with the newest schema, and only its first `used`
     /// entries are used by sampled records.
-    pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
+    pub(crate) fn annotate(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
         let mut text_columns = HashSet::new();
         for schema in schemas {
             match described(schema) {

@@ -160,7 +160,7 @@ fn within<'a>(schema: &'a JsonSchema, nodes: &[Node<'a>], get: &dyn Fn(&'a Value
 /// Restores rows to their original JSON values, following the table in the module documentation.
 pub(crate) struct Restorer<'a> {
     root: Node<'a>,
-    top: RowLayout,
+    layout: RowLayout,
     texts: Option<Texts<'a>>,
     /// Whether the `value` column has the JSON extension type, so that its strings need no unquoting.
     has_json_value: bool,
@@ -182,7 +182,7 @@ impl<'a> Restorer<'a> {
         let has_json_value =
             columns.iter().any(|field| field.name() == VALUE && field.extension_type_name() == Some(JSON));
         let is_needed = texts.is_some() || matches!(top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
-        is_needed.then_some(Restorer { root, top, texts, has_json_value })
+        is_needed.then_some(Restorer { root, layout: top, texts, has_json_value })
     }
 
     /// Writes the restored value for a row.
@@ -190,7 +190,7 @@ impl<'a> Restorer<'a> {
     /// # Errors
     /// Fails if the row is ambiguous.
     pub(crate) fn write(&self, json: &[u8], context: &mut Context<'_, 'a>, out: &mut Vec<u8>) -> Result<(), String> {
-        let may_be_whole = matches!(self.top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
+        let may_be_whole = matches!(self.layout, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
         let Some(mut members) = may_be_whole.then(|| raw::members(json)).flatten() else {
             put(self.texts.as_ref(), VALUE, json, context, out);
             return Ok(());
@@ -206,7 +206,7 @@ impl<'a> Restorer<'a> {
         });
 
         let problem = "the column \"value\" may have whole values or the property of that name";
-        match (whole, self.top) {
+        match (whole, self.layout) {
             (Some(whole), RowLayout::Either) => {
                 out.extend(whole);
                 return Ok(());

@@ -61,11 +61,11 @@ impl Expected {
 pub(crate) struct Preparer {
     root: Expected,
     /// The field that receives the whole value, or `None` if the value's fields are the columns.
-    alone: Option<&'static str>,
+    whole_value_field: Option<&'static str>,
     /// Whether the values go to an Iceberg table, which has a column for each type of a field.
     for_table: bool,
     /// Whether a string may need quotes.
-    quotes: bool,
+    may_need_quotes: bool,
     /// The dotted names, such as `order.to`, of the structs that also allow non-object values.
     untyped: HashSet<String>,
 }
@@ -76,13 +76,18 @@ struct Needs<'a> {
     /// The slices of the value that must be quoted as strings, in order.
     quoted: Vec<&'a [u8]>,
     /// Whether a non-string value appears where a string is expected.
-    has_other: bool,
+    has_non_string: bool,
 }
 
 impl Preparer {
     pub(crate) fn new(schema: &JsonSchema, alone: Option<&'static str>) -> Preparer {
-        let mut new =
-            Preparer { root: Expected::Typed, alone, for_table: false, quotes: false, untyped: HashSet::new() };
+        let mut new = Preparer {
+            root: Expected::Typed,
+            whole_value_field: alone,
+            for_table: false,
+            may_need_quotes: false,
+            untyped: HashSet::new(),
+        };
         new.root = match (described(schema), alone) {
             (kind, Some(name)) => new.expected(&kind, name),
             (DataType::Struct(fields), None) => Expected::Object(new.fields(&fields, ""), false),
@@ -95,12 +100,12 @@ impl Preparer {
         match kind {
             kind if *kind == STRING => Expected::String,
             DataType::Utf8 => {
-                self.quotes = true;
+                self.may_need_quotes = true;
                 Expected::Any
             }
             DataType::Struct(fields) => {
                 let is_untyped = fields.iter().any(is_untyped);
-                self.quotes |= is_untyped;
+                self.may_need_quotes |= is_untyped;
                 self.untyped.extend(is_untyped.then(|| name.to_owned()));
                 match self.fields(fields, &format!("{name}.")) {
                     fields if fields.is_empty() && !is_untyped => Expected::Typed,
@@ -127,14 +132,14 @@ impl Preparer {
     /// Restricts preparation to `columns`, and quotes strings according to the newest schema version in the scan.
     pub(crate) fn select(&mut self, columns: &Fields) {
         for (name, places) in columns.iter().filter_map(|column| Some((column.name(), places_of(column)?))) {
-            self.quotes = true;
-            match self.alone {
+            self.may_need_quotes = true;
+            match self.whole_value_field {
                 None => self.root.allow_any(&Value::from_iter([(name.clone(), places)])),
                 Some(alone) if alone == name => self.root.allow_any(&places),
                 Some(_) => {}
             }
         }
-        if let (Expected::Object(fields, _), None) = (&mut self.root, self.alone) {
+        if let (Expected::Object(fields, _), None) = (&mut self.root, self.whole_value_field) {
             let names: HashSet<&String> = columns.iter().map(|column| column.name()).collect();
             fields.retain(|name, _| names.contains(name));
         }
@@ -147,12 +152,12 @@ impl Preparer {
 
     /// Returns whether an object can be decoded unchanged, provided that its string columns contain only strings.
     pub(crate) fn keeps_plain(&self) -> bool {
-        !self.quotes && self.alone.is_none()
+        !self.may_need_quotes && self.whole_value_field.is_none()
     }
 
     /// Returns whether the fields of an object are the columns.
-    pub(crate) fn spreads(&self) -> bool {
-        self.alone.is_none()
+    pub(crate) fn has_fields_as_columns(&self) -> bool {
+        self.whole_value_field.is_none()
     }
 
     /// Returns whether the struct `name` also allows non-object values.
@@ -167,7 +172,7 @@ impl Preparer {
     pub(crate) fn object<'a>(&self, schema: &JsonSchema, data: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
         let json = strandline_columns::data(data).trim_ascii();
         let check = || Validator::new(schema).check(schema.root(), json);
-        let (root, alone) = match self.alone {
+        let (root, alone) = match self.whole_value_field {
             None if !json.starts_with(b"{") && json != b"null" && check().is_ok() => {
                 (if self.for_table { &Expected::Typed } else { &Expected::Any }, Some(VALUE))
             }
@@ -177,7 +182,7 @@ impl Preparer {
         let mut needs = Needs::default();
         self.visit(root, json, &mut needs);
         // Another branch of the schema may allow the non-string value.
-        if needs.has_other && !self.for_table {
+        if needs.has_non_string && !self.for_table {
             check()?;
         }
 
@@ -203,7 +208,7 @@ impl Preparer {
         let is_string_of_json = || raw::string(value).is_some_and(|text| is_json(text.as_bytes()));
         match (expected, value.first()) {
             (_, None | Some(b'n')) | (Expected::String, Some(b'"')) => {}
-            (Expected::String, _) => needs.has_other = true,
+            (Expected::String, _) => needs.has_non_string = true,
             (Expected::Any, Some(b'"')) => needs.quoted.extend(is_string_of_json().then_some(value)),
             (Expected::Object(_, true), Some(b'"')) if !self.for_table => {
                 needs.quoted.extend(is_string_of_json().then_some(value));

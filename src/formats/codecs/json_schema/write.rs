@@ -58,7 +58,7 @@ pub struct Framing {
     /// The schema ID prefix for each value.
     pub prefix: Vec<u8>,
     /// The schema, if rows must be validated or rewritten.
-    pub(crate) checked: Option<Arc<ParsedSchema>>,
+    pub(crate) validation_schema: Option<Arc<ParsedSchema>>,
     /// How a row maps to a JSON value.
     pub top: RowLayout,
     /// A warning about the first column that will not round-trip through a scan.
@@ -115,7 +115,7 @@ pub async fn framing(
             || matches!(&*reader, ParsedSchema::Json(reader) if needs_rows(reader))
             || !reader.differences(&schema, roles, false).is_empty();
         let warning = if let ParsedSchema::Json(reader) = &*reader { warning(reader, columns, top) } else { None };
-        Framing { prefix, checked: is_checked.then_some(reader), top, warning }
+        Framing { prefix, validation_schema: is_checked.then_some(reader), top, warning }
     };
 
     let mut next = (Definition::new(SchemaType::Json, generated.to_string()), schema.clone());
@@ -452,7 +452,7 @@ pub struct RowValidator<'a> {
 impl<'a> RowValidator<'a> {
     /// Creates a validator for `columns`, or returns `None` if their rows need no validation.
     pub fn new(framing: &'a Framing, columns: &[&Field]) -> Option<RowValidator<'a>> {
-        let ParsedSchema::Json(schema) = framing.checked.as_deref()? else { return None };
+        let ParsedSchema::Json(schema) = framing.validation_schema.as_deref()? else { return None };
         Some(RowValidator {
             schema,
             validator: Validator::new(schema),

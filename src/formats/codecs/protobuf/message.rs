@@ -31,7 +31,7 @@ struct Candidate<'a> {
     message: &'a Message,
     fits: bool,
     /// Whether it is the type of another message's field.
-    is_part: bool,
+    is_field_type: bool,
 }
 
 /// Returns the indexes of the message to use for `columns`. `fits` returns whether a message accepts the columns
@@ -53,17 +53,17 @@ pub(crate) async fn choose<E: From<Error>>(
     let fitting = matching(&|candidate| candidate.fits);
     match (&all[..], &fitting[..]) {
         ([] | [_], _) => return Ok(vec![0]),
-        (_, [only]) if !only.is_part => return Ok(only.path.clone()),
+        (_, [only]) if !only.is_field_type => return Ok(only.path.clone()),
         _ => {}
     }
 
     let used = names_of(registry, subject, newest.await?).await?;
     let rules = [
         matching(&|candidate| candidate.fits && used.contains(&candidate.name)),
-        matching(&|candidate| candidate.fits && !candidate.is_part),
+        matching(&|candidate| candidate.fits && !candidate.is_field_type),
         matching(&|candidate| used.contains(&candidate.name)),
         matching(&|candidate| candidate.fits && candidate.path == [0]),
-        matching(&|candidate| !candidate.is_part || candidate.fits),
+        matching(&|candidate| !candidate.is_field_type || candidate.fits),
         matching(&|candidate| candidate.path == [0]),
     ];
     let found = rules.into_iter().find(|found| !found.is_empty()).unwrap_or_default();
@@ -104,12 +104,12 @@ fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Cand
             let types = schema.fields(&name, message).filter_map(|field| message_of(schema, field, &name));
             parts.extend(types.filter(|type_name| *type_name != name));
             pending.push((path.clone(), name.clone(), &message.messages));
-            found.push(Candidate { fits: fits(&path), path, name, message, is_part: false });
+            found.push(Candidate { fits: fits(&path), path, name, message, is_field_type: false });
         }
     }
 
     for candidate in &mut found {
-        candidate.is_part = parts.contains(candidate.name.as_str());
+        candidate.is_field_type = parts.contains(candidate.name.as_str());
     }
     found
 }

@@ -45,7 +45,7 @@ impl<'s> Input<'s> {
     /// occurrences of an embedded message are concatenated.
     #[cold]
     pub(crate) fn merged(&self, name: &str, message: &Message, bytes: &[u8]) -> Decoded<Vec<u8>> {
-        self.budget.work(bytes.len() + message.fields.len())?;
+        self.budget.charge_work(bytes.len() + message.fields.len())?;
         let fields: HashMap<u32, &Field> =
             self.schema.fields(name, message).map(|field| (field.number.unsigned_abs(), field)).collect();
 
@@ -99,15 +99,15 @@ impl<'s> Input<'s> {
                     if cells.len() > row {
                         cells.truncate(row);
                     }
-                    self.one(&column.read, value, cells, depth)?;
+                    self.decode_value(&column.read, value, cells, depth)?;
                 }
                 (Shape::Repeated, Store::List(_, items)) => self.repeated(&column.read, value, items, depth)?,
                 (Shape::Map(key), Store::Map(_, keys, values)) => {
                     let Value::Bytes(entry) = value else { return Err(WRONG_WIRE_TYPE) };
-                    self.pair(entry, key, &column.read, keys, values, depth)?;
+                    self.decode_map_entry(entry, key, &column.read, keys, values, depth)?;
                 }
                 (Shape::Json, _) => {}
-                (Shape::Item { .. }, Store::List(_, items)) => self.one(&column.read, value, items, depth)?,
+                (Shape::Item { .. }, Store::List(_, items)) => self.decode_value(&column.read, value, items, depth)?,
                 _ => return Err(MISFIT),
             }
         }
@@ -115,7 +115,7 @@ impl<'s> Input<'s> {
         for column in &plan.columns {
             let cells = &mut cells[column.index];
             match column.shape {
-                Shape::Repeated | Shape::Map(_) => cells.done_list(),
+                Shape::Repeated | Shape::Map(_) => cells.complete_list(),
                 Shape::Item { is_plain } => self.single_item(&column.read, is_plain, cells)?,
                 Shape::Json => self.field_text(&plan.name, column.number, bytes, cells, depth)?,
                 Shape::Plain if cells.len() == row => self.default(&column.read, cells)?,
@@ -142,11 +142,11 @@ impl<'s> Input<'s> {
                 return Ok(());
             }
         }
-        cells.done_list();
+        cells.complete_list();
         Ok(())
     }
 
-    fn pair(
+    fn decode_map_entry(
         &self,
         entry: &[u8],
         key: Scalar,
@@ -155,11 +155,11 @@ impl<'s> Input<'s> {
         values: &mut Cells,
         depth: usize,
     ) -> Decoded {
-        self.budget.grow(values.width())?;
+        self.budget.charge_growth(values.width())?;
         let [own_key, own_value] = entry_of(entry)?;
         for (read, value, cells) in [(&Read::Scalar(key), own_key, keys), (read, own_value, values)] {
             match value {
-                Some(value) => self.one(read, value, cells, depth)?,
+                Some(value) => self.decode_value(read, value, cells, depth)?,
                 None => self.default(read, cells)?,
             }
         }
@@ -170,15 +170,20 @@ impl<'s> Input<'s> {
         let scalar = match read {
             Read::Scalar(scalar) if !matches!(scalar, Scalar::String | Scalar::Bytes) => *scalar,
             Read::Enum(_) | Read::Name(_) => Scalar::Int32,
-            _ => return self.budget.grow(items.width()).and_then(|()| self.one(read, value, items, depth)),
+            _ => {
+                return self
+                    .budget
+                    .charge_growth(items.width())
+                    .and_then(|()| self.decode_value(read, value, items, depth));
+            }
         };
-        let Value::Bytes(packed) = value else { return self.one(read, value, items, depth) };
-        unpack(scalar, packed, |value| self.one(read, value, items, depth))
+        let Value::Bytes(packed) = value else { return self.decode_value(read, value, items, depth) };
+        unpack(scalar, packed, |value| self.decode_value(read, value, items, depth))
     }
 
     /// Decodes one value and appends it to `cells`.
     #[inline]
-    pub(crate) fn one(&self, read: &Read, value: Value<'_>, cells: &mut Cells, depth: usize) -> Decoded {
+    pub(crate) fn decode_value(&self, read: &Read, value: Value<'_>, cells: &mut Cells, depth: usize) -> Decoded {
         match (read, value, &mut cells.store) {
             (Read::Scalar(scalar), value, _) => return self.scalar(*scalar, value, cells),
             (Read::Enum(constants), Value::Varint(number), Store::Symbols(keys, symbols)) => {
@@ -190,12 +195,12 @@ impl<'s> Input<'s> {
                 let number = number as i32;
                 let constant = constants.iter().find(|(constant, _)| *constant == number);
                 let name = constant.map_or(number.to_string(), |(_, name)| name.clone());
-                self.budget.grow(name.len())?;
+                self.budget.charge_growth(name.len())?;
                 run.push(name.as_bytes());
             }
             (Read::Time(unit, range), Value::Bytes(bytes), Store::I64(values)) => match in_unit(bytes, *unit)? {
                 Some(number) if range.contains(&number) => values.push(number),
-                _ => return cells.overflow(&self.budget),
+                _ => return cells.push_overflow(&self.budget),
             },
             (Read::Wrapper(scalar), Value::Bytes(bytes), _) => {
                 return match entry_of(bytes)? {
@@ -213,7 +218,7 @@ impl<'s> Input<'s> {
                 let unscaled = unscaled.and_then(|text| text.parse().ok());
                 values.push(unscaled.ok_or("a string is not a valid decimal for its column")?);
             }
-            (Read::Overflow, ..) => return cells.overflow(&self.budget),
+            (Read::Overflow, ..) => return cells.push_overflow(&self.budget),
             (Read::Presence, Value::Bytes(_), Store::Bool(values)) => values.append(true),
             (Read::Json(name), Value::Bytes(bytes), Store::Text(run)) => {
                 run.write(|out| self.cell_json(name, bytes, out, depth + 1))?;
@@ -221,7 +226,7 @@ impl<'s> Input<'s> {
             _ => return Err(WRONG_WIRE_TYPE),
         }
 
-        cells.done();
+        cells.complete_cell();
         Ok(())
     }
 
@@ -233,7 +238,7 @@ impl<'s> Input<'s> {
             // An empty message, for a map entry without a value.
             _ => Value::Bytes(&[]),
         };
-        self.one(read, value, cells, 0)
+        self.decode_value(read, value, cells, 0)
     }
 
     #[inline]
@@ -247,7 +252,7 @@ impl<'s> Input<'s> {
             (Store::I128(values), Some(number), _) => values.push(number),
             (Store::Bool(values), Some(number), _) => values.append(number != 0),
             (Store::F64(values), Some(number), _) if number as f64 as i128 == number => values.push(number as f64),
-            (Store::F64(_), Some(_), _) => return cells.overflow(&self.budget),
+            (Store::F64(_), Some(_), _) => return cells.push_overflow(&self.budget),
             (Store::F32(values), _, Value::Fixed32(bits)) if kind == Scalar::Float => values.push(f32::from_bits(bits)),
             (Store::F64(values), _, Value::Fixed32(bits)) if kind == Scalar::Float => {
                 values.push(f32::from_bits(bits).into())
@@ -261,7 +266,7 @@ impl<'s> Input<'s> {
             _ => return Err(WRONG_WIRE_TYPE),
         }
 
-        cells.done();
+        cells.complete_cell();
         Ok(())
     }
 }

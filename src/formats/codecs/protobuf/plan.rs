@@ -73,7 +73,7 @@ pub(crate) struct Plan {
     by_number: ByNumber,
     /// Maps each `oneof` member, and each singular field whose occurrences must be merged, to a bit index for
     /// [`Plan::has_conflict`]. `None` if the message has no such fields.
-    bits: Option<ByNumber>,
+    conflict_bits: Option<ByNumber>,
     /// The columns that are missing from the message, with their default values.
     pub(crate) missing: Vec<(usize, Preset)>,
 }
@@ -172,7 +172,7 @@ impl Plan {
         }
 
         let missing = targets.missing(columns.iter().map(|column| column.index));
-        Ok(Plan { name: scope.to_owned(), columns, by_number, bits, missing })
+        Ok(Plan { name: scope.to_owned(), columns, by_number, conflict_bits: bits, missing })
     }
 
     /// Compiles a plan for decoding a message into a struct column.
@@ -191,7 +191,7 @@ impl Plan {
     /// needs merging.
     #[inline]
     pub(crate) fn has_conflict(&self, bytes: &[u8]) -> Decoded<bool> {
-        let Some(bits) = &self.bits else { return Ok(false) };
+        let Some(bits) = &self.conflict_bits else { return Ok(false) };
         let mut seen = 0u64;
         let mut reader = Reader::new(bytes);
         while let Some((number, _)) = next(&mut reader)? {

@@ -83,7 +83,7 @@ pub async fn protobuf_rows<E: From<Error>>(
             };
             let declared = DeclaredSchema::inferred(parsed, SchemaType::Protobuf, message)?;
             declared.set_id(id);
-            Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, false))
+            Ok(DeclaredRows::from_view(Arc::new(declared), columns, view, false))
         };
 
     let latest = registry.latest_version(&subject).await.map_err(Error::from)?;
@@ -173,7 +173,7 @@ fn compile_message(
         let all = if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(all, Some(name), &kind) };
         let is_optional = !is_plain && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
 
-        let place = Place { schema, scope, field, is_optional, top };
+        let place = Place { schema, scope, field, is_optional, top_level_column: top };
         let view = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
             Ok(Some(view)) => view,
             _ if is_empty(column) && !is_plain && !is_placeholder(message, name) => View::Nothing,
@@ -216,7 +216,7 @@ struct Place<'a> {
     /// Whether the field is singular and nullable.
     is_optional: bool,
     /// The DataFrame column that contains the field.
-    top: &'a Field,
+    top_level_column: &'a Field,
 }
 
 impl Place<'_> {
@@ -263,7 +263,7 @@ impl Place<'_> {
                     View::Kinds(views.into_iter().map(|(id, view)| (id, view.unwrap_or(View::Nothing))).collect())
                 })
             }
-            (FieldType::Map(_, value), _) => View::of_entries(&column, has_objects(self.top), |kind| {
+            (FieldType::Map(_, value), _) => View::of_entries(&column, has_objects(self.top_level_column), |kind| {
                 self.compile(value, false, kind, &merged(kind))
             })?,
             _ if is_list => {
@@ -300,7 +300,9 @@ impl Place<'_> {
                 (Some(Special::Timestamp), Timestamp(..)) | (Some(Special::Duration), Duration(_)) => Some(single()),
                 (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then(single),
                 (None, Boolean) if schema.fields(name, message).next().is_none() => Some(View::Presence),
-                (None, Struct(fields)) => Some(compile_message(schema, name, message, fields, all, Some(self.top))?),
+                (None, Struct(fields)) => {
+                    Some(compile_message(schema, name, message, fields, all, Some(self.top_level_column))?)
+                }
                 _ => None,
             },
         })

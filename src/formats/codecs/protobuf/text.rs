@@ -49,11 +49,11 @@ impl Input<'_> {
         let (Some(ResolvedType::Message(message)), Store::Text(run)) = (self.schema.get(name), &mut cells.store) else {
             return Err(MISFIT);
         };
-        self.budget.work(bytes.len() + message.fields.len())?;
+        self.budget.charge_work(bytes.len() + message.fields.len())?;
         let field =
             self.schema.fields(name, message).find(|field| field.number.unsigned_abs() == number).ok_or(MISFIT)?;
         run.write(|out| self.field_json(field, name, &sent(bytes)?.remove(&number).unwrap_or_default(), out, depth))?;
-        cells.done();
+        cells.complete_cell();
         Ok(())
     }
 
@@ -87,7 +87,7 @@ impl Input<'_> {
 
         out.push(b'{');
         for (field, values) in self.schema.fields(name, message).filter_map(|field| Some((field, values_of(field)?))) {
-            self.budget.grow(field.name.len() + STEP)?;
+            self.budget.charge_growth(field.name.len() + STEP)?;
             strandline_json::raw::put_name(out, &field.name);
             self.field_json(field, name, values, out, depth)?;
         }
@@ -159,7 +159,7 @@ impl Input<'_> {
         match (self.schema.type_of(kind, scope).ok_or(MISFIT)?, value) {
             ((_, ResolvedType::Enum(enum_type)), Value::Varint(number)) => {
                 match enum_type.values.iter().find(|value| value.number == number as i32) {
-                    Some(known) => self.budget.grow(known.name.len()).map(|()| text(&known.name, out, 1)),
+                    Some(known) => self.budget.charge_growth(known.name.len()).map(|()| text(&known.name, out, 1)),
                     None => scalar_json(Scalar::Int32, value, out, 1),
                 }
             }

@@ -27,13 +27,22 @@ pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: SchemaPair<'
     let compared = HashSet::new();
     let order = Vec::new();
     let found = Vec::new();
-    let mut check = Check { reader, writer, roles, compared, order, found, left: MAX_PAIRS, depth: 0 };
-    check.types(reader.root(), writer.root(), "");
-    if check.left == 0 {
+    let mut check = Check {
+        reader,
+        writer,
+        roles,
+        compared,
+        compared_in_order: order,
+        differences: found,
+        remaining_pairs: MAX_PAIRS,
+        depth: 0,
+    };
+    check.compare_types(reader.root(), writer.root(), "");
+    if check.remaining_pairs == 0 {
         let advice = "use fewer types in unions, and nest types less deeply";
-        check.found.push(Difference::new("TYPE_MISMATCH", "", "the schemas are too complex to compare", advice));
+        check.differences.push(Difference::new("TYPE_MISMATCH", "", "the schemas are too complex to compare", advice));
     }
-    check.found
+    check.differences
 }
 
 /// Returns whether the names of two types match.
@@ -47,50 +56,48 @@ struct Check<'a> {
     roles: SchemaPair<'a>,
     /// Pairs that have been or are being compared. Stops the recursion for recursive records.
     compared: HashSet<(TypeId, TypeId)>,
-    /// The same pairs, in insertion order.
-    order: Vec<(TypeId, TypeId)>,
-    found: Vec<Difference>,
+    compared_in_order: Vec<(TypeId, TypeId)>,
+    differences: Vec<Difference>,
     depth: usize,
-    /// The remaining budget of pair comparisons.
-    left: usize,
+    remaining_pairs: usize,
 }
 
 impl Check<'_> {
     fn add(&mut self, code: &'static str, path: &str, problem: String, if_new_reads: &str, if_new_writes: &str) {
         let advice = self.roles.advice(if_new_reads, if_new_writes);
-        self.found.push(Difference::new(code, path, problem, &advice));
+        self.differences.push(Difference::new(code, path, problem, &advice));
     }
 
     /// Compares a pair in isolation, returning its differences without adding them to `found`.
     fn compare_isolated(&mut self, reader: TypeId, writer: TypeId, path: &str) -> Vec<Difference> {
-        let compared = self.order.len();
-        let found = std::mem::take(&mut self.found);
-        self.types(reader, writer, path);
+        let compared = self.compared_in_order.len();
+        let found = std::mem::take(&mut self.differences);
+        self.compare_types(reader, writer, path);
         // Compatible pairs stay memoized. Incompatible pairs must be compared again in each union branch.
-        if !self.found.is_empty() {
-            for pair in self.order.drain(compared..) {
+        if !self.differences.is_empty() {
+            for pair in self.compared_in_order.drain(compared..) {
                 self.compared.remove(&pair);
             }
         }
-        std::mem::replace(&mut self.found, found)
+        std::mem::replace(&mut self.differences, found)
     }
 
-    fn types(&mut self, reader: TypeId, writer: TypeId, path: &str) {
-        if self.left == 0 || !self.compared.insert((reader, writer)) {
+    fn compare_types(&mut self, reader: TypeId, writer: TypeId, path: &str) {
+        if self.remaining_pairs == 0 || !self.compared.insert((reader, writer)) {
             return;
         }
-        self.order.push((reader, writer));
-        self.left = if self.depth < MAX_DEPTH { self.left - 1 } else { 0 };
+        self.compared_in_order.push((reader, writer));
+        self.remaining_pairs = if self.depth < MAX_DEPTH { self.remaining_pairs - 1 } else { 0 };
         self.depth += 1;
-        self.kinds(reader, writer, path);
+        self.compare_kinds(reader, writer, path);
         self.depth -= 1;
     }
 
-    fn spend(&mut self, pairs: usize) {
-        self.left = self.left.saturating_sub(pairs);
+    fn spend_budget(&mut self, pairs: usize) {
+        self.remaining_pairs = self.remaining_pairs.saturating_sub(pairs);
     }
 
-    fn kinds(&mut self, reader: TypeId, writer: TypeId, path: &str) {
+    fn compare_kinds(&mut self, reader: TypeId, writer: TypeId, path: &str) {
         let ours = self.reader.kind(reader);
         let theirs = self.writer.kind(writer);
 
@@ -100,24 +107,24 @@ impl Check<'_> {
                     if matches!(ours, Kind::Union(_)) {
                         self.branch(reader, *branch, path);
                     } else {
-                        self.types(reader, *branch, path);
+                        self.compare_types(reader, *branch, path);
                     }
                 }
             }
             (Kind::Union(_), _) => self.branch(reader, writer, path),
-            (Kind::Array(ours), Kind::Array(theirs)) => self.types(*ours, *theirs, &format!("{path}/items")),
-            (Kind::Map(ours), Kind::Map(theirs)) => self.types(*ours, *theirs, &format!("{path}/values")),
+            (Kind::Array(ours), Kind::Array(theirs)) => self.compare_types(*ours, *theirs, &format!("{path}/items")),
+            (Kind::Map(ours), Kind::Map(theirs)) => self.compare_types(*ours, *theirs, &format!("{path}/values")),
             (Kind::Record(ours), Kind::Record(theirs)) => {
-                if self.names(&ours.named, &theirs.named, path) {
-                    self.records(ours, theirs, path);
+                if self.compare_names(&ours.named, &theirs.named, path) {
+                    self.compare_records(ours, theirs, path);
                 }
             }
             (Kind::Enum(ours), Kind::Enum(theirs)) => {
-                if !self.names(&ours.named, &theirs.named, path) || ours.default.is_some() {
+                if !self.compare_names(&ours.named, &theirs.named, path) || ours.default.is_some() {
                     return;
                 }
 
-                self.spend((ours.symbols.len() + theirs.symbols.len()) / 16);
+                self.spend_budget((ours.symbols.len() + theirs.symbols.len()) / 16);
                 let known: HashSet<&String> = ours.symbols.iter().collect();
                 let missing: Vec<&str> =
                     theirs.symbols.iter().filter(|symbol| !known.contains(symbol)).map(String::as_str).collect();
@@ -139,7 +146,7 @@ impl Check<'_> {
                 }
             }
             (Kind::Fixed(ours), Kind::Fixed(theirs)) => {
-                if self.names(&ours.named, &theirs.named, path) && ours.size != theirs.size {
+                if self.compare_names(&ours.named, &theirs.named, path) && ours.size != theirs.size {
                     let reader = self.roles.reader();
                     let writer = self.roles.writer();
                     let name = &ours.named.name;
@@ -170,9 +177,9 @@ impl Check<'_> {
         let writer_name = self.writer.kind(writer).named().map(|named| &named.name.name);
         let mut same_name_differences = None;
 
-        self.spend(branches.len() / 16);
+        self.spend_budget(branches.len() / 16);
         for (index, branch) in branches.iter().enumerate() {
-            if self.left == 0 {
+            if self.remaining_pairs == 0 {
                 return;
             }
             if let (Some(ours), Some(theirs)) = (self.reader.kind(*branch).named(), self.writer.kind(writer).named())
@@ -192,10 +199,10 @@ impl Check<'_> {
         }
 
         if let Some(found) = same_name_differences {
-            return self.found.extend(found);
+            return self.differences.extend(found);
         }
 
-        self.spend(branches.len());
+        self.spend_budget(branches.len());
         let missing = self.writer.described(writer);
         let union = self.reader.described(reader);
         let problem = format!("{} has {missing} here, and {} has {union}", self.roles.writer(), self.roles.reader());
@@ -208,7 +215,7 @@ impl Check<'_> {
         );
     }
 
-    fn names(&mut self, ours: &Named, theirs: &Named, path: &str) -> bool {
+    fn compare_names(&mut self, ours: &Named, theirs: &Named, path: &str) -> bool {
         let is_same = is_same_name(ours, theirs);
         if !is_same {
             let reader = self.roles.reader();
@@ -220,14 +227,14 @@ impl Check<'_> {
         is_same
     }
 
-    fn records(&mut self, ours: &Record, theirs: &Record, path: &str) {
-        self.spend(ours.fields.len().max(theirs.fields.len()));
+    fn compare_records(&mut self, ours: &Record, theirs: &Record, path: &str) {
+        self.spend_budget(ours.fields.len().max(theirs.fields.len()));
         let by_name: HashMap<&String, &Field> = theirs.fields.iter().map(|field| (&field.name, field)).collect();
 
         for (index, field) in ours.fields.iter().enumerate() {
             let path = format!("{path}/fields/{index}");
             match std::iter::once(&field.name).chain(&field.aliases).find_map(|name| by_name.get(name)) {
-                Some(written) => self.types(field.schema, written.schema, &format!("{path}/type")),
+                Some(written) => self.compare_types(field.schema, written.schema, &format!("{path}/type")),
                 None if field.default.is_some() => {}
                 None => {
                     let reader = self.roles.reader();

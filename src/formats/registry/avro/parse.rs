@@ -42,7 +42,7 @@ impl AvroSchema {
     /// # Errors
     /// Returns a message that identifies the invalid part of the schema.
     pub(crate) fn read(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
-        let mut parser = Parser { types: Vec::new(), names: HashMap::new(), left: MAX_NAMESPACES };
+        let mut parser = Parser { types: Vec::new(), names: HashMap::new(), remaining_namespace_bytes: MAX_NAMESPACES };
         for reference in references {
             parser.text(reference).map_err(|problem| format!("in a referenced schema: {problem}"))?;
         }
@@ -92,15 +92,15 @@ impl AvroSchema {
 struct Parser {
     types: Vec<Type>,
     names: HashMap<Name, TypeId>,
-    /// The remaining budget of namespace bytes.
-    left: usize,
+    remaining_namespace_bytes: usize,
 }
 
 impl Parser {
     /// Splits a full name, or qualifies a simple name with `namespace`.
     fn name(&mut self, name: &str, namespace: &str) -> Result<Name, String> {
-        let left = self.left.checked_sub(namespace.len());
-        self.left = left.ok_or("the full names of its types have more than 16 MiB in total: use shorter namespaces")?;
+        let left = self.remaining_namespace_bytes.checked_sub(namespace.len());
+        self.remaining_namespace_bytes =
+            left.ok_or("the full names of its types have more than 16 MiB in total: use shorter namespaces")?;
         Ok(Name::new(name, namespace))
     }
 

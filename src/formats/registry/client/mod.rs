@@ -116,9 +116,9 @@ pub struct RegistryClient {
     connections: HttpPool,
     clock: SharedClock,
     /// Cached schemas by subject and ID. IDs are only unique within a context, and the subject selects the context.
-    known: Mutex<HashMap<String, HashMap<SchemaKey, RegisteredSchema>>>,
+    cached_schemas: Mutex<HashMap<String, HashMap<SchemaKey, RegisteredSchema>>>,
     /// Cached IDs of the schemas that this client registered, by subject and hash.
-    registered: Mutex<HashMap<(String, [u8; 16]), i32>>,
+    registered_ids: Mutex<HashMap<(String, [u8; 16]), i32>>,
 }
 
 impl fmt::Debug for RegistryClient {
@@ -140,8 +140,8 @@ impl RegistryClient {
             transport,
             connections,
             clock,
-            known: Mutex::default(),
-            registered: Mutex::default(),
+            cached_schemas: Mutex::default(),
+            registered_ids: Mutex::default(),
         }
     }
 
@@ -152,7 +152,7 @@ impl RegistryClient {
 
     /// Returns the cached schema for this ID and subject, without making a request.
     pub fn known_of(&self, key: &SchemaKey, subject: &str) -> Option<RegisteredSchema> {
-        self.known.lock().get(subject)?.get(key).cloned()
+        self.cached_schemas.lock().get(subject)?.get(key).cloned()
     }
 
     /// Returns the schema with this ID, using `subject` to select the context. The subject does not have to exist.
@@ -160,12 +160,12 @@ impl RegistryClient {
     /// # Errors
     /// Fails if the request fails, or if the ID is ambiguous because the subject uses it in several contexts.
     pub async fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<RegisteredSchema> {
-        self.requested(key, subject, false).await
+        self.lookup_schema(key, subject, false).await
     }
 
     /// Implements [`RegistryClient::schema_of`]. With `is_version`, the ID is known to belong to a version of
     /// `subject`, so it is not ambiguous.
-    async fn requested(&self, key: &SchemaKey, subject: &str, is_version: bool) -> Result<RegisteredSchema> {
+    async fn lookup_schema(&self, key: &SchemaKey, subject: &str, is_version: bool) -> Result<RegisteredSchema> {
         if let Some(known) = self.known_of(key, subject) {
             return Ok(known);
         }
@@ -194,7 +194,7 @@ impl RegistryClient {
 
         let registered = RegisteredSchema { id, parsed: self.parse(id, &response, key).await?.parsed };
         if ambiguous_subjects.is_empty() {
-            self.known.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
+            self.cached_schemas.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
         }
         Ok(registered)
     }
@@ -267,7 +267,7 @@ impl RegistryClient {
     /// Fails if a request fails or the schema is unusable.
     pub async fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>> {
         let Some((id, _)) = self.fetch_latest(subject).await? else { return Ok(None) };
-        self.requested(&SchemaKey::Id(id), subject, true).await.map(Some)
+        self.lookup_schema(&SchemaKey::Id(id), subject, true).await.map(Some)
     }
 
     /// Like [`RegistryClient::latest`], but includes what is needed to derive a new version.
@@ -309,14 +309,14 @@ impl RegistryClient {
     /// Fails if the request fails, for example because the schema is incompatible with earlier versions.
     pub async fn register(&self, subject: &str, schema: &Definition) -> Result<i32> {
         let key = (subject.to_owned(), schema.hash());
-        if let Some(id) = self.registered.lock().get(&key) {
+        if let Some(id) = self.registered_ids.lock().get(&key) {
             return Ok(*id);
         }
         let path = format!("/subjects/{}/versions", percent::encode(subject));
         let response = self.send("POST", &path, Some(body(schema))).await?;
         let id = response.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
         let id = id.ok_or_else(|| RegistryError::Unreachable("the registered schema has no id".to_owned()))?;
-        self.registered.lock().insert(key, id);
+        self.registered_ids.lock().insert(key, id);
         Ok(id)
     }
 

@@ -37,9 +37,10 @@ pub fn differences(
 ) -> Vec<Difference> {
     let comparing = HashSet::new();
     let patterns = Patterns::new(MAX_PAIRS);
-    let mut check = Check { reader, writer, roles, is_lenient, comparing, patterns, left: MAX_PAIRS, depth: 0 };
-    let mut found = check.nodes(reader.root(), writer.root(), "#");
-    if check.left == 0 {
+    let mut check =
+        Check { reader, writer, roles, is_lenient, comparing, patterns, remaining_pairs: MAX_PAIRS, depth: 0 };
+    let mut found = check.compare_nodes(reader.root(), writer.root(), "#");
+    if check.remaining_pairs == 0 {
         let advice = "use fewer choices within choices, and fewer and smaller patterns";
         found.push(Difference::new("COMBINED_TYPE_CHANGED", "#", "the schemas are too complex to compare", advice));
     }
@@ -56,7 +57,7 @@ struct Check<'a> {
     /// The addresses of the pairs currently being compared. Stops the recursion for recursive schemas.
     comparing: HashSet<(usize, usize)>,
     patterns: Patterns<'a>,
-    left: usize,
+    remaining_pairs: usize,
     depth: usize,
 }
 
@@ -70,27 +71,27 @@ impl<'a> Check<'a> {
     }
 
     /// Returns the reasons that values allowed by the writer's `theirs` may be invalid under the reader's `ours`.
-    fn nodes(&mut self, ours: Node<'a>, theirs: Node<'a>, path: &str) -> Vec<Difference> {
+    fn compare_nodes(&mut self, ours: Node<'a>, theirs: Node<'a>, path: &str) -> Vec<Difference> {
         let pair = (std::ptr::from_ref(ours.value) as usize, std::ptr::from_ref(theirs.value) as usize);
-        if self.left == 0 || !self.comparing.insert(pair) {
+        if self.remaining_pairs == 0 || !self.comparing.insert(pair) {
             return Vec::new();
         }
-        self.left -= 1;
+        self.remaining_pairs -= 1;
         let written = parts(self.writer, theirs);
         let mut found = Vec::new();
         for part in parts(self.reader, ours) {
-            found.extend(self.part(&part, &written, path));
+            found.extend(self.compare_part(&part, &written, path));
         }
         self.comparing.remove(&pair);
         found
     }
 
-    fn spend(&mut self, pairs: usize) {
-        self.left = self.left.saturating_sub(pairs);
+    fn spend_budget(&mut self, pairs: usize) {
+        self.remaining_pairs = self.remaining_pairs.saturating_sub(pairs);
     }
 
     /// Returns the reasons that values satisfying all constraints in `written` may violate `part`.
-    fn part(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
+    fn compare_part(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
         // Charge extra budget for long paths, which are copied for each part, and for deep recursion, which indicates a
         // combinatorial explosion of alternatives.
         let cost = if self.depth < MAX_DEPTH {
@@ -98,18 +99,18 @@ impl<'a> Check<'a> {
         } else {
             MAX_PAIRS
         };
-        self.spend(cost);
-        if self.left == 0 {
+        self.spend_budget(cost);
+        if self.remaining_pairs == 0 {
             return Vec::new();
         }
 
         self.depth += 1;
-        let found = self.condition(part, written, clipped(path));
+        let found = self.compare_condition(part, written, clipped(path));
         self.depth -= 1;
         found
     }
 
-    fn condition(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
+    fn compare_condition(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
         if written.iter().any(|constraint| matches!(constraint, Part::Never)) {
             return Vec::new();
         }
@@ -131,11 +132,11 @@ impl<'a> Check<'a> {
             let Part::Choice { schemas, .. } = constraint else { continue };
             let mut found = Vec::new();
             for (index, schema) in schemas.iter().enumerate() {
-                if self.left == 0 {
+                if self.remaining_pairs == 0 {
                     break;
                 }
                 let conditions = parts(self.writer, *schema);
-                found.extend(self.part(part, &conditions, &format!("{path}/{index}")));
+                found.extend(self.compare_part(part, &conditions, &format!("{path}/{index}")));
             }
             if found.is_empty() {
                 return found;
@@ -150,14 +151,14 @@ impl<'a> Check<'a> {
                 let problem = format!("{reader} allows no value here, and {writer} does");
                 vec![self.difference("SCHEMA_REMOVED", path, problem, "allow what was allowed", "leave the value out")]
             }
-            Part::Not(inner) => self.not(*inner, written, path),
-            Part::Choice { schemas, .. } => self.choice(schemas, written, path),
+            Part::Not(inner) => self.compare_not(*inner, written, path),
+            Part::Choice { schemas, .. } => self.compare_choice(schemas, written, path),
             Part::Plain(plain) => {
-                let found = self.plain(plain, &merged(written), path);
+                let found = self.compare_plain(plain, &merged(written), path);
                 let is_one_enough = !found.is_empty()
                     && written.len() > 1
                     && written.iter().any(|constraint| match constraint {
-                        Part::Plain(theirs) => self.plain(plain, theirs, path).is_empty(),
+                        Part::Plain(theirs) => self.compare_plain(plain, theirs, path).is_empty(),
                         _ => false,
                     });
                 if is_one_enough { Vec::new() } else { found }
@@ -171,7 +172,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    fn not(&mut self, inner: Node<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
+    fn compare_not(&mut self, inner: Node<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
         let excluded: Vec<Node<'a>> = written
             .iter()
             .filter_map(|constraint| match constraint {
@@ -189,11 +190,11 @@ impl<'a> Check<'a> {
                 roles: self.roles,
                 is_lenient: self.is_lenient,
                 patterns: std::mem::take(&mut self.patterns),
-                left: self.left,
+                remaining_pairs: self.remaining_pairs,
                 depth: self.depth,
             };
-            let is_excluded = swapped.nodes(theirs, inner, path).is_empty();
-            self.left = swapped.left;
+            let is_excluded = swapped.compare_nodes(theirs, inner, path).is_empty();
+            self.remaining_pairs = swapped.remaining_pairs;
             self.patterns = swapped.patterns;
             if is_excluded {
                 return Vec::new();
@@ -205,12 +206,12 @@ impl<'a> Check<'a> {
         vec![self.difference("NOT_TYPE_EXTENDED", &format!("{path}/not"), problem, "exclude no more than before", KEEP)]
     }
 
-    fn choice(&mut self, schemas: &[Node<'a>], written: &[Part<'a>], path: &str) -> Vec<Difference> {
+    fn compare_choice(&mut self, schemas: &[Node<'a>], written: &[Part<'a>], path: &str) -> Vec<Difference> {
         let mut last_differences = Vec::new();
         for (index, schema) in schemas.iter().enumerate() {
             let mut found = Vec::new();
             for part in parts(self.reader, *schema) {
-                found.extend(self.part(&part, written, &format!("{path}/{index}")));
+                found.extend(self.compare_part(&part, written, &format!("{path}/{index}")));
             }
             if found.is_empty() {
                 return found;
@@ -228,13 +229,13 @@ impl<'a> Check<'a> {
         vec![self.difference("COMBINED_TYPE_SUBSCHEMAS_CHANGED", path, problem, reads, "keep to these choices")]
     }
 
-    fn plain(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
+    fn compare_plain(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
 
         if let Some(values) = theirs.values() {
             let listed: Option<HashSet<&Value>> = ours.values().map(HashSet::from_iter);
-            self.spend((values.len() + listed.as_ref().map_or(0, HashSet::len)) / 16);
+            self.spend_budget((values.len() + listed.as_ref().map_or(0, HashSet::len)) / 16);
             let is_listed = |value: &Value| listed.as_ref().is_none_or(|listed| listed.contains(value));
             let rejected = values.into_iter().find(|value| !is_listed(value) || !allows_type_of(ours, value));
             let difference = rejected.map(|value| {
@@ -290,7 +291,7 @@ impl<'a> Check<'a> {
         let writer = self.roles.writer();
         let known = object(ours, "properties");
         let written = object(theirs, "properties");
-        self.spend(known.iter().chain(&written).map(|(_, properties)| properties.len()).sum::<usize>() / 16);
+        self.spend_budget(known.iter().chain(&written).map(|(_, properties)| properties.len()).sum::<usize>() / 16);
 
         let mut found = Vec::new();
         for (name, schema) in known.iter().flat_map(|(_, known)| known.iter()) {
@@ -298,7 +299,7 @@ impl<'a> Check<'a> {
             let document = known.map_or(0, |(document, _)| document);
             let ours = Node { document, value: schema };
             if let Some((document, value)) = written.and_then(|(document, map)| Some((document, map.get(name)?))) {
-                found.extend(self.nodes(ours, Node { document, value }, &path));
+                found.extend(self.compare_nodes(ours, Node { document, value }, &path));
                 continue;
             }
 
@@ -309,7 +310,7 @@ impl<'a> Check<'a> {
                 continue;
             }
 
-            let differences = self.nodes(ours, fallback, &path);
+            let differences = self.compare_nodes(ours, fallback, &path);
             if is_open && !differences.is_empty() {
                 let problem = format!(
                     "{reader} restricts property {name:?}, of which {writer} allows any value, because it is open"
@@ -339,7 +340,7 @@ impl<'a> Check<'a> {
                 continue;
             }
 
-            let differences = self.nodes(fallback, theirs, &path);
+            let differences = self.compare_nodes(fallback, theirs, &path);
             if is_closed && !differences.is_empty() {
                 let problem = format!("{reader} lacks property {name:?} and allows no others, and {writer} has it");
                 found.push(self.difference(
@@ -364,7 +365,7 @@ impl<'a> Check<'a> {
         let theirs = others(theirs);
         let path = format!("{path}/additionalProperties");
 
-        let differences = self.nodes(ours, theirs, &path);
+        let differences = self.compare_nodes(ours, theirs, &path);
         if ours.value.as_bool() != Some(false) || differences.is_empty() {
             return differences;
         }
@@ -380,7 +381,9 @@ impl<'a> Check<'a> {
     fn fallback_schema(&mut self, plain: &Plain<'a>, name: &str) -> Otherwise<'a> {
         let matching = object(plain, "patternProperties").and_then(|(document, patterns)| {
             // Once the budget is exhausted the result is meaningless, so stop searching.
-            let mut fits = |pattern| self.patterns.matches(pattern, name, &mut self.left).unwrap_or(self.left == 0);
+            let mut fits = |pattern| {
+                self.patterns.matches(pattern, name, &mut self.remaining_pairs).unwrap_or(self.remaining_pairs == 0)
+            };
             patterns.iter().find(|&(pattern, _)| fits(pattern.as_str())).map(|(_, value)| Node { document, value })
         });
         Otherwise(matching.unwrap_or_else(|| others(plain)))
@@ -397,11 +400,11 @@ impl<'a> Check<'a> {
             None => true,
         };
 
-        self.spend((needed.len() + given.len()) / 16);
+        self.spend_budget((needed.len() + given.len()) / 16);
         let given: HashSet<&str> = given.into_iter().collect();
         let missing = needed.into_iter().filter(|name| !given.contains(name) && is_needed(name));
-        let missing: Vec<&str> = missing.take(self.left).collect();
-        self.spend(missing.iter().map(|name| 1 + name.len() / 256).sum());
+        let missing: Vec<&str> = missing.take(self.remaining_pairs).collect();
+        self.spend_budget(missing.iter().map(|name| 1 + name.len() / 256).sum());
 
         let reader = self.roles.reader();
         let writer = self.roles.writer();
@@ -423,7 +426,7 @@ impl<'a> Check<'a> {
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
             let Some((document, ours)) = object(ours, keyword) else { continue };
             let written = object(theirs, keyword);
-            self.spend(ours.keys().map(|name| 1 + name.len() / 256).sum());
+            self.spend_budget(ours.keys().map(|name| 1 + name.len() / 256).sum());
             for (name, value) in ours {
                 let path = format!("{path}/{keyword}/{name}");
                 let old = written.and_then(|(document, map)| Some(Node { document, value: map.get(name)? }));
@@ -432,7 +435,7 @@ impl<'a> Check<'a> {
                         needed.iter().all(|one| old.value.as_array().is_some_and(|given| given.contains(one)))
                     }
                     (None, Some(old)) => {
-                        found.extend(self.nodes(Node { document, value }, old, &path));
+                        found.extend(self.compare_nodes(Node { document, value }, old, &path));
                         true
                     }
                     (_, None) => value.as_array().is_some_and(Vec::is_empty),
@@ -464,9 +467,9 @@ impl<'a> Check<'a> {
         for index in 0..first.len().max(old_first.len()) {
             let ours = first.get(index).unwrap_or(&rest);
             let theirs = old_first.get(index).unwrap_or(&old_rest);
-            found.extend(self.nodes(*ours, *theirs, &format!("{path}/items/{index}")));
+            found.extend(self.compare_nodes(*ours, *theirs, &format!("{path}/items/{index}")));
         }
-        found.extend(self.nodes(rest, old_rest, &format!("{path}/items")));
+        found.extend(self.compare_nodes(rest, old_rest, &format!("{path}/items")));
         found
     }
 }

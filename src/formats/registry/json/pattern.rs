@@ -15,9 +15,9 @@ const SIZES: [usize; 4] = [4 << 10, 64 << 10, 1 << 20, 10 << 20];
 #[derive(Debug, Default)]
 pub(super) struct Patterns<'a> {
     /// Keyed by the pattern and whether the input is ASCII. `None` means unsupported syntax.
-    known: HashMap<(&'a str, bool), Option<Vec<Part>>>,
+    compiled: HashMap<(&'a str, bool), Option<Vec<Part>>>,
     /// The remaining step budget for compiling.
-    left: usize,
+    remaining_steps: usize,
 }
 
 /// A regular expression that a string must match, or must not match.
@@ -25,13 +25,13 @@ pub(super) struct Patterns<'a> {
 struct Part {
     regex: Regex,
     size: usize,
-    must: bool,
+    must_match: bool,
 }
 
 impl<'a> Patterns<'a> {
     /// Creates an empty cache with a total budget of `steps` for compiling.
     pub(super) fn new(steps: usize) -> Patterns<'a> {
-        Patterns { known: HashMap::new(), left: steps }
+        Patterns { compiled: HashMap::new(), remaining_steps: steps }
     }
 
     /// Returns whether `text` matches, or `None` if the pattern's syntax is unsupported. Matching is charged to
@@ -43,19 +43,19 @@ impl<'a> Patterns<'a> {
         }
 
         let key = (pattern, text.is_ascii());
-        if !self.known.contains_key(&key) {
+        if !self.compiled.contains_key(&key) {
             let parts = self.parts(pattern, key.1);
-            if self.left == 0 {
+            if self.remaining_steps == 0 {
                 *steps_left = 0;
                 return None;
             }
-            self.known.insert(key, parts);
+            self.compiled.insert(key, parts);
         }
 
-        let parts = self.known.get(&key)?.as_ref()?;
+        let parts = self.compiled.get(&key)?.as_ref()?;
         let size: usize = parts.iter().map(|part| part.size).sum();
         *steps_left = steps_left.saturating_sub(size.saturating_mul(text.len() + 1) >> 14);
-        (*steps_left > 0).then(|| parts.iter().all(|part| part.regex.is_match(text.as_bytes()) == part.must))
+        (*steps_left > 0).then(|| parts.iter().all(|part| part.regex.is_match(text.as_bytes()) == part.must_match))
     }
 
     fn parts(&mut self, pattern: &str, is_ascii: bool) -> Option<Vec<Part>> {
@@ -89,12 +89,12 @@ impl<'a> Patterns<'a> {
         for is_unicode in [false, true].into_iter().skip(usize::from(!is_ascii)) {
             let parsing = pattern.len().saturating_mul(if is_unicode && has_flags { 200 } else { 2 });
             for size in SIZES {
-                self.left = self.left.saturating_sub(parsing.saturating_add(50 + size / 128));
-                if self.left == 0 {
+                self.remaining_steps = self.remaining_steps.saturating_sub(parsing.saturating_add(50 + size / 128));
+                if self.remaining_steps == 0 {
                     return None;
                 }
                 match RegexBuilder::new(pattern).unicode(is_unicode).size_limit(size).build() {
-                    Ok(regex) => return Some(Part { regex, size, must }),
+                    Ok(regex) => return Some(Part { regex, size, must_match: must }),
                     Err(regex::Error::CompiledTooBig(_)) => {}
                     Err(_) => break,
                 }

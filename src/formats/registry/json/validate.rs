@@ -60,9 +60,9 @@ pub struct Validator<'a> {
     schema: &'a JsonSchema,
     patterns: Patterns<'a>,
     /// The keywords that the schema's draft does not define.
-    ignored: &'static [&'static str],
+    ignored_keywords: &'static [&'static str],
     /// Whether to track evaluated items and properties, which the `unevaluated*` keywords need.
-    collects: bool,
+    tracks_evaluated: bool,
 }
 
 impl<'a> Validator<'a> {
@@ -76,7 +76,12 @@ impl<'a> Validator<'a> {
             draft if draft.contains("draft/20") => &["dependencies"],
             _ => &[],
         };
-        Validator { schema, patterns: Patterns::new(PATTERN_STEPS), ignored, collects: schema.mentions(&UNEVALUATED) }
+        Validator {
+            schema,
+            patterns: Patterns::new(PATTERN_STEPS),
+            ignored_keywords: ignored,
+            tracks_evaluated: schema.mentions(&UNEVALUATED),
+        }
     }
 
     /// Validates JSON text against the subschema `node`.
@@ -85,9 +90,10 @@ impl<'a> Validator<'a> {
     /// Returns the violated constraint and the path to the offending value.
     pub fn check(&mut self, node: Node<'a>, json: &[u8]) -> Result<(), SchemaViolation> {
         let document = Document::parse(json).map_err(|error| SchemaViolation(error.0))?;
-        let mut run = Run { validator: self, document: &document, known: HashMap::new(), left: MAX_STEPS };
-        let valid = run.node(node, document.root(), 0);
-        if run.left == 0 {
+        let mut run =
+            Run { validator: self, document: &document, ref_results: HashMap::new(), remaining_steps: MAX_STEPS };
+        let valid = run.validate_node(node, document.root(), 0);
+        if run.remaining_steps == 0 {
             return Err(SchemaViolation(
                 "the schema is too complex to check it: use fewer choices and smaller patterns".to_owned(),
             ));
@@ -123,25 +129,25 @@ struct Run<'r, 'a, 'v> {
     validator: &'r mut Validator<'a>,
     document: &'v Document,
     /// Memoized `$ref` results, keyed by the addresses of the target schema and the value.
-    known: HashMap<(usize, usize), Valid<'a, 'v>>,
-    left: usize,
+    ref_results: HashMap<(usize, usize), Valid<'a, 'v>>,
+    remaining_steps: usize,
 }
 
 impl<'a, 'v> Run<'_, 'a, 'v> {
-    fn node(&mut self, node: Node<'a>, value: &'v Value, depth: usize) -> Valid<'a, 'v> {
-        self.left = if depth < MAX_DEPTH { self.left.saturating_sub(1) } else { 0 };
+    fn validate_node(&mut self, node: Node<'a>, value: &'v Value, depth: usize) -> Valid<'a, 'v> {
+        self.remaining_steps = if depth < MAX_DEPTH { self.remaining_steps.saturating_sub(1) } else { 0 };
         let mut seen = Evaluated::new();
         let keywords = match node.value {
-            Value::Object(keywords) if self.left > 0 => keywords,
+            Value::Object(keywords) if self.remaining_steps > 0 => keywords,
             Value::Bool(false) => return Err(Violation { path: Vec::new(), value, condition: None }),
             _ => return Ok(seen),
         };
 
-        let ignored = self.validator.ignored;
+        let ignored = self.validator.ignored_keywords;
         for (keyword, wanted) in keywords.iter().filter(|(keyword, _)| !ignored.contains(&keyword.as_str())) {
             let wanted = Node { value: wanted, ..node };
-            if !self.applies(node, keyword, wanted, value, depth + 1, &mut seen)?
-                || !self.holds(node, keyword, wanted, value)
+            if !self.satisfies_applicator(node, keyword, wanted, value, depth + 1, &mut seen)?
+                || !self.satisfies_assertion(node, keyword, wanted, value)
             {
                 return Err(Violation { path: Vec::new(), value, condition: Some((keyword.as_str(), wanted)) });
             }
@@ -152,22 +158,22 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             Value::Array(items) => self.items(node, items, depth + 1, &mut seen)?,
             _ => {}
         }
-        self.left = self.left.saturating_sub(seen.len());
+        self.remaining_steps = self.remaining_steps.saturating_sub(seen.len());
         Ok(seen)
     }
 
     fn matches(&mut self, pattern: &'a str, text: &str) -> Option<bool> {
-        self.validator.patterns.matches(pattern, text, &mut self.left)
+        self.validator.patterns.matches(pattern, text, &mut self.remaining_steps)
     }
 
     /// Returns a keyword's value, unless the schema's draft does not define that keyword.
     fn get(&self, node: Node<'a>, keyword: &str) -> Option<&'a Value> {
-        node.value.get(keyword).filter(|_| !self.validator.ignored.contains(&keyword))
+        node.value.get(keyword).filter(|_| !self.validator.ignored_keywords.contains(&keyword))
     }
 
     /// Returns whether a value satisfies an applicator keyword, which contains subschemas. Returns true for other
     /// keywords.
-    fn applies(
+    fn satisfies_applicator(
         &mut self,
         node: Node<'a>,
         keyword: &str,
@@ -184,30 +190,33 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 let target = wanted.value.as_str().and_then(|name| self.validator.schema.resolve(name, node.document));
                 let Some(target) = target else { return Ok(true) };
                 let key = (address(target.value), address(value));
-                let valid = self.known.get(&key).cloned().unwrap_or_else(|| self.node(target, value, depth));
-                self.known.insert(key, valid.clone());
+                let valid =
+                    self.ref_results.get(&key).cloned().unwrap_or_else(|| self.validate_node(target, value, depth));
+                self.ref_results.insert(key, valid.clone());
                 seen.extend(valid?);
             }
             "allOf" => {
                 for subschema in list {
-                    seen.extend(self.node(child(subschema), value, depth)?);
+                    seen.extend(self.validate_node(child(subschema), value, depth)?);
                 }
             }
             "anyOf" | "oneOf" => {
                 let enough = match keyword {
                     "oneOf" => 2,
-                    _ if self.validator.collects => usize::MAX,
+                    _ if self.validator.tracks_evaluated => usize::MAX,
                     _ => 1,
                 };
-                let valid =
-                    list.iter().filter_map(|subschema| self.node(child(subschema), value, depth).ok()).take(enough);
+                let valid = list
+                    .iter()
+                    .filter_map(|subschema| self.validate_node(child(subschema), value, depth).ok())
+                    .take(enough);
                 let valid: Vec<Evaluated> = valid.collect();
                 seen.extend(valid.iter().flatten());
                 return Ok(valid.len() == 1 || keyword == "anyOf" && !valid.is_empty());
             }
-            "not" => return Ok(self.node(wanted, value, depth).is_err()),
+            "not" => return Ok(self.validate_node(wanted, value, depth).is_err()),
             "if" => {
-                let branch = match self.node(wanted, value, depth) {
+                let branch = match self.validate_node(wanted, value, depth) {
                     Ok(evaluated) => {
                         seen.extend(evaluated);
                         "then"
@@ -215,7 +224,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                     Err(_) => "else",
                 };
                 if let Some(next) = node.value.get(branch) {
-                    seen.extend(self.node(child(next), value, depth)?);
+                    seen.extend(self.validate_node(child(next), value, depth)?);
                 }
             }
             "dependencies" | "dependentRequired" | "dependentSchemas" => {
@@ -224,13 +233,14 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                     if !has_all(value, needed) {
                         return Ok(false);
                     }
-                    seen.extend(self.node(child(needed), value, depth)?);
+                    seen.extend(self.validate_node(child(needed), value, depth)?);
                 }
             }
             "contains" => {
                 let Some(items) = value.as_array() else { return Ok(true) };
-                let found: Vec<&Value> = items.iter().filter(|item| self.node(wanted, item, depth).is_ok()).collect();
-                seen.extend(found.iter().filter(|_| self.validator.collects).map(|item| address(item)));
+                let found: Vec<&Value> =
+                    items.iter().filter(|item| self.validate_node(wanted, item, depth).is_ok()).collect();
+                seen.extend(found.iter().filter(|_| self.validator.tracks_evaluated).map(|item| address(item)));
                 let limit = |keyword| self.get(node, keyword).and_then(Value::as_u64);
                 let counts = limit("minContains").unwrap_or(1)..=limit("maxContains").unwrap_or(u64::MAX);
                 return Ok(counts.contains(&(found.len() as u64)));
@@ -247,16 +257,20 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
 
     fn allows_name(&mut self, node: Node<'a>, name: &str, depth: usize) -> bool {
         let name = Value::from(name);
-        let mut run =
-            Run { validator: self.validator, document: self.document, known: HashMap::new(), left: self.left };
-        let is_valid = run.node(node, &name, depth).is_ok();
-        self.left = run.left;
+        let mut run = Run {
+            validator: self.validator,
+            document: self.document,
+            ref_results: HashMap::new(),
+            remaining_steps: self.remaining_steps,
+        };
+        let is_valid = run.validate_node(node, &name, depth).is_ok();
+        self.remaining_steps = run.remaining_steps;
         is_valid
     }
 
     /// Returns whether a value satisfies an assertion keyword, which has no subschemas. Returns true for other
     /// keywords.
-    fn holds(&mut self, node: Node<'a>, keyword: &str, wanted: Node<'a>, value: &Value) -> bool {
+    fn satisfies_assertion(&mut self, node: Node<'a>, keyword: &str, wanted: Node<'a>, value: &Value) -> bool {
         let schema = &self.validator.schema.documents[node.document].1;
         let document = self.document;
         let wanted = wanted.value;
@@ -310,8 +324,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         for (index, item) in items.iter().enumerate() {
             let others = || self.get(node, "unevaluatedItems").filter(|_| !seen.contains(&address(item)));
             let Some(value) = first.and_then(|first| first.get(index)).or(rest).or_else(others) else { continue };
-            self.node(Node { value, ..node }, item, depth)?;
-            seen.extend(self.validator.collects.then(|| address(item)));
+            self.validate_node(Node { value, ..node }, item, depth)?;
+            seen.extend(self.validator.tracks_evaluated.then(|| address(item)));
         }
         Ok(())
     }
@@ -325,7 +339,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
     ) -> Valid<'a, 'v, ()> {
         let patterns = node.value.get("patternProperties").and_then(Value::as_object);
         for (name, field) in fields {
-            if self.left == 0 {
+            if self.remaining_steps == 0 {
                 break;
             }
             let named = node.value.get("properties").and_then(|properties| properties.get(name));
@@ -338,11 +352,11 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             }
 
             for value in schemas {
-                if let Err(mut violation) = self.node(Node { value, ..node }, field, depth) {
+                if let Err(mut violation) = self.validate_node(Node { value, ..node }, field, depth) {
                     violation.path.push(name);
                     return Err(violation);
                 }
-                seen.extend(self.validator.collects.then(|| address(field)));
+                seen.extend(self.validator.tracks_evaluated.then(|| address(field)));
             }
         }
         Ok(())

@@ -17,17 +17,18 @@ use crate::difference::{Difference, SchemaPair};
 
 /// Returns the reasons `reader` cannot read records written with `writer`. Empty if the schemas are compatible.
 pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
-    let mut check = Check { reader, writer, roles, compared: HashSet::new(), waiting: Vec::new(), found: Vec::new() };
+    let mut check =
+        Check { reader, writer, roles, compared: HashSet::new(), pending_pairs: Vec::new(), differences: Vec::new() };
     let ours = &reader.file().package;
     let theirs = &writer.file().package;
     if ours != theirs {
         let problem = format!("the package is {ours:?} in {} and {theirs:?} in {}", roles.reader(), roles.writer());
-        check.found.push(Difference::new("PACKAGE_CHANGED", "", problem, "keep the package"));
+        check.differences.push(Difference::new("PACKAGE_CHANGED", "", problem, "keep the package"));
     }
 
     let scopes = (ours.clone(), theirs.clone());
     check.messages(&reader.file().messages, &writer.file().messages, &scopes, "");
-    while let Some((scopes, path)) = check.waiting.pop() {
+    while let Some((scopes, path)) = check.pending_pairs.pop() {
         if let (Some(ResolvedType::Message(ours)), Some(ResolvedType::Message(theirs))) =
             (reader.get(&scopes.0), writer.get(&scopes.1))
         {
@@ -35,7 +36,7 @@ pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair
         }
     }
 
-    check.found
+    check.differences
 }
 
 /// A field's type, reduced to what matters for wire compatibility.
@@ -93,8 +94,8 @@ struct Check<'a> {
     compared: HashSet<(String, String)>,
     /// The pairs still to compare, with their paths. A worklist avoids recursion, because reference chains can have any
     /// length.
-    waiting: Vec<(Scopes, String)>,
-    found: Vec<Difference>,
+    pending_pairs: Vec<(Scopes, String)>,
+    differences: Vec<Difference>,
 }
 
 /// The reader's and the writer's scope for name resolution.
@@ -103,7 +104,7 @@ type Scopes = (String, String);
 impl Check<'_> {
     fn add(&mut self, code: &'static str, path: &str, problem: String, if_new_reads: &str, if_new_writes: &str) {
         let advice = self.roles.advice(if_new_reads, if_new_writes);
-        self.found.push(Difference::new(code, path, problem, &advice));
+        self.differences.push(Difference::new(code, path, problem, &advice));
     }
 
     fn messages(&mut self, ours: &[Message], theirs: &[Message], scopes: &Scopes, path: &str) {
@@ -221,7 +222,7 @@ impl Check<'_> {
                 }
             }
             (Shape::Message(our_name), Shape::Message(their_name)) => {
-                self.named(&our_name, &their_name, name, path);
+                self.compare_named_types(&our_name, &their_name, name, path);
             }
             _ => {
                 let problem = format!("field {name} is {ours} in {reader} and {theirs} in {writer}");
@@ -231,7 +232,7 @@ impl Check<'_> {
     }
 
     /// Compares the message types that a field has in the reader and the writer.
-    fn named(&mut self, ours: &str, theirs: &str, field: &str, path: &str) {
+    fn compare_named_types(&mut self, ours: &str, theirs: &str, field: &str, path: &str) {
         let local_name = |schema: &ProtoSchema, name: &str| {
             let package = schema.package_of(name);
             name.strip_prefix(package).map_or(name, |rest| rest.trim_start_matches('.')).to_owned()
@@ -254,7 +255,7 @@ impl Check<'_> {
         }
 
         let path = format!("/{}", local_name(reader, ours).replace('.', "/"));
-        self.waiting.push(((ours.to_owned(), theirs.to_owned()), path));
+        self.pending_pairs.push(((ours.to_owned(), theirs.to_owned()), path));
     }
 }
 

@@ -156,7 +156,7 @@ impl Writer<'_> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, field.name.as_bytes());
         if let Some(name) = extendee {
-            put_bytes(&mut out, 2, self.absolute(name, scope).as_bytes());
+            put_bytes(&mut out, 2, self.qualified_name(name, scope).as_bytes());
         }
         put_number(&mut out, 3, u64::from(field.number.unsigned_abs()));
 
@@ -172,9 +172,9 @@ impl Writer<'_> {
         let (kind, name) = match &field.kind {
             FieldType::Scalar(scalar) => (scalar.code(), None),
             FieldType::Map(..) => (MESSAGE, Some(format!(".{}", full(scope, &entry_name(&field.name))))),
-            FieldType::Group(name) => (GROUP, Some(self.absolute(name, scope))),
+            FieldType::Group(name) => (GROUP, Some(self.qualified_name(name, scope))),
             FieldType::Named(name) => {
-                let full = self.absolute(name, scope);
+                let full = self.qualified_name(name, scope);
                 let is_enum = matches!(self.schema.get(&full[1..]), Some(ResolvedType::Enum(_)));
                 (if is_enum { ENUM } else { MESSAGE }, Some(full))
             }
@@ -208,7 +208,7 @@ impl Writer<'_> {
     }
 
     /// Returns a type's fully qualified name, with a leading dot.
-    fn absolute(&self, name: &str, scope: &str) -> String {
+    fn qualified_name(&self, name: &str, scope: &str) -> String {
         let known = self.schema.resolve(name, scope);
         format!(".{}", known.unwrap_or(name).trim_start_matches('.'))
     }
@@ -221,8 +221,8 @@ impl Writer<'_> {
             let mut encoded = Vec::new();
             let package = &self.schema.file().package;
             put_bytes(&mut encoded, 1, method.name.as_bytes());
-            put_bytes(&mut encoded, 2, self.absolute(&method.request.0, package).as_bytes());
-            put_bytes(&mut encoded, 3, self.absolute(&method.response.0, package).as_bytes());
+            put_bytes(&mut encoded, 2, self.qualified_name(&method.request.0, package).as_bytes());
+            put_bytes(&mut encoded, 3, self.qualified_name(&method.response.0, package).as_bytes());
             put_options(&mut encoded, 4, &method.options, OptionTarget::Service);
             for (number, is_stream) in [(5, method.request.1), (6, method.response.1)] {
                 if is_stream {

@@ -20,9 +20,9 @@ pub struct ProtoSchema {
     /// The types, by their full names.
     types: HashMap<String, Location>,
     /// The root file as written. In `files`, repeated map entry fields have been converted to maps.
-    written: ProtoFile,
+    root_as_written: ProtoFile,
     /// The extension fields of each message, keyed by the message's full name. Their type names are fully qualified.
-    added: HashMap<String, Vec<Field>>,
+    extension_fields: HashMap<String, Vec<Field>>,
 }
 
 /// The location of a type definition.
@@ -96,14 +96,14 @@ impl ProtoSchema {
             collect(&mut types, index, &file.package, &file.messages, &file.enums, &mut path);
         }
 
-        let mut schema = ProtoSchema { files, types, written, added: HashMap::new() };
+        let mut schema = ProtoSchema { files, types, root_as_written: written, extension_fields: HashMap::new() };
         schema.check()?;
 
         let mut added = HashMap::new();
         for (_, file) in &schema.files {
             schema.add_extensions(&mut added, &file.package, &file.extensions, &file.messages);
         }
-        schema.added = added;
+        schema.extension_fields = added;
         Ok(schema)
     }
 
@@ -137,7 +137,7 @@ impl ProtoSchema {
 
     /// Returns a message's own fields, followed by its extension fields.
     pub fn fields<'a>(&'a self, name: &str, message: &'a Message) -> impl Iterator<Item = &'a Field> + use<'a> {
-        message.fields.iter().chain(self.added.get(name).into_iter().flatten())
+        message.fields.iter().chain(self.extension_fields.get(name).into_iter().flatten())
     }
 
     /// Returns the value of an editions feature for a field of the message `scope`, if the field or its file sets it.
@@ -157,7 +157,7 @@ impl ProtoSchema {
 
     /// Returns the root file as written.
     pub fn written(&self) -> &ProtoFile {
-        &self.written
+        &self.root_as_written
     }
 
     /// Returns the root file's options that its descriptor omits, grouped by the name of the element that declares
@@ -240,7 +240,7 @@ impl ProtoSchema {
 
     /// Returns the text to store in the registry, normalized if `normalize` is set.
     pub fn text(&self, normalize: bool) -> String {
-        if normalize { self.written.clone().normalized().text() } else { self.written.text() }
+        if normalize { self.root_as_written.clone().normalized().text() } else { self.root_as_written.text() }
     }
 
     /// Returns the type with this full name.

@@ -21,7 +21,7 @@ impl ProtoFile {
     /// Returns a message that includes the line number.
     pub fn parse(text: &str) -> Result<ProtoFile, SchemaParseError> {
         let tokens = tokens(text)?;
-        let mut parser = Parser { tokens, at: 0, is_proto3: false, is_edition: false };
+        let mut parser = Parser { tokens, position: 0, is_proto3: false, is_edition: false };
         let file = parser.file();
         file.map_err(|problem| SchemaParseError(format!("line {}: {problem}", parser.line())))
     }
@@ -29,28 +29,28 @@ impl ProtoFile {
 
 struct Parser {
     tokens: Vec<Token>,
-    at: usize,
+    position: usize,
     is_proto3: bool,
     is_edition: bool,
 }
 
 impl Parser {
     fn line(&self) -> usize {
-        let last = self.tokens.get(self.at.saturating_sub(1)).or(self.tokens.last());
+        let last = self.tokens.get(self.position.saturating_sub(1)).or(self.tokens.last());
         last.map_or(1, |token| token.line)
     }
 
     fn peek(&self) -> Option<&TokenKind> {
-        self.tokens.get(self.at).map(|token| &token.kind)
+        self.tokens.get(self.position).map(|token| &token.kind)
     }
 
     fn doc(&self) -> String {
-        self.tokens.get(self.at).map(|token| token.doc.clone()).unwrap_or_default()
+        self.tokens.get(self.position).map(|token| token.doc.clone()).unwrap_or_default()
     }
 
     /// Appends the previous token's trailing comment to `doc`.
     fn with_trailing(&self, mut doc: String) -> String {
-        let last = self.at.checked_sub(1).and_then(|last| self.tokens.get(last));
+        let last = self.position.checked_sub(1).and_then(|last| self.tokens.get(last));
         let trailing = last.map(|token| token.trailing.as_str()).unwrap_or_default();
         if !doc.is_empty() && !trailing.is_empty() {
             doc.push('\n');
@@ -59,20 +59,20 @@ impl Parser {
     }
 
     fn next(&mut self) -> Result<TokenKind, String> {
-        let token = self.tokens.get(self.at).ok_or("unexpected end of input")?;
-        self.at += 1;
+        let token = self.tokens.get(self.position).ok_or("unexpected end of input")?;
+        self.position += 1;
         Ok(token.kind.clone())
     }
 
     fn eat_sign(&mut self, sign: char) -> bool {
         let is_next = self.peek() == Some(&TokenKind::Sign(sign));
-        self.at += usize::from(is_next);
+        self.position += usize::from(is_next);
         is_next
     }
 
     fn eat_word(&mut self, word: &str) -> bool {
         let is_next = matches!(self.peek(), Some(TokenKind::Word(next)) if next == word);
-        self.at += usize::from(is_next);
+        self.position += usize::from(is_next);
         is_next
     }
 
@@ -99,7 +99,7 @@ impl Parser {
         let TokenKind::Text(mut text) = self.next()? else { return Err("expected a quoted string".to_owned()) };
         while let Some(TokenKind::Text(more)) = self.peek() {
             text.extend_from_slice(more);
-            self.at += 1;
+            self.position += 1;
         }
         Ok(text)
     }
@@ -183,14 +183,14 @@ impl Parser {
 
     /// Skips Edition 2024's `export` or `local` before a message or an enum. Visibility does not affect the encoding.
     fn skip_visibility(&mut self) {
-        let word = |offset: usize| match self.tokens.get(self.at + offset).map(|token| &token.kind) {
+        let word = |offset: usize| match self.tokens.get(self.position + offset).map(|token| &token.kind) {
             Some(TokenKind::Word(word)) => Some(word.as_str()),
             _ => None,
         };
         // Without a third word, this is a field whose type is named `local` or `export`.
         let is_modifier =
             matches!((word(0), word(1), word(2)), (Some("export" | "local"), Some("message" | "enum"), Some(_)));
-        self.at += usize::from(is_modifier && self.is_edition);
+        self.position += usize::from(is_modifier && self.is_edition);
     }
 
     fn option_line(&mut self) -> Result<ProtoOption, String> {
@@ -223,7 +223,7 @@ impl Parser {
         match self.peek() {
             Some(TokenKind::Text(_)) => self.text().map(Constant::Text),
             Some(TokenKind::Sign('{')) => {
-                self.at += 1;
+                self.position += 1;
                 let mut body = String::new();
                 let mut depth = 1;
                 loop {
@@ -290,37 +290,37 @@ impl Parser {
                 Some(TokenKind::Word(word)) => word.clone(),
                 _ => String::new(),
             };
-            let third_token = self.tokens.get(self.at + 2).map(|token| &token.kind);
+            let third_token = self.tokens.get(self.position + 2).map(|token| &token.kind);
             let has_braces = third_token == Some(&TokenKind::Sign('{'));
 
             match keyword.as_str() {
                 "message" if has_braces => {
-                    self.at += 1;
+                    self.position += 1;
                     message.messages.push(self.message(doc, depth + 1)?);
                 }
                 "enum" if has_braces => {
-                    self.at += 1;
+                    self.position += 1;
                     message.enums.push(self.enum_type(doc)?);
                 }
                 "extend" if has_braces => {
-                    self.at += 1;
+                    self.position += 1;
                     let extension = self.extension(&mut message.messages, depth)?;
                     message.extensions.push(extension);
                 }
                 "oneof" if has_braces => {
-                    self.at += 1;
+                    self.position += 1;
                     self.oneof(&mut message, doc, depth)?;
                 }
                 "option" => {
-                    self.at += 1;
+                    self.position += 1;
                     message.options.push(self.option_line()?);
                 }
                 "reserved" if third_token != Some(&TokenKind::Sign('=')) => {
-                    self.at += 1;
+                    self.position += 1;
                     self.reserved(&mut message.reserved, &mut message.reserved_names)?;
                 }
                 "extensions" if third_token != Some(&TokenKind::Sign('=')) => {
-                    self.at += 1;
+                    self.position += 1;
                     let first = message.extension_ranges.len();
                     loop {
                         message.extension_ranges.push(self.range()?);
@@ -482,7 +482,7 @@ impl Parser {
                 continue;
             }
 
-            let is_value = self.tokens.get(self.at + 1).map(|token| &token.kind) == Some(&TokenKind::Sign('='));
+            let is_value = self.tokens.get(self.position + 1).map(|token| &token.kind) == Some(&TokenKind::Sign('='));
             if !is_value && self.eat_word("option") {
                 enum_def.options.push(self.option_line()?);
             } else if !is_value && self.eat_word("reserved") {

@@ -52,10 +52,10 @@ struct Inner<'a> {
     /// Maps the index of each group's message to the index of the extension that contains the group, if any.
     groups: HashMap<usize, Option<usize>>,
     /// Maps each group field's address to its message index. A message is the body of at most one field.
-    bodies: HashMap<*const Field, usize>,
+    group_bodies: HashMap<*const Field, usize>,
     is_written: Vec<bool>,
     /// The index of the next message to print.
-    next: usize,
+    next_message: usize,
 }
 
 impl<'a> Inner<'a> {
@@ -75,12 +75,19 @@ impl<'a> Inner<'a> {
             }
         }
 
-        Inner { messages, extensions, groups, bodies, is_written: vec![false; extensions.len()], next: 0 }
+        Inner {
+            messages,
+            extensions,
+            groups,
+            group_bodies: bodies,
+            is_written: vec![false; extensions.len()],
+            next_message: 0,
+        }
     }
 
     /// Returns the index of a field's message, if the field is a group.
     fn group(&self, field: &Field) -> Option<usize> {
-        self.bodies.get(&std::ptr::from_ref(field)).copied()
+        self.group_bodies.get(&std::ptr::from_ref(field)).copied()
     }
 }
 
@@ -210,9 +217,9 @@ impl Writer {
     /// Prints the remaining messages before index `end`. Records identify a message by its index, and groups count as
     /// messages, so the order must be preserved.
     fn messages_before(&mut self, end: usize, inner: &mut Inner<'_>) -> fmt::Result {
-        while inner.next < end {
-            let message = &inner.messages[inner.next];
-            match inner.groups.get(&inner.next) {
+        while inner.next_message < end {
+            let message = &inner.messages[inner.next_message];
+            match inner.groups.get(&inner.next_message) {
                 Some(Some(extension)) if !inner.is_written[*extension] => {
                     inner.is_written[*extension] = true;
                     self.extension(&inner.extensions[*extension], inner)?;
@@ -225,7 +232,7 @@ impl Writer {
                     self.message(message)?;
                 }
             }
-            inner.next += 1;
+            inner.next_message += 1;
         }
         Ok(())
     }
