@@ -106,7 +106,7 @@ impl IcebergTables {
     async fn names(&self, client: (&Principal, IpAddr)) -> Result<Vec<String>> {
         let Some(store) = &self.store else { return Ok(Vec::new()) };
         let mut topics: Vec<_> = self.broker.read(|image| {
-            let tables = image.topics().filter(|topic| self.values(image, &topic.name).is_some());
+            let tables = image.topics().filter(|topic| self.topic_configs(image, &topic.name).is_some());
             tables.map(|topic| (topic.name.clone(), topic.id)).collect()
         });
         topics.retain(|(name, _)| self.broker.allows(client, Operation::Describe, name));
@@ -135,7 +135,7 @@ impl IcebergTables {
 
         let found = self.broker.read(|image| {
             let found = image.topic(topic)?;
-            Some((found.id, self.values(image, topic)))
+            Some((found.id, self.topic_configs(image, topic)))
         });
         let (Some((id, Some(values))), Some(store)) = (&found, &self.store) else {
             return missing(match &found {
@@ -145,7 +145,7 @@ impl IcebergTables {
         };
 
         let dir = TableDir::new(store, &self.node.cluster_id, &dir_name_for_table(name, *id));
-        let mut newest = self.newest(*id, &dir).await;
+        let mut newest = self.newest_metadata(*id, &dir).await;
         if matches!(newest, Ok(None)) && name == topic {
             // The topic is new and has no table yet. Create the table here; the topic's leader will open the same one.
             let by = Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC));

@@ -25,14 +25,14 @@ pub(super) fn list_depth_limit(columns: &[Field]) -> usize {
     columns.iter().map(|column| lists(&column.kind)).fold(MAX_LISTS, usize::max)
 }
 
-/// A leaf type nested in `lists` levels of lists.
+/// A leaf type nested in `list_depth` levels of lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Class {
-    pub(super) lists: usize,
+    pub(super) list_depth: usize,
     pub(super) leaf: Leaf,
 }
 
-pub(super) const JSON: Class = Class { lists: 0, leaf: Leaf::Json };
+pub(super) const JSON: Class = Class { list_depth: 0, leaf: Leaf::Json };
 
 impl Class {
     /// Returns the type of a value that is nested in `lists` lists, or `None` if the value is not valid JSON.
@@ -42,11 +42,11 @@ impl Class {
             Leaf::Json => Some(JSON),
             Leaf::List if lists >= MAX_DEPTH => Some(JSON),
             Leaf::List => {
-                let empty = Class { lists: lists + 1, leaf: Leaf::Unknown };
+                let empty = Class { list_depth: lists + 1, leaf: Leaf::Unknown };
                 let add = |all: Class, item| Some(all.join(Class::of_value(item, lists + 1)?).unwrap_or(JSON));
                 raw::items(value)?.into_iter().try_fold(empty, add)
             }
-            leaf => Some(Class { lists, leaf }),
+            leaf => Some(Class { list_depth: lists, leaf }),
         }
     }
 
@@ -54,9 +54,9 @@ impl Class {
     #[inline]
     pub(super) fn join(self, other: Class) -> Option<Class> {
         match (self.leaf, other.leaf) {
-            (Leaf::Unknown, _) if self.lists <= other.lists => Some(other),
-            (_, Leaf::Unknown) if other.lists <= self.lists => Some(self),
-            _ if self.lists != other.lists => None,
+            (Leaf::Unknown, _) if self.list_depth <= other.list_depth => Some(other),
+            (_, Leaf::Unknown) if other.list_depth <= self.list_depth => Some(self),
+            _ if self.list_depth != other.list_depth => None,
             (own, other) => join_json(own, other).map(|leaf| Class { leaf, ..self }),
         }
     }
@@ -66,9 +66,9 @@ impl Class {
         let leaf = match kind {
             Type::List(item) => {
                 let (inner, fields) = Class::of_column(&item.kind);
-                return (Class { lists: inner.lists + 1, ..inner }, fields);
+                return (Class { list_depth: inner.list_depth + 1, ..inner }, fields);
             }
-            Type::Struct(fields) => return (Class { lists: 0, leaf: Leaf::Object }, fields),
+            Type::Struct(fields) => return (Class { list_depth: 0, leaf: Leaf::Object }, fields),
             Type::Plain(PrimitiveType::Boolean) => Leaf::Boolean,
             Type::Plain(PrimitiveType::Long) => Leaf::Long,
             Type::Plain(PrimitiveType::Decimal(20, 0)) => Leaf::Unsigned,
@@ -76,10 +76,10 @@ impl Class {
             Type::Plain(PrimitiveType::String) => Leaf::Text,
             _ => Leaf::Other,
         };
-        (Class { lists: 0, leaf }, &[])
+        (Class { list_depth: 0, leaf }, &[])
     }
 
-    fn plain(self) -> PrimitiveType {
+    fn primitive_type(self) -> PrimitiveType {
         match self.leaf {
             Leaf::Boolean => PrimitiveType::Boolean,
             Leaf::Small | Leaf::Long => PrimitiveType::Long,
@@ -90,17 +90,21 @@ impl Class {
     }
 
     /// Returns the Iceberg type for a new column. A struct leaf starts with no fields.
-    pub(super) fn column(self, ids: &mut FieldIdAllocator) -> Type {
-        let leaf = if self.leaf == Leaf::Object { Type::Struct(Vec::new()) } else { Type::Plain(self.plain()) };
+    pub(super) fn new_column_type(self, ids: &mut FieldIdAllocator) -> Type {
+        let leaf =
+            if self.leaf == Leaf::Object { Type::Struct(Vec::new()) } else { Type::Plain(self.primitive_type()) };
         let list =
             |kind, _| Type::List(Box::new(Field { id: ids.take(), name: "element".into(), required: false, kind }));
-        (0..self.lists).fold(leaf, list)
+        (0..self.list_depth).fold(leaf, list)
     }
 
     /// Returns the Arrow type, using `fields` for a struct leaf.
     pub(super) fn to_arrow(self, fields: Fields) -> DataType {
-        let leaf =
-            if self.leaf == Leaf::Object { DataType::Struct(fields) } else { Type::Plain(self.plain()).to_arrow() };
-        (0..self.lists).fold(leaf, |item, _| DataType::new_list(item, true))
+        let leaf = if self.leaf == Leaf::Object {
+            DataType::Struct(fields)
+        } else {
+            Type::Plain(self.primitive_type()).to_arrow()
+        };
+        (0..self.list_depth).fold(leaf, |item, _| DataType::new_list(item, true))
     }
 }

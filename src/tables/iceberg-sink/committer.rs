@@ -34,9 +34,9 @@ pub(super) struct TopicTables {
     table: Table,
     /// The dead-letter directory, and its table once an invalid record has been seen; `None` if invalid records are
     /// dropped.
-    bad: Option<(TableDir, Option<Table>)>,
+    dead_letters: Option<(TableDir, Option<Table>)>,
     /// For each table name, the table's `next_version` when it was last sent to the external catalog.
-    sent: BTreeMap<String, u64>,
+    sent_versions: BTreeMap<String, u64>,
 }
 
 /// Opens the table of a topic, and creates it if it does not exist.
@@ -65,13 +65,17 @@ fn new_table(
         headers,
     ];
 
-    let mut columns =
-        Columns { schema: Schema { id: 0, fields: record_columns }, ids: 9, fields: FieldColumns::default() };
+    let mut columns = Columns {
+        schema: Schema { id: 0, fields: record_columns },
+        last_column_id: 9,
+        fields: FieldColumns::default(),
+    };
     for (name, kind) in fields {
         columns.column(name, kind);
     }
 
-    let mut table = TableMetadata::new(rand::random(), location, columns.schema, columns.ids, partitioning, now);
+    let mut table =
+        TableMetadata::new(rand::random(), location, columns.schema, columns.last_column_id, partitioning, now);
     columns.fields.store(&mut table.properties);
     table
 }
@@ -80,20 +84,20 @@ impl TopicTables {
     /// Takes over a topic's main `table`, and opens its dead-letter table if one exists in the directory `bad`.
     pub(super) async fn new(mut table: Table, bad: Option<TableDir>, now: Timestamp) -> Result<TopicTables> {
         table.take_over(now).await?;
-        table.follow_move(now).await?;
+        table.update_moved_urls(now).await?;
 
         let mut bad = match bad {
             None => None,
             Some(dir) => Some((dir.clone(), Table::open_if_exists(dir).await?)),
         };
         if let Some((_, Some(table))) = &mut bad {
-            table.follow_move(now).await?;
+            table.update_moved_urls(now).await?;
         }
-        Ok(TopicTables { table, bad, sent: BTreeMap::new() })
+        Ok(TopicTables { table, dead_letters: bad, sent_versions: BTreeMap::new() })
     }
 
     /// Returns the next offset to read in each partition, with its leader epoch.
-    pub(super) fn reached(&self) -> BTreeMap<i32, ReadPosition> {
+    pub(super) fn read_positions(&self) -> BTreeMap<i32, ReadPosition> {
         let epochs = self.table.metadata.epochs();
         let epoch = |partition: &i32| epochs.get(partition).copied().unwrap_or(-1);
         self.table.metadata.offsets().into_iter().map(|(index, next)| (index, (next, epoch(&index)))).collect()
@@ -105,19 +109,19 @@ impl TopicTables {
     }
 
     /// Returns whether invalid records are dropped instead of being written to the dead-letter table.
-    pub(super) fn drops_bad(&self) -> bool {
-        self.bad.is_none()
+    pub(super) fn drops_invalid_records(&self) -> bool {
+        self.dead_letters.is_none()
     }
 
     /// Returns `iceberg.mode`, with the suffix `,drop` if invalid records are dropped and the mode can produce any.
     fn full_mode(&self, mode: &str) -> String {
-        if self.drops_bad() && mode != KEY_VALUE { format!("{mode},drop") } else { mode.to_owned() }
+        if self.drops_invalid_records() && mode != KEY_VALUE { format!("{mode},drop") } else { mode.to_owned() }
     }
 
     /// Records the mode in which subsequent records are read. It is persisted with the next commit.
-    pub(super) fn continue_in(&mut self, mode: &str) {
+    pub(super) fn set_read_mode(&mut self, mode: &str) {
         let mut modes = Modes::load(&self.table.metadata);
-        modes.continue_in(&self.full_mode(mode), self.table.metadata.offsets());
+        modes.start_mode_at(&self.full_mode(mode), self.table.metadata.offsets());
         modes.store(&mut self.table.metadata);
     }
 
@@ -140,7 +144,7 @@ impl TopicTables {
         now: Timestamp,
     ) -> Result<bool> {
         self.rewind(&partitions, now).await?;
-        let unread = self.unread(partitions);
+        let unread = self.unread_partitions(partitions);
         if unread.is_empty() {
             return Ok(false);
         }
@@ -149,7 +153,7 @@ impl TopicTables {
             let name = commit_name(table.next_version());
             DataFileSet::new(table.dir().clone(), name, columns(&table.metadata), table.metadata.partitioning())
         };
-        let bad = self.bad.as_ref().map(|(dir, table)| match table {
+        let bad = self.dead_letters.as_ref().map(|(dir, table)| match table {
             Some(table) => (files(table), self.dead_letter_offsets(&table.metadata, &unread)),
             None => {
                 let metadata = new_bad_table(dir.url().to_owned(), now);
@@ -162,12 +166,14 @@ impl TopicTables {
 
         let (stop, _guard) = Shutdown::scoped();
         let uploads = Uploads { runtime: Handle::current(), stop };
-        let converter = RecordConverter { values, table: files(&self.table), bad, uploads };
+        let converter = RecordConverter { values, table: files(&self.table), dead_letters: bad, uploads };
         let filled = shutdown.blocking(move || converter.fill(unread)).await.ok_or(TableError::Stopping)??;
-        let ConvertedFiles { table: files, bad: bad_files, offsets, is_full } = filled;
+        let ConvertedFiles { table: files, dead_letters: bad_files, offsets, is_full } = filled;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();
 
-        if let (Some((dir, table)), Some(files)) = (&mut self.bad, bad_files.filter(|files| !files.files.is_empty())) {
+        if let (Some((dir, table)), Some(files)) =
+            (&mut self.dead_letters, bad_files.filter(|files| !files.files.is_empty()))
+        {
             let table = match table {
                 Some(table) => table,
                 None => {
@@ -181,11 +187,11 @@ impl TopicTables {
                 }
             };
             table.commit(Change::new(files, offsets.clone(), epochs.clone()), now).await?;
-            table.tidy(shutdown, now).await?;
+            table.merge_small_files(shutdown, now).await?;
         }
 
         self.table.commit(Change::new(files, offsets, epochs), now).await?;
-        self.table.tidy(shutdown, now).await?;
+        self.table.merge_small_files(shutdown, now).await?;
         Ok(is_full)
     }
 
@@ -207,7 +213,7 @@ impl TopicTables {
             "the log lost records that the table has: the table keeps them, and gets the new records with the same offsets too"
         );
 
-        let dead_letters = self.bad.as_mut().and_then(|(_, table)| table.as_mut());
+        let dead_letters = self.dead_letters.as_mut().and_then(|(_, table)| table.as_mut());
         for table in dead_letters.into_iter().chain([&mut self.table]) {
             let files =
                 DataFileSet::new(table.dir().clone(), String::new(), columns(&table.metadata), Partitioning::None);
@@ -220,9 +226,9 @@ impl TopicTables {
 
     /// Sends each table to the external catalog, unless its current version has already been sent.
     pub(super) async fn send_to_external(&mut self, tables: &IcebergTables, topic: &str) {
-        let sent = &mut self.sent;
+        let sent = &mut self.sent_versions;
         let dead_letters =
-            self.bad.as_ref().and_then(|(_, table)| Some((format!("{topic}{BAD_TABLE}"), table.as_ref()?)));
+            self.dead_letters.as_ref().and_then(|(_, table)| Some((format!("{topic}{BAD_TABLE}"), table.as_ref()?)));
         for (name, table) in [(topic.to_owned(), &self.table)].into_iter().chain(dead_letters) {
             let version = table.next_version();
             if sent.get(&name) != Some(&version) && tables.send_to_external(&name, &table.metadata).await {
@@ -254,7 +260,7 @@ impl TopicTables {
     }
 
     /// Returns the partitions with records after the table's offsets.
-    fn unread(&self, partitions: Vec<ReadablePartition>) -> Vec<ReadablePartition> {
+    fn unread_partitions(&self, partitions: Vec<ReadablePartition>) -> Vec<ReadablePartition> {
         let committed = self.table.metadata.offsets();
         let unread = partitions.into_iter().filter_map(|mut partition| {
             let range = &mut partition.range;
@@ -296,5 +302,5 @@ fn new_bad_table(location: String, now: Timestamp) -> TableMetadata {
 
 fn columns(metadata: &TableMetadata) -> Columns {
     let fields = FieldColumns::from_properties(&metadata.properties);
-    Columns { schema: metadata.schema(), ids: metadata.last_column_id, fields }
+    Columns { schema: metadata.schema(), last_column_id: metadata.last_column_id, fields }
 }

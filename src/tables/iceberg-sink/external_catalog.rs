@@ -99,16 +99,16 @@ impl ExternalCatalog {
             name.chars().map(|letter| if is_allowed(letter) { letter.to_ascii_lowercase() } else { '_' }).collect();
 
         let token = self.token().await?;
-        let prefix = self.prefix.get_or_try_init(|| self.prepare(token.as_deref())).await?;
+        let prefix = self.prefix.get_or_try_init(|| self.prepare_namespace(token.as_deref())).await?;
         let token = token.as_deref();
         let tables = format!("{prefix}/namespaces/{}/tables", percent::encode(self.namespace()));
 
         let mut catalog_name = normalized;
         let replaced = self.option("replaces").map(cluster_tables_dir);
-        let mut copy = self.copy(&tables, &catalog_name, own, token).await?;
+        let mut copy = self.load_or_create_table(&tables, &catalog_name, own, token).await?;
         if rest::origin(own, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
             catalog_name = format!("{catalog_name}_{:08x}", crc32c::crc32c(name.as_bytes()));
-            copy = self.copy(&tables, &catalog_name, own, token).await?;
+            copy = self.load_or_create_table(&tables, &catalog_name, own, token).await?;
         }
 
         let path = format!("{tables}/{catalog_name}");
@@ -118,7 +118,7 @@ impl ExternalCatalog {
                 self.require_success(
                     self.request("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?,
                 )?;
-                copy = self.copy(&tables, &catalog_name, own, token).await?;
+                copy = self.load_or_create_table(&tables, &catalog_name, own, token).await?;
             }
             TableOwner::OtherCluster(id) => {
                 return Err(format!(
@@ -136,7 +136,7 @@ impl ExternalCatalog {
     }
 
     /// Loads table `name` from the catalog path `tables`, creating it from `own` if it does not exist.
-    async fn copy(
+    async fn load_or_create_table(
         &self,
         tables: &str,
         name: &str,
@@ -164,7 +164,7 @@ impl ExternalCatalog {
     }
 
     /// Fetches the catalog's path prefix, and creates the namespace if it does not exist.
-    async fn prepare(&self, token: Option<&str>) -> Result<String, String> {
+    async fn prepare_namespace(&self, token: Option<&str>) -> Result<String, String> {
         let warehouse = self.option("warehouse").map(|name| format!("?warehouse={}", percent::encode(name)));
         let path = format!("/v1/config{}", warehouse.unwrap_or_default());
         let config = self.require_success(self.request("GET", &path, None, token).await?)?;
@@ -200,7 +200,7 @@ impl ExternalCatalog {
         let url = match self.option("oauth2-server-uri") {
             Some(text) => HttpUrl::parse(text)
                 .ok_or_else(|| format!("oauth2-server-uri is {}: it must be a URL", redact_url(text)))?,
-            None => self.at("/v1/oauth/tokens"),
+            None => self.url_for("/v1/oauth/tokens"),
         };
 
         let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
@@ -209,7 +209,7 @@ impl ExternalCatalog {
         token.map(Some).ok_or_else(|| format!("{}:{} did not return a token", url.host, url.port))
     }
 
-    fn at(&self, path: &str) -> HttpUrl {
+    fn url_for(&self, path: &str) -> HttpUrl {
         HttpUrl { path: format!("{}{path}", self.url.path.trim_end_matches('/')), ..self.url.clone() }
     }
 
@@ -222,7 +222,7 @@ impl ExternalCatalog {
     ) -> Result<(u16, Value), String> {
         let text = body.map(Value::to_string);
         let body = text.as_ref().map(|text| ("application/json", text.as_bytes()));
-        self.exchange(&self.at(path), method, body, token).await
+        self.exchange(&self.url_for(path), method, body, token).await
     }
 
     async fn exchange(
@@ -313,7 +313,7 @@ impl IcebergTables {
     /// Sends a table to the external catalog, if one is configured. Returns `false` if that fails.
     pub(super) async fn send_to_external(&self, name: &str, own: &TableMetadata) -> bool {
         let sent = async {
-            let Some(external) = self.external()? else { return Ok(()) };
+            let Some(external) = self.external_catalog()? else { return Ok(()) };
             external.send(name, own).await
         };
         let warn = |error: &String| {
@@ -324,9 +324,9 @@ impl IcebergTables {
 
     /// Returns the external catalog client, rebuilding it if its options have changed (for example, to replace an
     /// expired token).
-    fn external(&self) -> Result<Option<Arc<ExternalCatalog>>, String> {
+    fn external_catalog(&self) -> Result<Option<Arc<ExternalCatalog>>, String> {
         let values = self.node.values();
-        let mut external = self.external.lock();
+        let mut external = self.external_catalog.lock();
         if let Some(known) = &*external
             && known.options != options(&values)?
         {

@@ -45,7 +45,7 @@ pub(super) enum ValueColumns {
 #[derive(Debug, Clone)]
 pub(super) struct Columns {
     pub(super) schema: Schema,
-    pub(super) ids: i32,
+    pub(super) last_column_id: i32,
     pub(super) fields: FieldColumns,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Uploads {
 }
 
 impl Uploads {
-    fn run(&self, upload: impl Future<Output = Result<()>>) -> Result<()> {
+    fn block_on(&self, upload: impl Future<Output = Result<()>>) -> Result<()> {
         self.runtime.block_on(self.stop.unless_begun(upload)).ok_or(TableError::Stopping)?
     }
 }
@@ -68,7 +68,7 @@ pub(super) struct DataFileSet {
     pub(super) files: Vec<DataFile>,
     dir: TableDir,
     name: String,
-    by: Partitioning,
+    partitioning: Partitioning,
     /// The current writer, and the schema that it was created with.
     writer: Option<(Schema, DataWriter)>,
 }
@@ -76,11 +76,11 @@ pub(super) struct DataFileSet {
 impl DataFileSet {
     /// Creates an empty set of files, whose names will start with `name`.
     pub(super) fn new(dir: TableDir, name: String, columns: Columns, partitioning: Partitioning) -> DataFileSet {
-        DataFileSet { columns, files: Vec::new(), dir, name, by: partitioning, writer: None }
+        DataFileSet { columns, files: Vec::new(), dir, name, partitioning, writer: None }
     }
 
     /// Returns the id of the top-level column `name`, such as `offset` or `key`.
-    pub(super) fn own(&self, name: &str) -> Option<i32> {
+    pub(super) fn top_level_column_id(&self, name: &str) -> Option<i32> {
         self.columns.schema.fields.iter().find(|field| field.name == name).map(|field| field.id)
     }
 
@@ -93,7 +93,7 @@ impl DataFileSet {
         }
 
         let Columns { schema, fields, .. } = &self.columns;
-        let by = self.by;
+        let by = self.partitioning;
         let new = || DataWriter::new(schema.clone(), by, FULL).with_sources(fields.notes.sources.clone());
         let (_, writer) = self.writer.get_or_insert_with(|| (schema.clone(), new()));
         writer.write(&BTreeMap::from_iter(columns), rows)?;
@@ -111,7 +111,7 @@ impl DataFileSet {
         for WrittenDataFile { bytes, mut file } in files {
             let name = format!("data/{}-{}.parquet", self.name, self.files.len());
             file.path = self.dir.url_of(&name);
-            uploads.run(self.dir.put(&name, bytes))?;
+            uploads.block_on(self.dir.put(&name, bytes))?;
             self.files.push(file);
         }
         Ok(())
@@ -125,9 +125,9 @@ impl DataFileSet {
 /// Converts records to the data files of one commit.
 pub(super) struct RecordConverter {
     pub(super) values: ValueColumns,
-    /// The main table's files. `bad` holds the dead-letter table's files and its next offset in each partition.
+    /// The main table's files. `dead_letters` holds the dead-letter table's files and its next offset in each partition.
     pub(super) table: DataFileSet,
-    pub(super) bad: Option<(DataFileSet, BTreeMap<i32, Offset>)>,
+    pub(super) dead_letters: Option<(DataFileSet, BTreeMap<i32, Offset>)>,
     pub(super) uploads: Uploads,
 }
 
@@ -135,7 +135,7 @@ pub(super) struct RecordConverter {
 #[derive(Debug)]
 pub(super) struct ConvertedFiles {
     pub(super) table: DataFileSet,
-    pub(super) bad: Option<DataFileSet>,
+    pub(super) dead_letters: Option<DataFileSet>,
     /// The next offset of each partition.
     pub(super) offsets: BTreeMap<i32, Offset>,
     /// Whether the commit reached its size limit, so that more records may remain.
@@ -151,21 +151,21 @@ impl RecordConverter {
             if is_full {
                 break;
             }
-            let (next, is_complete) = self.fill_from(&partition)?;
+            let (next, is_complete) = self.convert_partition(&partition)?;
             offsets.insert(partition.range.partition, next);
             is_full = !is_complete;
         }
 
         self.table.finish(&self.uploads)?;
-        let mut bad = self.bad.map(|(files, _)| files);
+        let mut bad = self.dead_letters.map(|(files, _)| files);
         if let Some(bad) = &mut bad {
             bad.finish(&self.uploads)?;
         }
-        Ok(ConvertedFiles { table: self.table, bad, offsets, is_full })
+        Ok(ConvertedFiles { table: self.table, dead_letters: bad, offsets, is_full })
     }
 
     /// Converts a partition's records. Returns the next offset to read, and whether the whole range was converted.
-    fn fill_from(&mut self, partition: &ReadablePartition) -> Result<(Offset, bool)> {
+    fn convert_partition(&mut self, partition: &ReadablePartition) -> Result<(Offset, bool)> {
         let range = partition.range;
         let options = ScanOptions {
             start: ScanBound::Offset(range.start),
@@ -195,7 +195,7 @@ impl RecordConverter {
 
     /// Writes invalid rows to the dead-letter table.
     fn write_dead_letters(&mut self, batch: &RecordBatch, mut bad: InvalidRows) -> Result<()> {
-        let Some((files, next)) = &mut self.bad else { return Ok(()) };
+        let Some((files, next)) = &mut self.dead_letters else { return Ok(()) };
         let (Some(partitions), Some(offsets)) = (batch.column_by_name("partition"), batch.column_by_name("offset"))
         else {
             return Ok(());
@@ -213,9 +213,9 @@ impl RecordConverter {
         let (rows, reasons): (Vec<u32>, Vec<String>) = bad.into_iter().unzip();
         let rows = UInt32Array::from(rows);
         let reasons = Arc::new(StringArray::from(reasons)) as ArrayRef;
-        let mut columns = Vec::from_iter(files.own(ScanColumn::Error.name()).map(|id| (id, reasons)));
+        let mut columns = Vec::from_iter(files.top_level_column_id(ScanColumn::Error.name()).map(|id| (id, reasons)));
         for name in ScanColumn::ALL.map(|column| column.name()) {
-            if let (Some(id), Some(column)) = (files.own(name), batch.column_by_name(name)) {
+            if let (Some(id), Some(column)) = (files.top_level_column_id(name), batch.column_by_name(name)) {
                 columns.push((id, take(column, &rows, None).map_err(ScanError::from)?));
             }
         }

@@ -66,20 +66,21 @@ impl IcebergTables {
     /// Registers the removal limit that stops compaction and retention from overtaking the tables.
     pub(super) fn hold_records(self: &Arc<IcebergTables>) {
         let tables = Arc::downgrade(self);
-        let limit = move |partition: &Partition| tables.upgrade().map_or(0, |tables| tables.removable(partition));
+        let limit =
+            move |partition: &Partition| tables.upgrade().map_or(0, |tables| tables.removable_end_offset(partition));
         self.broker.limit_removal(limit);
     }
 
     /// Records the offsets that a table has committed.
-    pub(super) fn note_offsets(&self, topic: Uuid, offsets: BTreeMap<i32, Offset>) {
+    pub(super) fn record_committed_offsets(&self, topic: Uuid, offsets: BTreeMap<i32, Offset>) {
         self.progress.lock().offsets.insert(topic, offsets);
     }
 
     /// Returns the offset below which records of a partition may be compacted, or deleted by their age.
-    fn removable(&self, partition: &Partition) -> Offset {
+    fn removable_end_offset(&self, partition: &Partition) -> Offset {
         let id = partition.topic_id();
         let name = partition.id();
-        let Some(values) = self.broker.read(|image| self.values(image, &name.topic)) else { return Offset::MAX };
+        let Some(values) = self.broker.read(|image| self.topic_configs(image, &name.topic)) else { return Offset::MAX };
 
         let now = self.node.clock.now();
         let start = partition.log_start_offset();
@@ -117,7 +118,7 @@ impl IcebergTables {
     }
 
     /// Polls the offsets of the tables that other brokers commit, until this broker stops.
-    pub(super) async fn follow_offsets(self: Arc<IcebergTables>, mut turn: ClockWorkGuard) {
+    pub(super) async fn poll_committed_offsets(self: Arc<IcebergTables>, mut turn: ClockWorkGuard) {
         let Some(store) = &self.store else { return };
         loop {
             let next = self.node.clock.turn(POLL_INTERVAL);
@@ -131,21 +132,21 @@ impl IcebergTables {
                 topic.partitions.iter().any(|partition| partition.replicas.contains(&self.node.id))
             };
             let topics: HashMap<Uuid, String> = self.broker.read(|image| {
-                let tables = image.topics().filter(|topic| self.values(image, &topic.name).is_some());
+                let tables = image.topics().filter(|topic| self.topic_configs(image, &topic.name).is_some());
                 tables.filter(has_local_replica).map(|topic| (topic.id, topic.name.clone())).collect()
             });
 
             self.progress.lock().offsets.retain(|id, _| topics.contains_key(id));
             self.progress.lock().waits.retain(|(id, _), _| topics.contains_key(id));
             for (id, name) in topics {
-                if self.running.lock().contains_key(&id) {
+                if self.committers.lock().contains_key(&id) {
                     continue;
                 }
                 let dir = TableDir::new(store, &self.node.cluster_id, &table_dir_name(&name, id));
-                match self.node.shutdown.unless_begun(self.newest(id, &dir)).await {
+                match self.node.shutdown.unless_begun(self.newest_metadata(id, &dir)).await {
                     None => return,
                     Some(Ok(newest)) => {
-                        self.note_offsets(id, newest.map(|(_, table)| table.offsets()).unwrap_or_default())
+                        self.record_committed_offsets(id, newest.map(|(_, table)| table.offsets()).unwrap_or_default())
                     }
                     Some(Err(error)) => {
                         tracing::warn!(topic = name, %error, "could not read a table: compaction and retention wait for it")

@@ -90,18 +90,18 @@ pub struct IcebergTables {
     broker: BrokerHandle,
     store: Option<Store>,
     /// The external catalog client, if configured. It is replaced when its options change.
-    external: Mutex<Option<Arc<ExternalCatalog>>>,
+    external_catalog: Mutex<Option<Arc<ExternalCatalog>>>,
     network: OnceLock<Arc<NetworkClient>>,
     /// The topics that have a committer on this broker, by id: the topic name, and the time when its table was last
     /// caught up.
-    running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
+    committers: Mutex<HashMap<Uuid, (String, Timestamp)>>,
     progress: Mutex<holding::Progress>,
     /// Signals each committer to make one final commit and exit.
     draining: Shutdown,
-    /// Notified when a table leaves `running`.
+    /// Notified when a table leaves `committers`.
     finished: Notify,
     /// Limits the number of tables that are written concurrently.
-    slots: Semaphore,
+    write_permits: Semaphore,
 }
 
 /// The settings of an Iceberg-enabled topic whose table this broker commits.
@@ -113,8 +113,8 @@ struct LedTopic {
     leaders: Vec<NodeId>,
     lag: Duration,
     mode: String,
-    by: Partitioning,
-    drops_bad: bool,
+    partitioning: Partitioning,
+    drops_invalid_records: bool,
     is_compacted: bool,
 }
 
@@ -150,14 +150,14 @@ impl IcebergTables {
             node: broker.node().clone(),
             broker,
             store,
-            external: Mutex::new(external.map(Arc::new)),
+            external_catalog: Mutex::new(external.map(Arc::new)),
             network: OnceLock::new(),
-            running: Mutex::default(),
+            committers: Mutex::default(),
             progress: Mutex::default(),
             draining: Shutdown::new(),
             finished: Notify::new(),
             // Use at most half of the cores, leaving the rest for client requests.
-            slots: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
+            write_permits: Semaphore::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2))),
         });
 
         tables.hold_records();
@@ -165,15 +165,15 @@ impl IcebergTables {
     }
 
     /// Returns a topic's effective configs, or `None` if the topic is not Iceberg-enabled.
-    fn values(&self, image: &MetadataImage, topic: &str) -> Option<ConfigValues> {
+    fn topic_configs(&self, image: &MetadataImage, topic: &str) -> Option<ConfigValues> {
         image.configs(ResourceType::Topic, topic)?.get(key::ICEBERG_MODE.name())?;
         let (values, _) = plan::topic_values(image, &self.node.values(), topic);
         (values.get(key::ICEBERG_MODE) != DISABLED).then_some(values)
     }
 
-    fn led_in(&self, image: &MetadataImage, topic: &TopicImage) -> Option<LedTopic> {
+    fn led_topic(&self, image: &MetadataImage, topic: &TopicImage) -> Option<LedTopic> {
         topic.partitions.first().filter(|first| first.leader == self.node.id)?;
-        let values = self.values(image, &topic.name)?;
+        let values = self.topic_configs(image, &topic.name)?;
 
         let lag = u64::try_from(values.get(key::ICEBERG_TARGET_LAG_MS)).unwrap_or_default();
         let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
@@ -183,37 +183,37 @@ impl IcebergTables {
             leaders,
             lag: Duration::from_millis(lag),
             mode: values.get(key::ICEBERG_MODE),
-            by: Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC)),
-            drops_bad: values.get(key::ICEBERG_INVALID_RECORD_ACTION) == "drop",
+            partitioning: Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC)),
+            drops_invalid_records: values.get(key::ICEBERG_INVALID_RECORD_ACTION) == "drop",
             is_compacted: values.get(key::CLEANUP_POLICY).iter().any(|policy| policy == "compact"),
         })
     }
 
     /// Returns the topics whose tables this broker commits.
-    fn led(&self) -> Vec<LedTopic> {
-        self.broker.read(|image| image.topics().filter_map(|topic| self.led_in(image, topic)).collect())
+    fn led_topics(&self) -> Vec<LedTopic> {
+        self.broker.read(|image| image.topics().filter_map(|topic| self.led_topic(image, topic)).collect())
     }
 
     /// Returns the newest metadata of a topic's table with its version; `None` if there is no table.
     ///
     /// # Errors
     /// Fails if the store cannot be read, or if it holds an older version than this broker has already seen.
-    async fn newest(&self, topic: Uuid, dir: &TableDir) -> Result<Option<(u64, TableMetadata)>, TableError> {
+    async fn newest_metadata(&self, topic: Uuid, dir: &TableDir) -> Result<Option<(u64, TableMetadata)>, TableError> {
         match self.broker.store_checkpoint() {
-            Some(checkpoint) => checkpoint.checked(topic, dir.versions(), dir.newest()).await,
+            Some(checkpoint) => checkpoint.checked(topic, dir.metadata_path(), dir.newest_metadata()).await,
             None => Ok(None),
         }
     }
 
     /// Records that a table contains all the records written before `now`.
-    fn note_current(&self, topic: &str, id: Uuid, now: Timestamp) {
-        self.running.lock().insert(id, (topic.to_owned(), now));
+    fn record_caught_up(&self, topic: &str, id: Uuid, now: Timestamp) {
+        self.committers.lock().insert(id, (topic.to_owned(), now));
     }
 
     /// Starts a task for each table that this broker commits, unless it already has one.
     fn start_committers(self: &Arc<IcebergTables>) {
-        for led in self.led() {
-            if let Entry::Vacant(entry) = self.running.lock().entry(led.id) {
+        for led in self.led_topics() {
+            if let Entry::Vacant(entry) = self.committers.lock().entry(led.id) {
                 entry.insert((led.name.clone(), self.node.clock.now()));
                 self.node.shutdown.spawn(self.clone().run_committer(led.name, led.id, self.node.clock.busy()));
             }
@@ -225,7 +225,7 @@ impl IcebergTables {
     async fn run_committer(self: Arc<IcebergTables>, name: String, id: Uuid, mut turn: ClockWorkGuard) {
         let mut table = None;
         loop {
-            let led = self.broker.read(|image| self.led_in(image, image.topic_by_id(id)?));
+            let led = self.broker.read(|image| self.led_topic(image, image.topic_by_id(id)?));
             let Some(led) = led else { break };
 
             let started_at = self.node.clock.now();
@@ -237,7 +237,7 @@ impl IcebergTables {
             let delay = match advanced {
                 Ok(true) => continue,
                 Ok(false) => {
-                    self.note_current(&name, id, started_at);
+                    self.record_caught_up(&name, id, started_at);
                     led.lag
                 }
                 Err(TableError::Stopping) => return,
@@ -262,7 +262,7 @@ impl IcebergTables {
             };
         }
 
-        self.running.lock().remove(&id);
+        self.committers.lock().remove(&id);
         self.finished.notify_waiters();
         drop(turn);
     }
@@ -270,22 +270,22 @@ impl IcebergTables {
     /// Commits new records to the topic's tables. Returns whether more records remain.
     async fn advance(&self, led: &LedTopic, tables: &mut Option<TopicTables>) -> Result<bool, TableError> {
         let Some(store) = &self.store else { return Ok(false) };
-        let _slot = self.slots.acquire().await.map_err(|_| TableError::Stopping)?;
+        let _slot = self.write_permits.acquire().await.map_err(|_| TableError::Stopping)?;
         let now = self.node.clock.now();
         // Cancel remote reads when this future is dropped: other brokers may hang, and this broker stops responding
         // during shutdown.
         let (stop, _guard) = Shutdown::scoped();
 
         let tables = match tables {
-            Some(tables) if tables.drops_bad() == led.drops_bad => tables,
+            Some(tables) if tables.drops_invalid_records() == led.drops_invalid_records => tables,
             _ => {
                 let name = table_dir_name(&led.name, led.id);
-                let bad = (!led.drops_bad)
+                let bad = (!led.drops_invalid_records)
                     .then(|| TableDir::new(store, &self.node.cluster_id, &format!("{name}{BAD_DIR_SUFFIX}")));
                 let dir = TableDir::new(store, &self.node.cluster_id, &name);
 
-                self.newest(led.id, &dir).await?;
-                let table = open_table(dir, &led.mode, led.by, now).await?;
+                self.newest_metadata(led.id, &dir).await?;
+                let table = open_table(dir, &led.mode, led.partitioning, now).await?;
                 let mut opened = TopicTables::new(table, bad, now).await?;
 
                 let origin = self.broker.read(|image| image.origin_of(&led.name));
@@ -307,7 +307,7 @@ impl IcebergTables {
             }
         };
 
-        let reached = tables.reached();
+        let reached = tables.read_positions();
         let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &reached, &stop).await?;
         let has_changed = partitions.iter().any(|source::ReadablePartition { range, lost_from, .. }| {
             lost_from.is_some() || reached.get(&range.partition).map_or(range.start, |(next, _)| *next) < range.end
@@ -326,14 +326,17 @@ impl IcebergTables {
             _ => ValueColumns::Bytes,
         };
 
-        tables.continue_in(&led.mode);
+        tables.set_read_mode(&led.mode);
         let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
 
         if let Some(checkpoint) = self.broker.store_checkpoint() {
             let (dir, version) = tables.version();
-            checkpoint.note(led.id, dir.versions(), version);
+            checkpoint.note(led.id, dir.metadata_path(), version);
         }
-        self.note_offsets(led.id, tables.reached().into_iter().map(|(index, (next, _))| (index, next)).collect());
+        self.record_committed_offsets(
+            led.id,
+            tables.read_positions().into_iter().map(|(index, (next, _))| (index, next)).collect(),
+        );
         tables.send_to_external(self, &led.name).await;
         Ok(is_full)
     }
@@ -344,7 +347,7 @@ impl IcebergSinkService for IcebergTables {
         if self.store.is_none() {
             return;
         }
-        self.node.shutdown.spawn(self.clone().follow_offsets(self.node.clock.busy()));
+        self.node.shutdown.spawn(self.clone().poll_committed_offsets(self.node.clock.busy()));
 
         let tables = self.clone();
         // Keeps the clock busy until the first wait.
@@ -375,7 +378,7 @@ impl IcebergSinkService for IcebergTables {
             self.start_committers();
             loop {
                 let finished = self.finished.notified();
-                if self.running.lock().is_empty() {
+                if self.committers.lock().is_empty() {
                     return;
                 }
                 finished.await;
@@ -384,12 +387,12 @@ impl IcebergSinkService for IcebergTables {
     }
 
     fn lag_ms(&self, id: Uuid) -> Option<i64> {
-        self.running.lock().get(&id).map(|(_, at)| (self.node.clock.now() - at).max(0))
+        self.committers.lock().get(&id).map(|(_, at)| (self.node.clock.now() - at).max(0))
     }
 
     fn add_metrics(&self, samples: &mut MetricSamples) {
         let now = self.node.clock.now();
-        for (topic, at) in self.running.lock().values() {
+        for (topic, at) in self.committers.lock().values() {
             samples.add(Metric::TableLag, &[topic], (now - at) as f64 / 1000.0);
         }
     }

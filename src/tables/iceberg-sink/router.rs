@@ -44,9 +44,9 @@ struct Object {
     slots: Vec<Slot>,
     by_name: HashMap<String, usize>,
     /// The id of the `other_fields` column, which collects the fields that have no column of their own.
-    others: Option<i32>,
+    other_fields_id: Option<i32>,
     /// The number of cells that one object occupies.
-    width: usize,
+    cell_count: usize,
 }
 
 /// The columns of one JSON field, one per type, oldest first.
@@ -55,7 +55,7 @@ struct Slot {
     name: String,
     columns: Vec<Column>,
     /// The sequence number of the last object that contained this field, used to detect duplicate keys.
-    stamp: u64,
+    last_object_number: u64,
 }
 
 #[derive(Debug)]
@@ -78,9 +78,9 @@ impl Column {
 struct State {
     ids: FieldIdAllocator,
     /// The first column id that is not yet in the table. The types of these new columns may still change.
-    first_new: i32,
-    count: usize,
-    stamp: u64,
+    first_new_id: i32,
+    column_count: usize,
+    object_number: u64,
     cells: usize,
     /// The remaining list nesting depth available to a new column at the current level.
     lists_left: usize,
@@ -100,12 +100,12 @@ impl Router {
         let names: HashMap<i32, &str> =
             top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
 
-        let ids = FieldIdAllocator { last: columns.ids };
-        let first_new = columns.ids + 1;
+        let ids = FieldIdAllocator { last: columns.last_column_id };
+        let first_new = columns.last_column_id + 1;
         let lists_left = list_depth_limit(&columns.schema.fields);
-        let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0, lists_left };
+        let mut state = State { ids, first_new_id: first_new, column_count: 0, object_number: 0, cells: 0, lists_left };
 
-        let mut root = Object::from_fields(&columns.schema.fields, notes, Some(&names), &mut state.count);
+        let mut root = Object::from_fields(&columns.schema.fields, notes, Some(&names), &mut state.column_count);
         root.finish(first_new);
         Router { root, state }
     }
@@ -114,7 +114,7 @@ impl Router {
     /// pass), a value with no matching column falls back to a JSON column.
     pub(super) fn write(&mut self, json: &[u8], is_last: bool, out: &mut Vec<u8>) -> Result<usize, RouteError> {
         let start = out.len();
-        self.state.cells = self.root.width;
+        self.state.cells = self.root.cell_count;
         let written = self.root.write(json, 0, is_last, &mut self.state, out);
         written.inspect_err(|_| out.truncate(start)).map(|()| self.state.cells)
     }
@@ -122,7 +122,7 @@ impl Router {
     /// Adds the columns that these objects need.
     pub(super) fn grow<'a>(&mut self, objects: impl Iterator<Item = &'a [u8]>) {
         objects.for_each(|json| self.root.grow(json, 0, &mut self.state));
-        self.root.finish(self.state.first_new);
+        self.root.finish(self.state.first_new_id);
     }
 
     /// Returns the Arrow fields that the JSON decoder should produce.
@@ -133,8 +133,8 @@ impl Router {
     /// Adds the new columns to the table's schema.
     pub(super) fn store(mut self, columns: &mut Columns) {
         self.root.store(&mut columns.schema.fields, &mut columns.fields, true, &mut self.state.ids);
-        columns.fields.notes.settle_names(&mut columns.schema, self.state.first_new);
-        columns.ids = self.state.ids.last;
+        columns.fields.notes.settle_names(&mut columns.schema, self.state.first_new_id);
+        columns.last_column_id = self.state.ids.last;
     }
 }
 
@@ -152,7 +152,7 @@ impl Object {
             let (class, inner) = Class::of_column(&field.kind);
             let class = match notes.roles.get(&field.id) {
                 Some(ColumnRole::Others) => {
-                    object.others = Some(field.id);
+                    object.other_fields_id = Some(field.id);
                     continue;
                 }
                 Some(ColumnRole::Replaced) => continue,
@@ -166,17 +166,17 @@ impl Object {
             };
 
             *count += 1;
-            let slot = object.slot(name);
+            let slot = object.slot_index(name);
             let inner = Object::from_fields(inner, notes, None, count);
             object.slots[slot].columns.push(Column::new(field.id, class, inner));
         }
         object
     }
 
-    fn slot(&mut self, name: &str) -> usize {
+    fn slot_index(&mut self, name: &str) -> usize {
         let index = *self.by_name.entry(name.to_owned()).or_insert(self.slots.len());
         if index == self.slots.len() {
-            self.slots.push(Slot { name: name.to_owned(), columns: Vec::new(), stamp: 0 });
+            self.slots.push(Slot { name: name.to_owned(), columns: Vec::new(), last_object_number: 0 });
         }
         index
     }
@@ -210,9 +210,9 @@ impl Object {
         state: &mut State,
         out: &mut Vec<u8>,
     ) -> Result<(), RouteError> {
-        state.stamp += 1;
+        state.object_number += 1;
         let start = out.len();
-        let stamp = state.stamp;
+        let stamp = state.object_number;
         let mut guess = 0;
         let mut others = Vec::new();
         out.push(b'{');
@@ -221,7 +221,7 @@ impl Object {
             let slot = self.find(name, guess);
             if let Some(slot) = slot {
                 guess = slot + 1;
-                if std::mem::replace(&mut self.slots[slot].stamp, stamp) == stamp {
+                if std::mem::replace(&mut self.slots[slot].last_object_number, stamp) == stamp {
                     out.truncate(start);
                     return self.write_members(dedup_members(&members), depth, is_last, state, out);
                 }
@@ -244,7 +244,7 @@ impl Object {
         }
 
         if !others.is_empty() {
-            let id = *self.others.get_or_insert_with(|| state.ids.take());
+            let id = *self.other_fields_id.get_or_insert_with(|| state.ids.take());
             // Writing to a Vec cannot fail.
             let _ = write!(out, "\"{id}\":");
             out.extend(others.into_iter().chain(*b"},"));
@@ -259,21 +259,21 @@ impl Object {
         let members = dedup_members(&raw::members(json).unwrap_or_default());
         let max_fields = FREE_NAMES[depth.min(1)].max(4 * members.len());
         for (name, value) in members.iter().filter(|(_, value)| *value != b"null") {
-            let can_add_field = self.slots.len() < max_fields && state.count < MAX_COLUMNS;
-            let slot = self.by_name.get(&**name).copied().or_else(|| can_add_field.then(|| self.slot(name)));
+            let can_add_field = self.slots.len() < max_fields && state.column_count < MAX_COLUMNS;
+            let slot = self.by_name.get(&**name).copied().or_else(|| can_add_field.then(|| self.slot_index(name)));
             if let (Some(slot), Some(class)) = (slot, Class::of_value(value, 0)) {
                 self.slots[slot].grow(value, class, depth, state);
             }
         }
     }
 
-    /// Removes new structs that have no fields, which Parquet does not support, and computes `width`.
+    /// Removes new structs that have no fields, which Parquet does not support, and computes `cell_count`.
     fn finish(&mut self, first_new: i32) {
-        self.width = 1;
+        self.cell_count = 1;
         for slot in &mut self.slots {
             slot.columns.retain_mut(|column| {
                 column.object.finish(first_new);
-                self.width += if column.class.lists == 0 { column.object.width } else { 1 };
+                self.cell_count += if column.class.list_depth == 0 { column.object.cell_count } else { 1 };
                 let is_empty = column.object.slots.iter().all(|slot| slot.columns.is_empty());
                 !(column.class.leaf == Leaf::Object && column.id >= first_new && is_empty)
             });
@@ -284,7 +284,7 @@ impl Object {
         let columns =
             self.slots.iter().flat_map(|slot| &slot.columns).filter(|column| column.class.leaf != Leaf::Other);
         let columns = columns.map(|column| (column.id, column.class.to_arrow(column.object.fields())));
-        let all = columns.chain(self.others.map(|id| (id, JSON.to_arrow(Fields::empty()))));
+        let all = columns.chain(self.other_fields_id.map(|id| (id, JSON.to_arrow(Fields::empty()))));
         let id = |id: i32| HashMap::from([(FIELD_ID.to_owned(), id.to_string())]);
         all.map(|(own, kind)| ArrowField::new(own.to_string(), kind, true).with_metadata(id(own))).collect()
     }
@@ -296,7 +296,7 @@ impl Object {
             let mut is_named = false;
             for Column { id, class, object, .. } in &slot.columns {
                 if !positions.contains_key(id) {
-                    let kind = class.column(ids);
+                    let kind = class.new_column_type(ids);
                     let mut name = match (*class == JSON, is_named) {
                         (true, _) => format!("{}_json", slot.name),
                         (_, true) => format!("{}_{}", slot.name, short_name(&kind)),
@@ -305,7 +305,7 @@ impl Object {
 
                     // The first typed list column takes over the name of the column created for empty lists.
                     let is_empty = |column: &&Column| known.notes.roles.get(&column.id) == Some(&ColumnRole::Empty);
-                    let empty = slot.columns.iter().filter(|_| class.lists > 0).find(is_empty);
+                    let empty = slot.columns.iter().filter(|_| class.list_depth > 0).find(is_empty);
                     if let Some(old) =
                         empty.and_then(|old| positions.get(&old.id)).map(|position| &mut fields[*position])
                     {
@@ -337,8 +337,8 @@ impl Object {
             }
         }
 
-        if let Some(id) = self.others.filter(|id| !positions.contains_key(id)) {
-            fields.push(Field { id, name: OTHERS.to_owned(), required: false, kind: JSON.column(ids) });
+        if let Some(id) = self.other_fields_id.filter(|id| !positions.contains_key(id)) {
+            fields.push(Field { id, name: OTHERS.to_owned(), required: false, kind: JSON.new_column_type(ids) });
             known.notes.roles.insert(id, ColumnRole::Others);
         }
     }
@@ -377,7 +377,7 @@ impl Slot {
                 }
                 out.extend_from_slice(&column.key);
                 let cells = state.cells;
-                match column.write(value, column.class.lists, depth, is_last, state, out) {
+                match column.write(value, column.class.list_depth, depth, is_last, state, out) {
                     Err(RouteError::NoColumn) => {
                         out.truncate(start);
                         state.cells = cells;
@@ -396,8 +396,8 @@ impl Slot {
     /// Returns the index of the column of this type, adding the column if it is missing and the table has room.
     fn column_for(&mut self, class: Class, state: &mut State) -> Option<usize> {
         let known = self.columns.iter().position(|column| column.class == class);
-        if known.is_none() && state.count < MAX_COLUMNS {
-            state.count += 1;
+        if known.is_none() && state.column_count < MAX_COLUMNS {
+            state.column_count += 1;
             self.columns.push(Column::new(state.ids.take(), class, Object::default()));
             return Some(self.columns.len() - 1);
         }
@@ -410,23 +410,24 @@ impl Slot {
             return;
         }
 
-        let first_new = state.first_new;
+        let first_new = state.first_new_id;
         let lists_left = state.lists_left;
         let wider = self.columns.iter_mut().enumerate().find_map(|(index, column)| {
             let wider = column.class.join(class)?;
             // A column created for empty lists is stored as a list of strings, so it can take strings without a schema
             // change.
             let is_same = wider == column.class || wider == Class { leaf: Leaf::Text, ..column.class };
-            let is_new = column.id >= first_new && depth + wider.lists < MAX_DEPTH && wider.lists <= lists_left;
+            let is_new =
+                column.id >= first_new && depth + wider.list_depth < MAX_DEPTH && wider.list_depth <= lists_left;
             (is_same || is_new).then(|| column.class = wider).map(|()| index)
         });
 
-        let is_deep = depth + class.lists + usize::from(class.leaf == Leaf::Object) > MAX_DEPTH;
-        let class = if is_deep || class.lists > lists_left { JSON } else { class };
+        let is_deep = depth + class.list_depth + usize::from(class.leaf == Leaf::Object) > MAX_DEPTH;
+        let class = if is_deep || class.list_depth > lists_left { JSON } else { class };
         if let Some(index) = wider.or_else(|| self.column_for(class, state)) {
             let column = &mut self.columns[index];
-            state.lists_left = lists_left.saturating_sub(column.class.lists);
-            column.grow(value, column.class.lists, depth, state);
+            state.lists_left = lists_left.saturating_sub(column.class.list_depth);
+            column.grow(value, column.class.list_depth, depth, state);
             state.lists_left = lists_left;
         }
     }
@@ -453,7 +454,7 @@ impl Column {
         }
 
         let items = raw::items(value).ok_or(RouteError::InvalidJson)?;
-        state.cells += items.len() * self.object.width;
+        state.cells += items.len() * self.object.cell_count;
         if state.cells > MAX_CELLS {
             return Err(RouteError::NoColumn);
         }

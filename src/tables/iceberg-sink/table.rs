@@ -77,7 +77,7 @@ impl Table {
 
     /// Opens the table in `dir`. Returns `None` if it does not exist.
     pub(super) async fn open_if_exists(dir: TableDir) -> Result<Option<Table>> {
-        let Some((version, metadata)) = dir.newest().await? else { return Ok(None) };
+        let Some((version, metadata)) = dir.newest_metadata().await? else { return Ok(None) };
         let manifests = match metadata.snapshot() {
             Some(snapshot) => read_list(&dir.get(&snapshot.manifest_list).await?)?,
             None => Vec::new(),
@@ -121,7 +121,7 @@ impl Table {
         epochs.extend(change.epochs);
         next.set_epochs(&epochs);
 
-        next.set_schema(change.columns.schema, change.columns.ids);
+        next.set_schema(change.columns.schema, change.columns.last_column_id);
         change.columns.fields.store(&mut next.properties);
 
         let uploaded: Vec<_> = change.files.iter().map(|file| file.path.clone()).collect();
@@ -146,7 +146,7 @@ impl Table {
     ///
     /// # Errors
     /// The errors of [`Table::commit`].
-    pub(super) async fn replace(
+    pub(super) async fn commit_rewrite(
         &mut self,
         closed: Vec<Manifest>,
         mut kept: Vec<Entry>,
@@ -187,7 +187,7 @@ impl Table {
     ///
     /// # Errors
     /// The errors of [`Table::commit`].
-    pub(super) async fn renew(&mut self, now: Timestamp) -> Result<()> {
+    pub(super) async fn commit_metadata_only(&mut self, now: Timestamp) -> Result<()> {
         self.finish(self.next_metadata(now), self.manifests.clone(), Vec::new()).await
     }
 

@@ -62,8 +62,7 @@ pub(super) struct TableDir {
     store: Store,
     root: Path,
     url: String,
-    /// The path of the table's `metadata` directory, relative to the store's root.
-    versions: String,
+    metadata_path: String,
 }
 
 /// Returns the name of a metadata file.
@@ -96,21 +95,21 @@ impl TableDir {
             store: store.clone(),
             root: store.root.clone().join(TABLES).join(cluster.as_str()).join(name),
             url: format!("{}/{TABLES}/{cluster}/{name}", store.url_in_tables.trim_end_matches('/')),
-            versions: format!("{TABLES}/{cluster}/{name}/metadata"),
+            metadata_path: format!("{TABLES}/{cluster}/{name}/metadata"),
         }
     }
 
     /// Adapts the directory's URL to an existing table. If the table's location uses the store URL exactly as
     /// configured, that form is kept.
     pub(super) fn of_existing(self, table: &TableMetadata) -> TableDir {
-        let name = self.versions.trim_end_matches("/metadata");
+        let name = self.metadata_path.trim_end_matches("/metadata");
         let given = format!("{}/{name}", self.store.url.trim_end_matches('/'));
         if table.location == given { TableDir { url: given, ..self } } else { self }
     }
 
     /// Returns the path of the table's `metadata` directory, relative to the store's root.
-    pub(super) fn versions(&self) -> &str {
-        &self.versions
+    pub(super) fn metadata_path(&self) -> &str {
+        &self.metadata_path
     }
 
     /// Lists the names of a cluster's table directories.
@@ -200,7 +199,7 @@ impl TableDir {
     }
 
     /// Returns the newest metadata with its version; `None` if there is no table.
-    pub(super) async fn newest(&self) -> Result<Option<(u64, TableMetadata)>> {
+    pub(super) async fn newest_metadata(&self) -> Result<Option<(u64, TableMetadata)>> {
         let version = |path: &Path| {
             let name = path.filename()?.strip_prefix('v')?.strip_suffix(".metadata.json")?;
             name.parse::<u64>().ok()

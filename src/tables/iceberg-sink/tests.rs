@@ -161,7 +161,7 @@ impl Topic {
     /// Returns the data files of a table.
     async fn files(&self, name: &str) -> Vec<String> {
         let dir = TableDir::new(&self.store(0, false), "c", name);
-        let metadata = dir.newest().await.unwrap().map(|(_, metadata)| metadata);
+        let metadata = dir.newest_metadata().await.unwrap().map(|(_, metadata)| metadata);
         let Some(snapshot) = metadata.as_ref().and_then(TableMetadata::snapshot) else { return Vec::new() };
         let mut files = Vec::new();
         for manifest in read_list(&dir.get(&snapshot.manifest_list).await.unwrap()).unwrap() {
@@ -271,7 +271,7 @@ async fn table_gets_replacement_records_after_an_unclean_election() {
     tables.advance(cut.collect(), ValueColumns::Json, &Shutdown::new(), NOW).await.unwrap();
     assert_eq!(topic.rows("t-1").await[&0], [0, 1, 2, 3, 3, 4]);
     assert_eq!(topic.rows("t-1-dlq").await[&0], [2, 4, 5]);
-    assert_eq!(tables.reached(), [(0, (5, 1)), (1, (5, 1))].into());
+    assert_eq!(tables.read_positions(), [(0, (5, 1)), (1, (5, 1))].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -285,7 +285,7 @@ async fn small_files_are_merged_and_old_snapshots_expire() {
     let every = (0..2).map(|partition| (partition, (0..150).collect())).collect();
     assert_eq!(topic.rows("t-1").await, every);
     let dir = TableDir::new(&topic.store(0, false), "c", "t-1");
-    let (_, metadata) = dir.newest().await.unwrap().unwrap();
+    let (_, metadata) = dir.newest_metadata().await.unwrap().unwrap();
     assert!(metadata.snapshots.len() <= 120, "{} snapshots", metadata.snapshots.len());
     let summary = &metadata.snapshot().unwrap().summary;
     assert_eq!(summary["total-records"], "300");

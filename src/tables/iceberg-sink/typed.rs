@@ -30,7 +30,7 @@ impl Columns {
 
         let schema = &mut self.schema;
         let notes = &mut self.fields.notes;
-        let first_new = self.ids + 1;
+        let first_new = self.last_column_id + 1;
         let known = self.fields.top.entry(name.to_owned()).or_default();
         let mut free_name = None;
         for id in known.iter().rev().copied() {
@@ -39,14 +39,14 @@ impl Columns {
 
             let mut wider = column.clone();
             let mut changed = Cow::Borrowed(&*notes);
-            let mut ids = FieldIdAllocator { last: self.ids };
+            let mut ids = FieldIdAllocator { last: self.last_column_id };
             if widen_field(&mut wider, kind, &mut changed, &mut ids).is_some() {
                 if let Cow::Owned(changed) = changed {
                     *notes = changed;
                 }
                 if wider != *column {
                     *column = wider;
-                    self.ids = ids.last;
+                    self.last_column_id = ids.last;
                     notes.settle_names(schema, first_new);
                 }
                 return Some(id);
@@ -57,7 +57,7 @@ impl Columns {
             free_name = free_name.or_else(|| replace(column, kind, notes));
         }
 
-        let mut ids = FieldIdAllocator { last: self.ids };
+        let mut ids = FieldIdAllocator { last: self.last_column_id };
         let mut column = new_field(name, kind, notes, &mut ids);
         if !known.is_empty() {
             column.name = free_name.unwrap_or_else(|| format!("{name}_{}", short_name(&column.kind)));
@@ -66,7 +66,7 @@ impl Columns {
         known.push(first_new);
         schema.fields.push(column);
         notes.settle_names(schema, first_new);
-        self.ids = ids.last;
+        self.last_column_id = ids.last;
         Some(first_new)
     }
 }
@@ -195,7 +195,7 @@ mod tests {
 
     fn table() -> Columns {
         let fields = vec![Field::plain(1, "offset", true, PrimitiveType::Long)];
-        Columns { schema: Schema { id: 0, fields }, ids: 1, fields: FieldColumns::default() }
+        Columns { schema: Schema { id: 0, fields }, last_column_id: 1, fields: FieldColumns::default() }
     }
 
     /// Returns the name and the type of the column for a field.

@@ -29,7 +29,7 @@ impl Table {
     pub(super) async fn take_over(&mut self, now: Timestamp) -> Result<()> {
         let version = self.next_version();
         self.metadata.settle_names();
-        self.renew(now).await?;
+        self.commit_metadata_only(now).await?;
         self.dir().delete_commit(version).await
     }
 
@@ -53,7 +53,7 @@ impl Table {
     ///
     /// # Errors
     /// The errors of [`Table::commit`].
-    pub(super) async fn follow_move(&mut self, now: Timestamp) -> Result<()> {
+    pub(super) async fn update_moved_urls(&mut self, now: Timestamp) -> Result<()> {
         let url = self.dir().url().to_owned();
         if self.metadata.location == url || !url.starts_with("file://") {
             return Ok(());
@@ -66,9 +66,10 @@ impl Table {
         self.metadata.location = url;
 
         if entries.is_empty() {
-            self.renew(now).await
+            self.commit_metadata_only(now).await
         } else {
-            self.replace(Vec::new(), entries, Vec::new(), Vec::new(), &commit_name(self.next_version()), now).await
+            self.commit_rewrite(Vec::new(), entries, Vec::new(), Vec::new(), &commit_name(self.next_version()), now)
+                .await
         }
     }
 
@@ -76,7 +77,7 @@ impl Table {
     ///
     /// # Errors
     /// The errors of [`Table::commit`].
-    pub(super) async fn tidy(&mut self, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
+    pub(super) async fn merge_small_files(&mut self, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
         let (open, closed): (Vec<_>, Vec<_>) =
             self.manifests().into_iter().partition(|manifest| manifest.length < CLOSED_MANIFEST_BYTES);
         if open.len() < MIN_FILES_TO_MERGE {
@@ -89,18 +90,18 @@ impl Table {
         let mut removed = Vec::new();
         for group in plan(entries.iter().map(|entry| &entry.file), FULL as i64) {
             let files = group.iter().map(|index| &entries[*index].file);
-            let merged = self.merged(files, shutdown, &name, added.len()).await?;
+            let merged = self.merge_files(files, shutdown, &name, added.len()).await?;
             added.extend(merged);
             removed.extend(group);
         }
 
         removed.sort_unstable();
         let removed: Vec<_> = removed.into_iter().rev().map(|index| entries.remove(index)).collect();
-        self.replace(closed, entries, added, removed, &name, now).await
+        self.commit_rewrite(closed, entries, added, removed, &name, now).await
     }
 
     /// Merges the rows of `files` into new data files, numbered starting at `number`.
-    async fn merged(
+    async fn merge_files(
         &self,
         files: impl Iterator<Item = &DataFile>,
         shutdown: &Shutdown,

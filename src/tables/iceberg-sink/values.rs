@@ -45,12 +45,16 @@ impl BatchWriter<'_> {
         match kind {
             ValueColumns::Bytes => {
                 let field = Field::new(ScanColumn::Value.name(), DataType::Binary, true);
-                self.typed(&(0..bytes.len() as u32).collect::<Vec<_>>(), &vec![field].into(), vec![values.clone()])?;
+                self.write_typed(
+                    &(0..bytes.len() as u32).collect::<Vec<_>>(),
+                    &vec![field].into(),
+                    vec![values.clone()],
+                )?;
             }
             ValueColumns::Json => {
                 let objects: Vec<_> =
                     (0..).zip(bytes.iter().map(|value| value.map_or(&b"{}"[..], json::data))).collect();
-                self.objects(&objects, &mut bad)?;
+                self.write_objects(&objects, &mut bad)?;
             }
             ValueColumns::WithSchemas(schemas) => {
                 let lists = list_depth_limit(&self.files.columns.schema.fields);
@@ -58,11 +62,11 @@ impl BatchWriter<'_> {
                 for group in groups {
                     match group {
                         Group::Bad(row, reason) => bad.push((row, reason)),
-                        Group::Typed(rows, fields, columns) => self.typed(&rows, &fields, columns)?,
+                        Group::Typed(rows, fields, columns) => self.write_typed(&rows, &fields, columns)?,
                         Group::Json(objects, declared) => {
                             self.columns_of(&declared);
                             let objects: Vec<_> = objects.iter().map(|(row, object)| (*row, &**object)).collect();
-                            self.objects(&objects, &mut bad)?;
+                            self.write_objects(&objects, &mut bad)?;
                         }
                     }
                 }
@@ -79,17 +83,17 @@ impl BatchWriter<'_> {
         fields.iter().map(|field| self.files.columns.column(field.name(), field.data_type())).collect()
     }
 
-    fn typed(&mut self, rows: &[u32], fields: &Fields, columns: Vec<ArrayRef>) -> Result<()> {
+    fn write_typed(&mut self, rows: &[u32], fields: &Fields, columns: Vec<ArrayRef>) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
         }
         let all = StructArray::try_new_with_length(fields.clone(), columns, None, rows.len());
         let (fields, columns, _) = all.and_then(|all| with_nanos(&all)).map_err(ScanError::from)?.into_parts();
         let found = self.columns_of(&fields).into_iter().zip(columns);
-        self.rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
+        self.write_rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
     }
 
-    fn objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
+    fn write_objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
         let mut router = Router::new(&self.files.columns);
         let mut out = Vec::new();
         let mut write_all = |router: &mut Router, is_last: bool| -> Vec<_> {
@@ -142,14 +146,14 @@ impl BatchWriter<'_> {
             }
 
             let ids = schema.fields().iter().filter_map(|field| field.name().parse().ok());
-            self.rows(&chunk.drain(..).map(|(row, _)| row).collect::<Vec<_>>(), ids.zip(columns).collect())?;
+            self.write_rows(&chunk.drain(..).map(|(row, _)| row).collect::<Vec<_>>(), ids.zip(columns).collect())?;
             cells = 0;
         }
         Ok(())
     }
 
     /// Writes the given rows of the batch, combining their record metadata with the decoded value `columns`.
-    fn rows(&mut self, rows: &[u32], mut columns: Vec<(i32, ArrayRef)>) -> Result<()> {
+    fn write_rows(&mut self, rows: &[u32], mut columns: Vec<(i32, ArrayRef)>) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -158,7 +162,7 @@ impl BatchWriter<'_> {
             (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
         for scan_column in ScanColumn::ALL.into_iter().filter(|scan_column| *scan_column != ScanColumn::Value) {
             if let (Some(id), Some(whole_column)) =
-                (self.files.own(scan_column.name()), self.batch.column_by_name(scan_column.name()))
+                (self.files.top_level_column_id(scan_column.name()), self.batch.column_by_name(scan_column.name()))
             {
                 let column =
                     selection.as_ref().map_or_else(|| Ok(whole_column.clone()), |rows| take(whole_column, rows, None));

@@ -73,7 +73,7 @@ impl ChunkDecoder {
         chunks: &mut ChunkReader,
         rows_left: u64,
     ) -> Result<Option<DecodedArrowRows>, ScanError> {
-        let rows = if self.is_parallel { self.next_part(chunks)? } else { self.collect(chunks, rows_left)? };
+        let rows = if self.is_parallel { self.next_part(chunks)? } else { self.decode_serially(chunks, rows_left)? };
         if self.may_outgrow && rows.as_ref().is_some_and(DecodedArrowRows::is_outgrown) {
             return Err(ScanError::Outgrown);
         }
@@ -87,7 +87,11 @@ impl ChunkDecoder {
     }
 
     /// Decodes the next chunks on the calling thread. Returns `None` if no rows remain.
-    fn collect(&mut self, chunks: &mut ChunkReader, rows_left: u64) -> Result<Option<DecodedArrowRows>, ScanError> {
+    fn decode_serially(
+        &mut self,
+        chunks: &mut ChunkReader,
+        rows_left: u64,
+    ) -> Result<Option<DecodedArrowRows>, ScanError> {
         let scan_schema = self.scan_schema.clone();
         let selection = self.selection.clone();
         let max_rows = usize::try_from(rows_left).unwrap_or(usize::MAX);
@@ -125,7 +129,7 @@ impl ChunkDecoder {
                 Some(outgrown) => outgrown.accept(slices, rows)?,
                 None => Some(rows),
             };
-            if rows.as_ref().is_some_and(|rows| rows.batch.num_rows() > 0 || rows.failed.is_some()) {
+            if rows.as_ref().is_some_and(|rows| rows.batch.num_rows() > 0 || rows.error.is_some()) {
                 return Ok(rows);
             }
         }
@@ -142,7 +146,7 @@ impl ChunkDecoder {
         let max_bytes = if chunks.source.is_local() { 2 * max_parts * PART_BYTES } else { REMOTE_BYTES - PART_BYTES };
         while error.is_none() && parts.len() < max_parts && bytes < max_bytes {
             let mut part = Vec::new();
-            error = self.fill(chunks, &mut part, &mut sizes).err();
+            error = self.fill_part(chunks, &mut part, &mut sizes).err();
             if part.is_empty() {
                 break;
             }
@@ -172,7 +176,7 @@ impl ChunkDecoder {
     }
 
     /// Adds the next record batches to a part, until it is full.
-    fn fill(
+    fn fill_part(
         &self,
         chunks: &mut ChunkReader,
         part: &mut Vec<PartitionBatchRange>,

@@ -35,14 +35,14 @@ pub(super) struct ColumnBuilder {
     cells: ColumnValueBuffer,
     nulls: NullBufferBuilder,
     /// The index and raw bytes of each row whose length does not match the fixed width.
-    bad: Vec<(usize, Vec<u8>)>,
+    invalid_rows: Vec<(usize, Vec<u8>)>,
 }
 
 /// A finished column, with the index and raw bytes of each row that failed to decode. Those rows are null in the
 /// column.
 pub(super) struct DecodedArrowColumn {
     pub(super) array: ArrayRef,
-    pub(super) bad: Vec<(usize, Vec<u8>)>,
+    pub(super) invalid_rows: Vec<(usize, Vec<u8>)>,
 }
 
 impl ColumnBuilder {
@@ -52,7 +52,7 @@ impl ColumnBuilder {
             (None, Binary::View) => ColumnValueBuffer::Views { views: BinaryViewBuilder::new(), block: None },
             (None, _) => ColumnValueBuffer::Run { ends: vec![0], bytes: CellBytes::default() },
         };
-        ColumnBuilder { decoding, binary, cells, nulls: NullBufferBuilder::new(0), bad: Vec::new() }
+        ColumnBuilder { decoding, binary, cells, nulls: NullBufferBuilder::new(0), invalid_rows: Vec::new() }
     }
 
     /// Declares that the following values are slices of `buffer`. Returns whether the column keeps the buffer, to store
@@ -63,8 +63,7 @@ impl ColumnBuilder {
         true
     }
 
-    /// Returns the number of copied bytes.
-    pub(super) fn copied(&self) -> usize {
+    pub(super) fn copied_bytes(&self) -> usize {
         match &self.cells {
             ColumnValueBuffer::Views { views, .. } => views.len() * 16,
             ColumnValueBuffer::Run { bytes, .. } => bytes.len(),
@@ -94,7 +93,7 @@ impl ColumnBuilder {
             }
             (ColumnValueBuffer::Fixed { width, bytes }, value) => {
                 if let Some(value) = value {
-                    self.bad.push((self.nulls.len(), value.to_vec()));
+                    self.invalid_rows.push((self.nulls.len(), value.to_vec()));
                 }
                 bytes.resize(bytes.len() + *width, 0);
                 return self.nulls.append_null();
@@ -113,16 +112,16 @@ impl ColumnBuilder {
         let is_text = self.decoding == PrimitiveSerdeFormat::Utf8;
         match self.cells {
             ColumnValueBuffer::Fixed { bytes, .. } => {
-                Ok(DecodedArrowColumn { array: numbers(self.decoding, &bytes, nulls), bad: self.bad })
+                Ok(DecodedArrowColumn { array: numbers(self.decoding, &bytes, nulls), invalid_rows: self.invalid_rows })
             }
             ColumnValueBuffer::Views { mut views, .. } => {
                 let array = without_unused_blocks(views.finish())?;
                 if !is_text {
-                    return Ok(DecodedArrowColumn { array: Arc::new(array), bad: Vec::new() });
+                    return Ok(DecodedArrowColumn { array: Arc::new(array), invalid_rows: Vec::new() });
                 }
 
                 let bad = match array.clone().to_string_view() {
-                    Ok(array) => return Ok(DecodedArrowColumn { array: Arc::new(array), bad: Vec::new() }),
+                    Ok(array) => return Ok(DecodedArrowColumn { array: Arc::new(array), invalid_rows: Vec::new() }),
                     Err(_) => invalid_utf8_rows((0..array.len()).map(|row| array.value(row))),
                 };
 
@@ -132,7 +131,7 @@ impl ColumnBuilder {
                     views[*row] = 0;
                 }
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
-                Ok(DecodedArrowColumn { array: Arc::new(array.to_string_view()?), bad })
+                Ok(DecodedArrowColumn { array: Arc::new(array.to_string_view()?), invalid_rows: bad })
             }
             ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes.finish(), nulls, is_text, self.binary),
         }
@@ -217,7 +216,7 @@ fn run(
 
     let array = build(nulls.clone(), values.clone());
     if array.is_ok() || !is_text {
-        return Ok(DecodedArrowColumn { array: array?, bad: Vec::new() });
+        return Ok(DecodedArrowColumn { array: array?, invalid_rows: Vec::new() });
     }
 
     let rows = ends.len() - 1;
@@ -228,7 +227,7 @@ fn run(
         sanitized[ends[*row] as usize..ends[*row + 1] as usize].fill(b'?');
     }
     let array = build(without(nulls.as_ref(), rows, &bad), Buffer::from_vec(sanitized))?;
-    Ok(DecodedArrowColumn { array, bad })
+    Ok(DecodedArrowColumn { array, invalid_rows: bad })
 }
 
 fn numbers(decoding: PrimitiveSerdeFormat, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {

@@ -46,8 +46,7 @@ impl DecodeWarnings {
 pub(super) struct DecodeFailure {
     /// `key`, `value` or `header`.
     pub(super) column: &'static str,
-    /// The expected format.
-    pub(super) wanted: &'static str,
+    pub(super) expected_format: &'static str,
     pub(super) bad: BadValue,
 }
 
@@ -63,14 +62,14 @@ impl DecodeFailures {
     }
 
     /// Records invalid cells of the key or value column. `wanted` is the expected format.
-    pub(super) fn note(
+    pub(super) fn add_invalid_cells(
         &mut self,
         column: &'static str,
         wanted: &'static str,
         cells: impl IntoIterator<Item = BadValue>,
     ) {
         for bad in cells {
-            self.by_row.entry(bad.row).or_insert(DecodeFailure { column, wanted, bad });
+            self.by_row.entry(bad.row).or_insert(DecodeFailure { column, expected_format: wanted, bad });
         }
     }
 

@@ -78,8 +78,7 @@ struct HeaderColumnValues {
     nulls: Option<NullBuffer>,
     keys: BinaryColumnValues,
     values: BinaryColumnValues,
-    /// The null buffer of the header key-value pairs.
-    pairs: Option<NullBuffer>,
+    pair_nulls: Option<NullBuffer>,
 }
 
 /// The record for a row, or the error that prevented encoding it.
@@ -96,7 +95,7 @@ impl ArrowProducePlan {
         topic: &str,
         mut sink: impl FnMut(usize, Result<ProducerRecord<'_>, ClientError>),
     ) -> Result<(), ArrowError> {
-        let all = RowEncoder::new(self, batch, 0)?.each(self, topic, 0, |row, record| {
+        let all = RowEncoder::new(self, batch, 0)?.for_each_record(self, topic, 0, |row, record| {
             sink(row, record);
             true
         });
@@ -147,7 +146,7 @@ impl RowEncoder {
 
     /// Passes the record for each row to `sink`, starting at row `start`. Returns the index of the row for which `sink`
     /// returned `false`, or the row count if `sink` accepted every row.
-    pub(super) fn each(
+    pub(super) fn for_each_record(
         &self,
         plan: &ArrowProducePlan,
         topic: &str,
@@ -157,7 +156,7 @@ impl RowEncoder {
         let mut key = self.key.next(&plan.key)?;
         let mut value = self.value.next(&plan.value)?;
         let mut headers: Vec<Header<'_>> = Vec::new();
-        let advice = plan.declaration.as_deref();
+        let advice = plan.declaration_hint.as_deref();
 
         for row in start..self.count {
             headers.clear();
@@ -334,7 +333,7 @@ impl HeaderColumnValues {
                 nulls,
                 keys: BinaryColumnValues::Null,
                 values: BinaryColumnValues::Null,
-                pairs: all_null,
+                pair_nulls: all_null,
             }));
         };
 
@@ -350,7 +349,7 @@ impl HeaderColumnValues {
             nulls,
             keys: BinaryColumnValues::new(&keys)?,
             values: BinaryColumnValues::new(&values)?,
-            pairs,
+            pair_nulls: pairs,
         }))
     }
 
@@ -359,7 +358,7 @@ impl HeaderColumnValues {
             return Ok(());
         }
         for at in self.ends[row] as usize..self.ends[row + 1] as usize {
-            if self.pairs.as_ref().is_some_and(|nulls| nulls.is_null(at)) {
+            if self.pair_nulls.as_ref().is_some_and(|nulls| nulls.is_null(at)) {
                 return Err(ClientError::Invalid("one of the headers is null: omit it".into()));
             }
             let Some(key) = self.keys.get(at) else {

@@ -60,8 +60,8 @@ impl<'a> HeaderValueBuilder<'a> {
         self.values.push(last.and_then(|header| header.value));
     }
 
-    pub(super) fn copied(&self) -> usize {
-        self.values.copied()
+    pub(super) fn copied_bytes(&self) -> usize {
+        self.values.copied_bytes()
     }
 
     /// Returns the column. Text that is not UTF-8 becomes null, and is added to `failures`.
@@ -70,9 +70,9 @@ impl<'a> HeaderValueBuilder<'a> {
         let column = self.values.finish()?;
 
         let reason = || format!("header {name:?} is not UTF-8: select \"{BYTES_PREFIX}{name}\" to read it as bytes");
-        let invalid = column.bad.into_iter();
+        let invalid = column.invalid_rows.into_iter();
         let invalid = invalid.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
-        failures.note("header", "text", invalid);
+        failures.add_invalid_cells("header", "text", invalid);
         Ok(column.array)
     }
 }
@@ -107,7 +107,7 @@ impl HeadersBuilder {
         }
     }
 
-    pub(super) fn copied(&self) -> usize {
+    pub(super) fn copied_bytes(&self) -> usize {
         self.keys.values_slice().len() + self.values.values_slice().len()
     }
 

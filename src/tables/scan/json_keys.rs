@@ -82,7 +82,7 @@ impl JsonKeyColumnBuilder {
                 MismatchReason::Value(_) => self.nulls.set_bit(bad.row, false),
             }
         }
-        problems.note("key", "json", decoded.bad);
+        problems.add_invalid_cells("key", "json", decoded.bad);
         notices.left_out.extend(decoded.left_out.into_iter().map(|(name, count)| (format!("key.{name}"), count)));
         let rows = self.nulls.len();
         let keys = StructArray::try_new_with_length(self.fields, decoded.columns, self.nulls.finish(), rows)?;

@@ -24,11 +24,11 @@ pub struct LatestByKeySearch {
     scan: TopicScan,
     reader: ScanReader,
     /// If set, only records before this time are considered.
-    before: Option<Timestamp>,
+    cutoff_timestamp: Option<Timestamp>,
     /// Whether the search may continue beyond the scan's end offsets.
     is_open_ended: bool,
-    /// Whether the log contains records that were not considered, because of `before` or the scan's end.
-    has_later: bool,
+    /// Whether the log contains records that were not considered, because of the cutoff or the scan's end.
+    has_later_records: bool,
     has_gaps: bool,
     lost: Vec<LostRange>,
     keys: KeyIndex,
@@ -48,9 +48,9 @@ impl LatestByKeySearch {
         Ok(LatestByKeySearch {
             scan: scan.clone(),
             reader: key_reader(scan)?,
-            before,
+            cutoff_timestamp: before,
             is_open_ended,
-            has_later: false,
+            has_later_records: false,
             has_gaps: false,
             lost: Vec::new(),
             keys: KeyIndex::default(),
@@ -90,7 +90,7 @@ impl LatestByKeySearch {
             return Ok(false);
         }
         if !self.is_open_ended {
-            self.has_later = true;
+            self.has_later_records = true;
             return Ok(false);
         }
 
@@ -110,8 +110,8 @@ impl LatestByKeySearch {
 
         for row in 0..batch.num_rows() {
             let timestamp = if timestamps.is_valid(row) { timestamps.value(row) } else { NO_TIMESTAMP };
-            if self.before.is_some_and(|before| timestamp >= before || timestamp == NO_TIMESTAMP) {
-                self.has_later = true;
+            if self.cutoff_timestamp.is_some_and(|before| timestamp >= before || timestamp == NO_TIMESTAMP) {
+                self.has_later_records = true;
             } else if keys.is_valid(row) {
                 let record = UpsertRecordMetadata {
                     partition: partitions.value(row),
@@ -129,9 +129,9 @@ impl LatestByKeySearch {
         std::mem::take(&mut self.lost)
     }
 
-    /// Returns whether compaction may have replaced a record with one after the `before` cutoff or the scan's end.
+    /// Returns whether compaction may have replaced a record with one after the cutoff or the scan's end.
     pub fn may_lack_history(&self) -> bool {
-        self.has_later && self.has_gaps
+        self.has_later_records && self.has_gaps
     }
 
     /// Returns a scan of the latest records found.
@@ -140,7 +140,7 @@ impl LatestByKeySearch {
         for record in self.keys.current_records() {
             offsets.entry(record.partition).or_default().push(record.offset);
         }
-        self.scan.with_selection(SelectedOffsetsByPartition::new(offsets), self.before)
+        self.scan.with_selection(SelectedOffsetsByPartition::new(offsets), self.cutoff_timestamp)
     }
 }
 

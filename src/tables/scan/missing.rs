@@ -199,7 +199,7 @@ impl TopicScan {
         let Some(batch) = batches(&chunk.batches).next().transpose().map_err(corrupt)? else { return Ok(false) };
         let deleted = batch.base_offset()..log.start;
         let since_start = TimeRange { start: Some(start_time), end: None };
-        let (newer_records, _) = since_start.find(&batch, &deleted).map_err(corrupt)?;
+        let (newer_records, _) = since_start.find_matches(&batch, &deleted).map_err(corrupt)?;
         Ok(!deleted.is_empty() && newer_records == 0)
     }
 }

@@ -87,7 +87,7 @@ impl OutgrownParts {
         } else {
             self.fitting_rows += rows.batch.num_rows();
             // An outgrown part may contain an earlier error, which must be reported first.
-            self.is_inconclusive |= rows.has_loose_values || (rows.failed.is_some() && !self.is_empty());
+            self.is_inconclusive |= rows.has_loose_values || (rows.error.is_some() && !self.is_empty());
             Some(rows)
         };
 
@@ -128,7 +128,7 @@ impl OutgrownParts {
             if rows.is_outgrown() {
                 return Ok(Widening::Inconclusive);
             }
-            if let Some(error) = rows.failed {
+            if let Some(error) = rows.error {
                 return Err(error);
             }
             while converted_rows < preceding_rows

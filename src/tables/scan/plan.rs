@@ -105,12 +105,12 @@ pub struct ArrowProducePlan {
     pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
     /// A record column name, such as `timestamp`, if the default value includes both that column and `value.<name>`.
     /// This triggers a warning, because the record column then takes the original name of the `value.<name>` field.
-    pub(super) hiding: Option<&'static str>,
+    pub(super) shadowing_column: Option<&'static str>,
     /// For values with an inferred schema: a warning about a column whose original types were lost when a scan read it
     /// as text.
-    pub(super) untyped: Option<String>,
+    pub(super) untyped_warning: Option<String>,
     /// If the value schema was inferred, a hint on declaring it explicitly, which is appended to value encoding errors.
-    pub(super) declaration: Option<String>,
+    pub(super) declaration_hint: Option<String>,
 }
 
 /// How to encode a key or a value.
@@ -161,8 +161,7 @@ impl ArrowProduceOptions {
         used
     }
 
-    /// Returns the names of the columns that make up the default value.
-    pub(super) fn rest(&self, schema: &Schema) -> Vec<String> {
+    pub(super) fn default_value_columns(&self, schema: &Schema) -> Vec<String> {
         let used = self.used();
         let rest =
             schema.fields().iter().filter(|field| !used.contains(field.name()) && !is_row_numbers(schema, field));
@@ -188,7 +187,7 @@ impl ArrowProducePlan {
     /// [`ArrowProduceError::Invalid`] if a column is missing or has an unsupported type.
     pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
         let columns = ColumnIndexByName::new(schema);
-        let rest = options.rest(schema);
+        let rest = options.default_value_columns(schema);
         let encoding_plan = |what: &str, mapping: &KeyOrValueColumnMapping| match mapping {
             KeyOrValueColumnMapping::Null => Ok(KeyOrValueEncodingPlan::Null),
             KeyOrValueColumnMapping::Column(name) => {
@@ -249,9 +248,10 @@ impl ArrowProducePlan {
         };
 
         Ok(ArrowProducePlan {
-            untyped: None,
-            declaration: None,
-            hiding: record_column_names().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
+            untyped_warning: None,
+            declaration_hint: None,
+            shadowing_column: record_column_names()
+                .find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
             key,
             value,
             tombstones: tombstones.transpose()?,

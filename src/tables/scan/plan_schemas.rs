@@ -43,7 +43,7 @@ impl ArrowProducePlan {
         if let Some(fields) = value.as_ref().and_then(|declared| declared.fields())
             && has_rest_value
         {
-            let wanted: HashSet<String> = fields.into_iter().chain(adjusted.rest(schema)).collect();
+            let wanted: HashSet<String> = fields.into_iter().chain(adjusted.default_value_columns(schema)).collect();
             let names: Vec<_> = schema
                 .fields()
                 .iter()
@@ -185,9 +185,13 @@ impl ArrowProducePlan {
             };
 
             match encoding.await {
-                Ok(value) => {
-                    Ok(ArrowProducePlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })
-                }
+                Ok(value) => Ok(ArrowProducePlan {
+                    value,
+                    has_schema_id: true,
+                    untyped_warning: untyped,
+                    declaration_hint: Some(declaration),
+                    ..self
+                }),
                 Err(ArrowProduceError::Invalid(problem)) => {
                     Err(ArrowProduceError::Invalid(format!("{problem}. {declaration}")))
                 }

@@ -109,9 +109,9 @@ impl TopicScan {
             schema,
             ready: None,
             last_row: None,
-            left: self.limit.unwrap_or(u64::MAX),
+            rows_until_limit: self.limit.unwrap_or(u64::MAX),
             unreturned_selected_rows: self.selected_rows().unwrap_or(0),
-            failed: None,
+            deferred_error: None,
             notices: DecodeWarnings::default(),
             has_misfits: false,
         }
@@ -201,7 +201,7 @@ impl TopicScan {
                     count += u64::try_from(batch.record_count()).unwrap_or(0);
                     continue;
                 }
-                count += self.times.find(&batch, &range).map_err(corrupt)?.0;
+                count += self.times.find_matches(&batch, &range).map_err(corrupt)?.0;
             }
         }
         Ok((count.min(limit), chunks.lost))
@@ -212,7 +212,7 @@ impl TopicScan {
 struct ReadyRows {
     batch: RecordBatch,
     positions: RowPositions,
-    returned: usize,
+    returned_rows: usize,
 }
 
 /// Reads a scan, batch by batch.
@@ -224,11 +224,10 @@ pub struct ScanReader {
     /// Decoded rows that have not been returned yet.
     ready: Option<ReadyRows>,
     last_row: Option<(i32, Offset)>,
-    /// The number of rows until the scan's limit.
-    left: u64,
+    rows_until_limit: u64,
     unreturned_selected_rows: u64,
     /// An error that is deferred until the preceding rows have been returned.
-    failed: Option<ScanError>,
+    deferred_error: Option<ScanError>,
     notices: DecodeWarnings,
     has_misfits: bool,
 }
@@ -268,7 +267,7 @@ impl ScanReader {
 
     /// Returns whether the reader stopped because it reached its row limit or an error.
     pub fn has_stopped_early(&self) -> bool {
-        self.left == 0
+        self.rows_until_limit == 0
     }
 
     /// Takes the deleted offsets that the reader has skipped since the last call.
@@ -291,11 +290,11 @@ impl ScanReader {
     pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, ScanError> {
         let next = self.try_next();
         if next.is_err() {
-            self.left = 0;
+            self.rows_until_limit = 0;
             self.ready = None;
-            self.failed = None;
+            self.deferred_error = None;
         }
-        if self.left == 0 {
+        if self.rows_until_limit == 0 {
             self.chunks.close();
         }
         if !matches!(next, Ok(Some(_))) {
@@ -313,17 +312,17 @@ impl ScanReader {
         let Some(outgrown) = self.decoder.outgrown.take() else { return Ok(Widening::Inconclusive) };
         let widening = outgrown.widen(scan, &self.decoder.scan_schema, batches, &mut self.notices)?;
         if matches!(widening, Widening::Complete(..)) {
-            self.left = u64::MAX;
+            self.rows_until_limit = u64::MAX;
         }
         Ok(widening)
     }
 
     fn try_next(&mut self) -> Result<Option<RecordBatch>, ScanError> {
-        if self.left == 0 {
+        if self.rows_until_limit == 0 {
             return Ok(None);
         }
         if self.ready.is_none() {
-            self.ready = self.build()?;
+            self.ready = self.decode_next_batch()?;
         }
         let Some(mut ready) = self.ready.take() else {
             return match self.unreturned_selected_rows.saturating_sub(self.chunks.lost_selected_rows) {
@@ -333,15 +332,15 @@ impl ScanReader {
             };
         };
 
-        let max_rows = self.decoder.batch_rows.min(usize::try_from(self.left).unwrap_or(usize::MAX));
-        let rows = max_rows.min(ready.batch.num_rows() - ready.returned);
-        let batch = ready.batch.slice(ready.returned, rows);
-        ready.returned += rows;
-        self.last_row = ready.returned.checked_sub(1).and_then(|row| ready.positions.get(row)).or(self.last_row);
-        if ready.returned < ready.batch.num_rows() {
+        let max_rows = self.decoder.batch_rows.min(usize::try_from(self.rows_until_limit).unwrap_or(usize::MAX));
+        let rows = max_rows.min(ready.batch.num_rows() - ready.returned_rows);
+        let batch = ready.batch.slice(ready.returned_rows, rows);
+        ready.returned_rows += rows;
+        self.last_row = ready.returned_rows.checked_sub(1).and_then(|row| ready.positions.get(row)).or(self.last_row);
+        if ready.returned_rows < ready.batch.num_rows() {
             self.ready = Some(ready);
         }
-        self.left -= rows as u64;
+        self.rows_until_limit -= rows as u64;
         self.unreturned_selected_rows = self.unreturned_selected_rows.saturating_sub(rows as u64);
 
         if Arc::ptr_eq(&self.decoder.schema, &self.schema) || self.decoder.schema == self.schema {
@@ -353,24 +352,24 @@ impl ScanReader {
     }
 
     /// Decodes the next batch of rows. Returns `None` if no rows remain.
-    fn build(&mut self) -> Result<Option<ReadyRows>, ScanError> {
-        if let Some(error) = self.failed.take() {
+    fn decode_next_batch(&mut self) -> Result<Option<ReadyRows>, ScanError> {
+        if let Some(error) = self.deferred_error.take() {
             return Err(error);
         }
-        let Some(rows) = self.decoder.next_rows(&mut self.chunks, self.left)? else { return Ok(None) };
+        let Some(rows) = self.decoder.next_rows(&mut self.chunks, self.rows_until_limit)? else { return Ok(None) };
 
-        let DecodedArrowRows { batch, failed, misfits, notices, positions, .. } = rows;
+        let DecodedArrowRows { batch, error: failed, has_misfits: misfits, notices, positions, .. } = rows;
         self.notices.add(notices);
         self.has_misfits |= misfits;
         self.notices.untyped.extend(self.decoder.scan_schema.untyped(&batch).cloned());
         match failed {
             Some(error) if batch.num_rows() == 0 => Err(error),
             failed => {
-                self.failed = failed;
+                self.deferred_error = failed;
                 // Compact remote batches: views keep whole fetch responses on the heap, whereas mapped segments cost no
                 // heap memory.
                 let batch = if self.chunks.source.is_local() { batch } else { compacted(batch)? };
-                Ok(Some(ReadyRows { batch, positions, returned: 0 }))
+                Ok(Some(ReadyRows { batch, positions, returned_rows: 0 }))
             }
         }
     }

@@ -105,7 +105,7 @@ impl ColumnRequest {
     }
 
     /// Returns the records from which to draw a sample.
-    fn population(&self, scan: &TopicScan) -> Result<TopicScan, ScanError> {
+    fn scan_to_sample(&self, scan: &TopicScan) -> Result<TopicScan, ScanError> {
         if !self.is_stream {
             return Ok(scan.clone());
         }
@@ -123,18 +123,18 @@ impl ColumnRequest {
         let rows = Some(INFERRED_FROM);
 
         if let Some(schemas) = &self.key.schemas {
-            let key_type = self.population(scan)?.infer_key(schemas, rows)?;
+            let key_type = self.scan_to_sample(scan)?.infer_key(schemas, rows)?;
             scan_schema.key_schemas = Some((schemas.clone(), key_type));
         } else if self.key.format == ReadFormat::Json {
-            scan_schema.key_json = Some(self.population(scan)?.infer_json_key(rows)?);
+            scan_schema.key_json = Some(self.scan_to_sample(scan)?.infer_json_key(rows)?);
         } else if self.key.format == ReadFormat::Auto {
-            scan_schema = self.population(scan)?.auto_shape(scan_schema, [true, false], &self.catalog, rows)?;
+            scan_schema = self.scan_to_sample(scan)?.auto_shape(scan_schema, [true, false], &self.catalog, rows)?;
         }
         Ok(scan_schema)
     }
 
     fn detect_value_format(&self, scan: &TopicScan) -> Result<PayloadDecoding, ScanError> {
-        let detected = self.population(scan)?.format(ColumnForm::Value, &self.catalog, Some(INFERRED_FROM))?;
+        let detected = self.scan_to_sample(scan)?.format(ColumnForm::Value, &self.catalog, Some(INFERRED_FROM))?;
         let format = match detected {
             DetectedPayloadFormat::Schema(schemas) => {
                 return Ok(PayloadDecoding { format: ReadFormat::Registered, schemas: Some(schemas) });
@@ -157,7 +157,7 @@ impl ColumnRequest {
 
     /// Infers the value fields from a sample. If it lacks a selected field, searches the scan and then the whole topic.
     fn infer_fields(&self, scan: &TopicScan, columns: Option<&[(String, String)]>) -> Result<Schema, ScanError> {
-        let mut fields = self.fields_in(&self.population(scan)?, Some(INFERRED_FROM))?;
+        let mut fields = self.fields_in(&self.scan_to_sample(scan)?, Some(INFERRED_FROM))?;
 
         if !self.is_stream && selects_unknown_column(Some(&fields), columns) {
             fields = self.fields_in(scan, None)?;
@@ -191,7 +191,7 @@ impl ColumnRequest {
             self.fields_in(scan, rows).map(|found| misspelled(declared.fields(), found.fields())).unwrap_or_default()
         };
 
-        let sampled = check(&self.population(scan)?, Some(INFERRED_FROM));
+        let sampled = check(&self.scan_to_sample(scan)?, Some(INFERRED_FROM));
         Ok(if self.is_stream || sampled.is_empty() { sampled } else { check(scan, None) })
     }
 }

@@ -56,7 +56,7 @@ pub(super) struct ArrowRowsBuilder<'a> {
     header_values: Vec<(usize, HeaderValueBuilder<'a>)>,
     tombstones: Option<BooleanBufferBuilder>,
     /// The indices of the projected fields of JSON values, and their builder.
-    json: Option<(Vec<usize>, JsonBuilder)>,
+    json_values: Option<(Vec<usize>, JsonBuilder)>,
     /// The indices of the projected fields of schema-encoded values, and their builder.
     schema_values: Option<(Vec<usize>, SchemaBuilder)>,
     /// The raw values, if the error column needs them for a cast that fails after decoding.
@@ -75,7 +75,7 @@ pub(super) struct ArrowRowsBuilder<'a> {
     /// The offset filter. `None` selects every offset.
     pub(super) selection: Option<&'a SelectedOffsetsByPartition>,
     /// The selected offsets that remain in the current chunk.
-    selected: Option<&'a [Offset]>,
+    selected_offsets: Option<&'a [Offset]>,
 }
 
 /// A decoded record batch, with its errors, warnings and row positions.
@@ -83,9 +83,9 @@ pub(super) struct DecodedArrowRows {
     /// The rows, truncated at the first decoding failure under [`DecodeErrorPolicy::Raise`].
     pub(super) batch: RecordBatch,
     /// The error that truncated the batch.
-    pub(super) failed: Option<ScanError>,
+    pub(super) error: Option<ScanError>,
     /// Whether any value does not match its inferred column type.
-    pub(super) misfits: bool,
+    pub(super) has_misfits: bool,
     /// See [`JsonBuilder::has_loose_values`].
     pub(super) has_loose_values: bool,
     pub(super) notices: DecodeWarnings,
@@ -95,7 +95,7 @@ pub(super) struct DecodedArrowRows {
 impl DecodedArrowRows {
     /// Returns whether the records have a field or a type that the inferred schema does not cover.
     pub(super) fn is_outgrown(&self) -> bool {
-        self.misfits || !self.notices.left_out.is_empty()
+        self.has_misfits || !self.notices.left_out.is_empty()
     }
 }
 
@@ -118,7 +118,7 @@ impl<'a> ArrowRowsBuilder<'a> {
     ) -> ArrowRowsBuilder<'a> {
         let is_projected = |column| scan_schema.columns.iter().any(|(_, projected)| *projected == column);
         let mut uncast_values = None;
-        let (json, schema_values) = match (scan_schema.json_wanted(strict_nulls), &scan_schema.schemas) {
+        let (json, schema_values) = match (scan_schema.projected_value_fields(strict_nulls), &scan_schema.schemas) {
             (Some((projected, schema)), Some(schemas)) => {
                 let casts = scan_schema.inferred == SchemaOrigin::No
                     && schema.fields().iter().any(|field| declared_types::needs_cast(field));
@@ -158,7 +158,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             headers: is_projected(ScanColumn::Headers).then(HeadersBuilder::new),
             header_values,
             tombstones: is_projected(ScanColumn::Tombstone).then(|| BooleanBufferBuilder::new(0)),
-            json,
+            json_values: json,
             schema_values,
             uncast_values,
             schema_keys,
@@ -168,7 +168,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             max_rows,
             times: TimeRange::default(),
             selection: None,
-            selected: None,
+            selected_offsets: None,
         }
     }
 
@@ -184,17 +184,17 @@ impl<'a> ArrowRowsBuilder<'a> {
 
     /// Returns the number of bytes that were copied into the value column.
     pub(super) fn value_bytes(&self) -> usize {
-        self.value.as_ref().map_or(0, ColumnBuilder::copied)
+        self.value.as_ref().map_or(0, ColumnBuilder::copied_bytes)
     }
 
     /// Returns the approximate memory usage of blocks and copied values, in bytes.
     pub(super) fn buffered_bytes(&self) -> usize {
-        let column_bytes = self.key.iter().chain(&self.value).map(ColumnBuilder::copied).sum::<usize>();
-        let json_bytes = self.json.as_ref().map_or(0, |(_, json)| json.copied());
+        let column_bytes = self.key.iter().chain(&self.value).map(ColumnBuilder::copied_bytes).sum::<usize>();
+        let json_bytes = self.json_values.as_ref().map_or(0, |(_, json)| json.copied());
         let schema_builders = self.schema_values.iter().map(|(_, values)| values).chain(&self.schema_keys);
         let schema_bytes = schema_builders.map(SchemaBuilder::size).sum::<usize>();
-        let header_bytes = self.headers.as_ref().map_or(0, HeadersBuilder::copied);
-        let header_value_bytes = self.header_values.iter().map(|(_, values)| values.copied()).sum::<usize>();
+        let header_bytes = self.headers.as_ref().map_or(0, HeadersBuilder::copied_bytes);
+        let header_value_bytes = self.header_values.iter().map(|(_, values)| values.copied_bytes()).sum::<usize>();
 
         self.block_bytes + column_bytes + json_bytes + schema_bytes + header_bytes + header_value_bytes
     }
@@ -212,7 +212,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut pending: Vec<(Batch<'_>, Range<usize>)> = Vec::new();
         let mut is_chunk_current = false;
         let mut position = 0;
-        self.selected = self.selection.map(|selection| selection.within(partition.partition, &range));
+        self.selected_offsets = self.selection.map(|selection| selection.within(partition.partition, &range));
 
         for batch in batches(bytes) {
             let batch = batch.map_err(batch_error)?;
@@ -300,13 +300,13 @@ impl<'a> ArrowRowsBuilder<'a> {
 
     /// Adds the records in `body`, which must be a slice of the current block.
     fn add_batch(&mut self, batch: &Batch<'_>, body: &[u8], range: &Range<Offset>) -> Result<(), BatchError> {
-        if let Some(selected) = &mut self.selected {
+        if let Some(selected) = &mut self.selected_offsets {
             *selected = &selected[selected.partition_point(|offset| *offset < batch.base_offset())..];
         }
 
         for record in batch.records(body) {
             let record = record?;
-            if let Some(selected) = &mut self.selected {
+            if let Some(selected) = &mut self.selected_offsets {
                 while selected.first().is_some_and(|offset| *offset < record.offset) {
                     *selected = &selected[1..];
                 }
@@ -347,7 +347,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         if let Some(tombstones) = &mut self.tombstones {
             tombstones.append(record.value.is_none());
         }
-        if let Some((_, json)) = &mut self.json {
+        if let Some((_, json)) = &mut self.json_values {
             if self.scan_schema.is_json_list { json.push_list(record.value) } else { json.push(record.value) }
         }
         if let Some((_, values)) = &mut self.schema_values {
@@ -384,10 +384,10 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut misfits = false;
         let has_loose_values = self.json_keys.as_ref().is_some_and(JsonKeyColumnBuilder::has_loose_values)
             || (self.scan_schema.inferred != SchemaOrigin::No
-                && self.json.as_ref().is_some_and(|(_, json)| json.has_loose_values()));
+                && self.json_values.as_ref().is_some_and(|(_, json)| json.has_loose_values()));
         let mut notices = DecodeWarnings::default();
 
-        if let Some((projected, json)) = self.json.take() {
+        if let Some((projected, json)) = self.json_values.take() {
             let (columns, has_misfits) = self.finish_json_values(json, &mut problems, &mut notices)?;
             fields = projected.into_iter().zip(columns).collect();
             misfits = has_misfits;
@@ -410,7 +410,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut keys = None;
         if let Some(builder) = self.schema_keys.take() {
             let decoded = builder.finish()?;
-            problems.note("key", "valid for its schema", decoded.bad);
+            problems.add_invalid_cells("key", "valid for its schema", decoded.bad);
             misfits |= decoded.outgrown || !decoded.left_out.is_empty();
             keys = decoded.columns.into_iter().next();
         }
@@ -442,7 +442,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         };
         let partition_runs = self.partition_runs.iter().map(|(name, end)| (name.partition, *end)).collect();
         let positions = RowPositions { partition_runs, offsets };
-        Ok(DecodedArrowRows { batch, failed, misfits, has_loose_values, notices, positions })
+        Ok(DecodedArrowRows { batch, error: failed, has_misfits: misfits, has_loose_values, notices, positions })
     }
 
     /// Returns the key and value columns that are read as bytes, text or numbers.
@@ -459,9 +459,9 @@ impl<'a> ArrowRowsBuilder<'a> {
                 Some(width) => format!("it must be {width} bytes long"),
                 None => "its bytes are not UTF-8".to_owned(),
             };
-            let bad = finished.iter_mut().flat_map(|finished| finished.bad.drain(..));
+            let bad = finished.iter_mut().flat_map(|finished| finished.invalid_rows.drain(..));
             let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
-            problems.note(column, decoding.name(), bad);
+            problems.add_invalid_cells(column, decoding.name(), bad);
         }
 
         Ok((key.map(|key| key.array), value.map(|value| value.array)))
@@ -496,7 +496,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         }
 
         notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad));
-        problems.note("value", "json", decoded.bad);
+        problems.add_invalid_cells("value", "json", decoded.bad);
         notices.left_out = decoded.left_out;
         Ok((decoded.columns, misfits))
     }
@@ -510,7 +510,7 @@ impl<'a> ArrowRowsBuilder<'a> {
     ) -> Result<(Vec<ArrayRef>, bool), ScanError> {
         let mut decoded = values.finish()?;
         if self.scan_schema.inferred == SchemaOrigin::No
-            && let Some((_, declared)) = self.scan_schema.json_wanted(false)
+            && let Some((_, declared)) = self.scan_schema.projected_value_fields(false)
         {
             for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
                 if declared_types::needs_cast(field) {
@@ -523,7 +523,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             }
         }
 
-        problems.note("value", "valid for its schema", decoded.bad);
+        problems.add_invalid_cells("value", "valid for its schema", decoded.bad);
         notices.left_out = decoded.left_out;
         Ok((decoded.columns, decoded.outgrown))
     }
@@ -599,7 +599,7 @@ impl<'a> ArrowRowsBuilder<'a> {
                 partition,
                 offset,
                 column: problem.column,
-                wanted: problem.wanted,
+                wanted: problem.expected_format,
                 reason: reason.clone(),
             },
         };

@@ -434,7 +434,7 @@ impl ScanSchema {
             }
         }
 
-        match self.json_wanted(false).filter(|_| self.schemas.is_none()) {
+        match self.projected_value_fields(false).filter(|_| self.schemas.is_none()) {
             Some((_, fields)) => Ok(strandline_columns::check(&fields)?),
             None => Ok(()),
         }
@@ -507,18 +507,22 @@ impl ScanSchema {
     }
 
     /// Returns whether the null-typed parts of `field`, for which inference saw no values, are exposed as text.
-    pub(super) fn settles(&self, field: &Field) -> bool {
+    pub(super) fn exposes_untyped_as_text(&self, field: &Field) -> bool {
         if self.schemas.is_some() { settles(field) } else { self.inferred != SchemaOrigin::No }
     }
 
     fn shown_type(&self, field: &Field, raw: bool) -> DataType {
-        let kind = if self.settles(field) && !raw { settled(field.data_type()) } else { field.data_type().clone() };
+        let kind = if self.exposes_untyped_as_text(field) && !raw {
+            settled(field.data_type())
+        } else {
+            field.data_type().clone()
+        };
         if self.schemas.is_some() { laid_out(&kind, self.binary) } else { kind }
     }
 
     /// Returns the indexes and the schema of the distinct value fields that the columns need. All fields are nullable,
     /// because a value may omit them. Types are as in [`ScanSchema::schema`], or exactly as inferred if `raw` is set.
-    pub(super) fn json_wanted(&self, raw: bool) -> Option<(Vec<usize>, SchemaRef)> {
+    pub(super) fn projected_value_fields(&self, raw: bool) -> Option<(Vec<usize>, SchemaRef)> {
         let json = self.json.as_ref()?;
         let mut seen = HashSet::new();
         let shown = self.columns.iter().filter_map(|(_, column)| self.field_of(*column));

@@ -39,9 +39,9 @@ pub struct ArrowTableProducer<'a> {
     /// The slice of the batch that is being sent, and the index of its next row.
     slice: Option<(RowEncoder, usize)>,
     /// The number of rows before the slice.
-    sent: u64,
-    ended: bool,
-    oldest: Option<Timestamp>,
+    sent_rows: u64,
+    is_input_exhausted: bool,
+    oldest_timestamp: Option<Timestamp>,
     pace: Option<ReplayRate>,
 }
 
@@ -70,9 +70,9 @@ impl<'a> ArrowTableProducer<'a> {
             clock,
             batch: None,
             slice: None,
-            sent: 0,
-            ended: false,
-            oldest: None,
+            sent_rows: 0,
+            is_input_exhausted: false,
+            oldest_timestamp: None,
             pace: None,
         })
     }
@@ -89,17 +89,17 @@ impl<'a> ArrowTableProducer<'a> {
     /// Fails on an error that aborts the whole table. Rows that the producer has already accepted are still sent.
     pub fn advance(&mut self, batches: &mut Batches<'_>, within: Duration) -> Result<bool, ArrowProduceError> {
         let deadline = self.clock.monotonic() + within;
-        while !self.ended {
-            if self.slice.is_none() && !self.prepare(batches)? {
-                self.ended = true;
+        while !self.is_input_exhausted {
+            if self.slice.is_none() && !self.prepare_slice(batches)? {
+                self.is_input_exhausted = true;
                 break;
             }
 
-            let oldest = self.oldest;
+            let oldest = self.oldest_timestamp;
             self.send(deadline)?;
             // Return if the oldest timestamp changed, so that the caller can check it against retention before the
             // stream blocks.
-            if self.slice.is_some() || self.oldest != oldest || self.clock.monotonic() >= deadline {
+            if self.slice.is_some() || self.oldest_timestamp != oldest || self.clock.monotonic() >= deadline {
                 return Ok(false);
             }
         }
@@ -113,14 +113,16 @@ impl<'a> ArrowTableProducer<'a> {
 
     /// Returns the oldest value seen so far in the timestamp column.
     pub fn oldest(&self) -> Option<Timestamp> {
-        self.oldest
+        self.oldest_timestamp
     }
 
     /// Returns warnings about rows that may not have been encoded as the user intended.
     pub fn warnings(&self) -> Vec<String> {
         let mut cell_warnings: Vec<String> = match &self.plan.value {
             KeyOrValueEncodingPlan::Object(object) => object.warning.get().into_iter().cloned().collect(),
-            KeyOrValueEncodingPlan::Schema(rows) => self.plan.untyped.iter().cloned().chain(rows.warnings()).collect(),
+            KeyOrValueEncodingPlan::Schema(rows) => {
+                self.plan.untyped_warning.iter().cloned().chain(rows.warnings()).collect()
+            }
             KeyOrValueEncodingPlan::Encoded(values) => values.warnings(),
             KeyOrValueEncodingPlan::Null | KeyOrValueEncodingPlan::Column(_) | KeyOrValueEncodingPlan::Lacking => {
                 Vec::new()
@@ -130,7 +132,7 @@ impl<'a> ArrowTableProducer<'a> {
             cell_warnings.extend(keys.warnings());
         }
 
-        let name_warning = self.plan.hiding.map(|name| {
+        let name_warning = self.plan.shadowing_column.map(|name| {
             format!(
                 "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the column \
                  \"value.{name}\": omit or rename one of them"
@@ -155,7 +157,7 @@ impl<'a> ArrowTableProducer<'a> {
     }
 
     /// Prepares the next slice; returns `false` if there is none.
-    fn prepare(&mut self, batches: &mut Batches<'_>) -> Result<bool, ArrowProduceError> {
+    fn prepare_slice(&mut self, batches: &mut Batches<'_>) -> Result<bool, ArrowProduceError> {
         let data_error = |row| move |source| ArrowProduceError::Data { row, source };
         // Collect delivery results, since most earlier rows have completed by this point.
         self.bulk.harvest();
@@ -165,7 +167,7 @@ impl<'a> ArrowTableProducer<'a> {
                 Some(batch) => batch,
                 None => match batches.next() {
                     None => return Ok(false),
-                    Some(batch) => batch.map_err(data_error(self.sent))?,
+                    Some(batch) => batch.map_err(data_error(self.sent_rows))?,
                 },
             };
             let rows = batch.num_rows();
@@ -174,7 +176,8 @@ impl<'a> ArrowTableProducer<'a> {
             }
 
             let slice = batch.slice(0, rows.min(SLICE_ROWS));
-            let encoder = RowEncoder::new(&self.plan, &slice, self.sent as usize).map_err(data_error(self.sent))?;
+            let encoder =
+                RowEncoder::new(&self.plan, &slice, self.sent_rows as usize).map_err(data_error(self.sent_rows))?;
             self.slice = Some((encoder, 0));
             self.batch = (rows > SLICE_ROWS).then(|| batch.slice(SLICE_ROWS, rows - SLICE_ROWS));
             return Ok(true);
@@ -186,7 +189,7 @@ impl<'a> ArrowTableProducer<'a> {
         let Some((rows, next)) = &mut self.slice else { return Ok(()) };
         let bulk = &mut self.bulk;
         let clock = &self.clock;
-        let first = self.sent;
+        let first = self.sent_rows;
         let topic = bulk.topic().clone();
 
         let mut now: Timestamp = clock.now();
@@ -194,7 +197,7 @@ impl<'a> ArrowTableProducer<'a> {
         let start = *next;
         let mut wait = Duration::ZERO;
 
-        let stopped = rows.each(&self.plan, &topic, start, |row, encoded| {
+        let stopped = rows.for_each_record(&self.plan, &topic, start, |row, encoded| {
             if row % ROWS_PER_CLOCK_CHECK == ROWS_PER_CLOCK_CHECK - 1 {
                 if row > start && clock.monotonic() >= deadline {
                     return false;
@@ -213,7 +216,7 @@ impl<'a> ArrowTableProducer<'a> {
                         }
                     }
                     let valid_timestamp = record.timestamp.filter(|timestamp| *timestamp >= 0);
-                    self.oldest = self.oldest.into_iter().chain(valid_timestamp).min();
+                    self.oldest_timestamp = self.oldest_timestamp.into_iter().chain(valid_timestamp).min();
                     let record = ProducerRecord { timestamp: record.timestamp.or(Some(now)), ..record };
                     bulk.send(number, &record, deadline)
                 }
@@ -243,7 +246,7 @@ impl<'a> ArrowTableProducer<'a> {
         }
 
         if *next == rows.count() {
-            self.sent += rows.count() as u64;
+            self.sent_rows += rows.count() as u64;
             self.slice = None;
         }
         Ok(())

@@ -183,7 +183,7 @@ impl LocalLogSource {
     }
 
     /// Returns a copy that skips CRC verification.
-    pub(crate) fn unchecked(&self) -> LocalLogSource {
+    pub(crate) fn without_crc_checks(&self) -> LocalLogSource {
         let mut source = LocalLogSource { check_crcs: false, ..self.clone() };
         for local in source.partitions.values_mut() {
             local.reader = local.reader.clone().without_crc_checks();
@@ -226,7 +226,7 @@ impl ScanSource for LocalLogSource {
     }
 
     fn without_crc_checks(&self) -> Option<SharedScanSource> {
-        Some(Arc::new(self.unchecked()))
+        Some(Arc::new(self.without_crc_checks()))
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {

@@ -55,7 +55,11 @@ impl TimeRange {
 
     /// Counts the batch's records that are in both the time range and the offset `range`. Also returns the offset of
     /// the last match.
-    pub(super) fn find(&self, batch: &Batch<'_>, range: &Range<Offset>) -> Result<(u64, Option<Offset>), BatchError> {
+    pub(super) fn find_matches(
+        &self,
+        batch: &Batch<'_>,
+        range: &Range<Offset>,
+    ) -> Result<(u64, Option<Offset>), BatchError> {
         let mut count = 0;
         let mut last = None;
         if batch.is_control() || self.excludes(batch) {
@@ -106,7 +110,7 @@ pub(super) fn find_late_records(
         while let Some(chunk) = cursor.next()? {
             for batch in batches(&chunk.batches) {
                 let batch = batch.map_err(corrupt)?;
-                if let (_, Some(last)) = times.find(&batch, &(rest.start..rest.end)).map_err(corrupt)? {
+                if let (_, Some(last)) = times.find_matches(&batch, &(rest.start..rest.end)).map_err(corrupt)? {
                     ends[index] = last + 1;
                 }
                 // Counting by batch makes the result independent of the fetch sizes.

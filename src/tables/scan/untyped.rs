@@ -29,7 +29,7 @@ impl ScanSchema {
                 ScanColumn::Path(index) => self.paths.get(*index)?.data_type(field.data_type())?,
                 _ => field.data_type().clone(),
             };
-            (self.settles(field) && has_untyped(&inferred, array)).then_some(name)
+            (self.exposes_untyped_as_text(field) && has_untyped(&inferred, array)).then_some(name)
         })
     }
 }

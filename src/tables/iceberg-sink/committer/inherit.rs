@@ -71,7 +71,7 @@ impl TopicTables {
             let end = next.min(origin.end_of(index).unwrap_or(0));
             let end = undone.aborted.get(&index).map_or(end, |first| end.min(*first));
             let only_in_table = complete_from.get(&index).map_or(end, |start| end.min(*start));
-            (index, modes.end_in(&mode, index, end).max(only_in_table))
+            (index, modes.end_offset_in_mode(&mode, index, end).max(only_in_table))
         };
 
         let older = undone.unknown.iter().filter_map(|(index, from)| Some((*index, (*from, undone.as_of?))));
@@ -81,7 +81,7 @@ impl TopicTables {
             return Ok(());
         }
 
-        if let Some((dead_letter_dir, dead_letters)) = &mut self.bad {
+        if let Some((dead_letter_dir, dead_letters)) = &mut self.dead_letters {
             let committed =
                 dead_letters.as_ref().map(|table| table.metadata.offsets()).filter(|committed| !committed.is_empty());
             if let Some(committed) = committed {
@@ -98,7 +98,7 @@ impl TopicTables {
             }
         }
 
-        modes.before(&limits.ends).store(&mut self.table.metadata);
+        modes.truncated_to(&limits.ends).store(&mut self.table.metadata);
         self.table.copy_rows(&earlier, &limits, shutdown, now).await
     }
 }

@@ -25,14 +25,14 @@ impl Modes {
     }
 
     /// Records that `mode` applies starting at `offsets`.
-    pub(super) fn continue_in(&mut self, mode: &str, offsets: BTreeMap<i32, Offset>) {
+    pub(super) fn start_mode_at(&mut self, mode: &str, offsets: BTreeMap<i32, Offset>) {
         if self.0.last().is_none_or(|(last, _)| last != mode) {
             self.0.push((mode.to_owned(), offsets));
         }
     }
 
     /// Returns the offset after the last row before `end` that was read in `mode` or in an unknown mode.
-    pub(super) fn end_in(&self, mode: &str, partition: i32, mut end: Offset) -> Offset {
+    pub(super) fn end_offset_in_mode(&self, mode: &str, partition: i32, mut end: Offset) -> Offset {
         for (other, starts) in self.0.iter().rev() {
             let start = starts.get(&partition).copied().unwrap_or(0);
             if other == mode && start < end {
@@ -44,7 +44,7 @@ impl Modes {
     }
 
     /// Truncates the history to the rows before `ends`.
-    pub(super) fn before(mut self, ends: &BTreeMap<i32, Offset>) -> Modes {
+    pub(super) fn truncated_to(mut self, ends: &BTreeMap<i32, Offset>) -> Modes {
         for (index, start) in self.0.iter_mut().flat_map(|(_, starts)| starts) {
             *start = ends.get(index).map_or(0, |end| *end.min(start));
         }
@@ -60,10 +60,10 @@ mod tests {
     fn end_in_excludes_only_trailing_rows_in_other_modes() {
         let mut modes = Modes::default();
         for (mode, start) in [("json", 5), ("key_value", 10), ("key_value", 15), ("json", 20)] {
-            modes.continue_in(mode, [(0, start)].into());
+            modes.start_mode_at(mode, [(0, start)].into());
         }
-        assert_eq!([3, 8, 12, 25].map(|end| modes.end_in("key_value", 0, end)), [3, 5, 12, 20]);
-        assert_eq!([3, 8, 20, 25].map(|end| modes.end_in("json", 0, end)), [3, 8, 10, 25]);
-        assert_eq!(modes.end_in("key_value", 1, 7), 0);
+        assert_eq!([3, 8, 12, 25].map(|end| modes.end_offset_in_mode("key_value", 0, end)), [3, 5, 12, 20]);
+        assert_eq!([3, 8, 20, 25].map(|end| modes.end_offset_in_mode("json", 0, end)), [3, 8, 10, 25]);
+        assert_eq!(modes.end_offset_in_mode("key_value", 1, 7), 0);
     }
 }

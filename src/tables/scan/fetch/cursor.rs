@@ -46,7 +46,7 @@ impl KafkaFetchCursor {
             let parts = source.shared.lock().chunks.split(range, options.read_committed);
             for part in &parts {
                 if let RangePart::Missing(range) = part {
-                    missing.push(FetchRange::new(source.name(range.partition), range.start, range.end));
+                    missing.push(FetchRange::new(source.topic_partition(range.partition), range.start, range.end));
                 }
             }
             pending.push_back(PendingRange { source: source.clone(), parts: parts.into() });
@@ -56,7 +56,7 @@ impl KafkaFetchCursor {
             mode: FetchMode::Scan,
             read_committed: options.read_committed,
             check_crcs: client.check_crcs,
-            timeout: client.within,
+            timeout: client.timeout,
             demand: options.demand,
             estimates: client.shared.lock().estimates,
         };
@@ -98,7 +98,7 @@ impl KafkaFetchCursor {
             }
         };
         if !source.is_same() {
-            return Err(ScanError::Removed { partition: source.name(range.partition) });
+            return Err(ScanError::Removed { partition: source.topic_partition(range.partition) });
         }
         let chunk = result.map_err(|error| source.to_scan_error(range, error))?;
 

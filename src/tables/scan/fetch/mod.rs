@@ -44,7 +44,7 @@ pub struct KafkaFetchSource {
     topic_id: Arc<OnceLock<Uuid>>,
     network: Arc<NetworkClient>,
     /// How long a call may go without progress before it times out.
-    within: Duration,
+    timeout: Duration,
     check_crcs: bool,
     /// Interrupts blocked calls.
     stop: Shutdown,
@@ -65,7 +65,7 @@ impl KafkaFetchSource {
             topic: topic.into(),
             topic_id: Arc::default(),
             network,
-            within,
+            timeout: within,
             check_crcs: true,
             stop: Shutdown::new(),
             shared: Arc::default(),
@@ -84,8 +84,7 @@ impl KafkaFetchSource {
         KafkaFetchSource { stop: stop.clone(), ..self }
     }
 
-    /// Returns a copy that skips CRC verification.
-    pub(crate) fn unchecked(&self) -> KafkaFetchSource {
+    pub(crate) fn without_crc_checks(&self) -> KafkaFetchSource {
         KafkaFetchSource { check_crcs: false, shared: Arc::default(), ..self.clone() }
     }
 
@@ -124,7 +123,7 @@ impl KafkaFetchSource {
         })
     }
 
-    fn name(&self, partition: i32) -> TopicPartition {
+    fn topic_partition(&self, partition: i32) -> TopicPartition {
         TopicPartition::new(&*self.topic, partition)
     }
 
@@ -194,7 +193,7 @@ impl KafkaFetchSource {
         if error.code() != Some(ErrorCode::OFFSET_OUT_OF_RANGE) {
             return error.into();
         }
-        let partition = self.name(range.partition);
+        let partition = self.topic_partition(range.partition);
         match self.log_bounds(vec![range.partition]).as_deref() {
             Ok([log]) if range.start < log.start => {
                 ScanError::Gone { partition, from: range.start, log_start: log.start }
@@ -219,7 +218,7 @@ impl ScanSource for KafkaFetchSource {
     }
 
     fn without_crc_checks(&self) -> Option<SharedScanSource> {
-        Some(Arc::new(self.unchecked()))
+        Some(Arc::new(self.without_crc_checks()))
     }
 
     fn bounds(&self, read_committed: bool) -> std::result::Result<Vec<PartitionOffsetRange>, ScanError> {

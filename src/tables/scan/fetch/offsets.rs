@@ -29,7 +29,8 @@ pub(super) struct PrefetchedOffsets {
 
 impl KafkaFetchSource {
     async fn refresh(&self, topics: &[Arc<str>]) -> Result<Arc<MetadataSnapshot>> {
-        retrying(&self.network, self.within, || self.network.refresh(MetadataRequestScope::Topics(topics), false)).await
+        retrying(&self.network, self.timeout, || self.network.refresh(MetadataRequestScope::Topics(topics), false))
+            .await
     }
 
     /// Returns the topic's metadata from `view`, and caches the topic ID.
@@ -49,7 +50,7 @@ impl KafkaFetchSource {
     }
 
     fn partitions_of(&self, topic: &CachedTopicMetadata) -> Vec<TopicPartition> {
-        (0..topic.partitions.len() as i32).map(|partition| self.name(partition)).collect()
+        (0..topic.partitions.len() as i32).map(|partition| self.topic_partition(partition)).collect()
     }
 
     pub(super) async fn lookup_offsets(
@@ -58,8 +59,8 @@ impl KafkaFetchSource {
         timestamp: Timestamp,
         read_committed: bool,
     ) -> Result<BTreeMap<i32, Offset>> {
-        let wanted: HashMap<_, _> = partitions.iter().map(|index| (self.name(*index), timestamp)).collect();
-        let found = list_offsets(&self.network, &wanted, read_committed, self.within).await?;
+        let wanted: HashMap<_, _> = partitions.iter().map(|index| (self.topic_partition(*index), timestamp)).collect();
+        let found = list_offsets(&self.network, &wanted, read_committed, self.timeout).await?;
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
     }
 
@@ -147,7 +148,7 @@ impl KafkaFetchSource {
     /// Applies the source's timeout to a lookup. Time spent throttled by a quota does not count.
     async fn with_timeout<T>(&self, lookup: impl Future<Output = T>) -> Result<T> {
         let mut lookup = Some(lookup);
-        retrying(&self.network, self.within, || {
+        retrying(&self.network, self.timeout, || {
             let lookup = lookup.take();
             async move { Ok(lookup.ok_or(ClientError::Closed("scan"))?.await) }
         })

@@ -29,7 +29,7 @@ const MAX_CONCURRENT_GROUPS: usize = 256;
 pub struct GroupOffsetsByTopic {
     by_topic: HashMap<String, BTreeMap<String, HashMap<i32, Offset>>>,
     /// The groups that the client is not authorized to describe.
-    hidden: Vec<String>,
+    unauthorized_groups: Vec<String>,
 }
 
 impl GroupOffsetsByTopic {
@@ -47,7 +47,7 @@ impl GroupOffsetsByTopic {
                 for (id, found) in ids.iter().zip(join_all(requests).await) {
                     match (found.as_ref().err().and_then(ClientError::code), found) {
                         (Some(ErrorCode::GROUP_ID_NOT_FOUND), _) => {}
-                        (Some(ErrorCode::GROUP_AUTHORIZATION_FAILED), _) => groups.hidden.push(id.clone()),
+                        (Some(ErrorCode::GROUP_AUTHORIZATION_FAILED), _) => groups.unauthorized_groups.push(id.clone()),
                         (_, found) => found?.into_iter().for_each(|(name, offset)| groups.add(id, name, offset)),
                     }
                 }
@@ -98,7 +98,7 @@ impl GroupOffsetsByTopic {
 
     /// Returns a warning that lists the groups the client is not authorized to describe, if there are any.
     pub fn warning(&self) -> Option<String> {
-        let ids = Some(self.hidden.join(", ")).filter(|ids| !ids.is_empty())?;
+        let ids = Some(self.unauthorized_groups.join(", ")).filter(|ids| !ids.is_empty())?;
         Some(format!("skipped groups that this client is not authorized to describe: {ids}"))
     }
 }

@@ -31,7 +31,7 @@ pub struct TextMatcher {
     pattern: Regex,
     /// The text's ASCII alphanumeric substrings, in lowercase. JSON does not escape these characters, so every match
     /// contains all of the substrings.
-    runs: Vec<Finder<'static>>,
+    required_substrings: Vec<Finder<'static>>,
     has_letters: bool,
     number: Option<i64>,
 }
@@ -51,7 +51,7 @@ impl TextMatcher {
         let runs = lower.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|run| !run.is_empty());
         Ok(TextMatcher {
             pattern,
-            runs: runs.map(|run| Finder::new(run).into_owned()).collect(),
+            required_substrings: runs.map(|run| Finder::new(run).into_owned()).collect(),
             has_letters: text.bytes().any(|byte| byte.is_ascii_alphabetic()),
             number: text.parse().ok(),
         })
@@ -64,7 +64,7 @@ impl TextMatcher {
         // The Kelvin sign and the long s are the only non-ASCII characters that case-fold to ASCII letters.
         let has_other_case =
             || ["\u{212a}", "\u{17f}"].iter().any(|letter| memmem::find(bytes, letter.as_bytes()).is_some());
-        self.runs.iter().all(|run| run.find(&lower).is_some()) || (self.has_letters && has_other_case())
+        self.required_substrings.iter().all(|run| run.find(&lower).is_some()) || (self.has_letters && has_other_case())
     }
 
     fn is_in(&self, bytes: &[u8]) -> bool {
@@ -105,7 +105,7 @@ pub struct SchemaToJsonDecoder {
     topic: String,
     catalog: SchemaLookup,
     /// The schema caches for values (index 0) and keys (index 1).
-    known: [Mutex<SchemaCache>; 2],
+    caches: [Mutex<SchemaCache>; 2],
     problem: OnceLock<String>,
 }
 
@@ -114,7 +114,7 @@ struct SchemaCache {
     registry: Option<Arc<ValueSchemas>>,
     schemas: HashMap<SchemaKey, Option<Arc<ParsedSchema>>>,
     /// The number of IDs not found in the registry. Set to [`MAX_UNKNOWN`] if the registry is unavailable.
-    unknown: usize,
+    unknown_id_count: usize,
 }
 
 impl std::fmt::Debug for SchemaToJsonDecoder {
@@ -126,7 +126,7 @@ impl std::fmt::Debug for SchemaToJsonDecoder {
 impl SchemaToJsonDecoder {
     /// Creates a decoder for `topic`.
     pub fn new(topic: &str, catalog: SchemaLookup) -> SchemaToJsonDecoder {
-        SchemaToJsonDecoder { topic: topic.to_owned(), catalog, known: Default::default(), problem: OnceLock::new() }
+        SchemaToJsonDecoder { topic: topic.to_owned(), catalog, caches: Default::default(), problem: OnceLock::new() }
     }
 
     /// Returns the first error from decoding a value that appeared to have a schema.
@@ -145,24 +145,24 @@ impl SchemaToJsonDecoder {
         let (id, framed) = framing::split(data, framing::id_header(record.headers, form.header())).ok()?;
         let schema = self.schema(id, form)?;
         json_text(&schema, framed)
-            .map_err(|reason| self.note(form, || format!("{id} does not match the data: {reason}")))
+            .map_err(|reason| self.record_problem(form, || format!("{id} does not match the data: {reason}")))
             .ok()
     }
 
     fn schema(&self, id: SchemaKey, form: ColumnForm) -> Option<Arc<ParsedSchema>> {
-        let mut known = self.known[usize::from(form == ColumnForm::Key)].lock();
-        if known.unknown >= MAX_UNKNOWN || known.schemas.contains_key(&id) {
+        let mut known = self.caches[usize::from(form == ColumnForm::Key)].lock();
+        if known.unknown_id_count >= MAX_UNKNOWN || known.schemas.contains_key(&id) {
             return known.schemas.get(&id).cloned().flatten();
         }
-        let found = self.request(&mut known, id, form).map_err(|error| {
+        let found = self.fetch_schema(&mut known, id, form).map_err(|error| {
             let is_schema_error = matches!(&error, ScanError::Registry(error) if error.is_schema_error());
-            known.unknown = if is_schema_error { known.unknown + 1 } else { MAX_UNKNOWN };
-            self.note(form, || error.to_string());
+            known.unknown_id_count = if is_schema_error { known.unknown_id_count + 1 } else { MAX_UNKNOWN };
+            self.record_problem(form, || error.to_string());
         });
         known.schemas.entry(id).or_insert(found.ok()).clone()
     }
 
-    fn request(
+    fn fetch_schema(
         &self,
         known: &mut SchemaCache,
         id: SchemaKey,
@@ -177,7 +177,7 @@ impl SchemaToJsonDecoder {
         Ok(registry.get(&id)?.parsed)
     }
 
-    fn note(&self, form: ColumnForm, reason: impl FnOnce() -> String) {
+    fn record_problem(&self, form: ColumnForm, reason: impl FnOnce() -> String) {
         // Ignore errors for keys, which are often binary numbers that merely resemble a schema ID.
         if form != ColumnForm::Key {
             self.problem.get_or_init(reason);
@@ -185,7 +185,7 @@ impl SchemaToJsonDecoder {
     }
 
     /// Formats the key or the value for display: as JSON if it has a schema, and otherwise with [`shown`].
-    pub(super) fn shown(&self, record: &RecordView<'_>, form: ColumnForm) -> Option<String> {
+    pub(super) fn display_text(&self, record: &RecordView<'_>, form: ColumnForm) -> Option<String> {
         self.json(record, form).or_else(|| if form == ColumnForm::Key { record.key } else { record.value }.map(shown))
     }
 }

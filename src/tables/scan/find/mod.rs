@@ -115,14 +115,14 @@ pub type SearchedTopic = (SharedScanSource, SchemaLookup, [ScanBound; 2]);
 pub struct TopicSearcher {
     matcher: TextMatcher,
     limit: usize,
-    parts: VecDeque<UnsearchedOffsetRange>,
+    pending_ranges: VecDeque<UnsearchedOffsetRange>,
     shared_cursor: Option<KafkaFetchCursor>,
     /// The current partition's hits that are waiting for a transaction marker, by producer ID.
-    open: HashMap<ProducerId, Vec<SearchHit>>,
+    hits_in_open_transactions: HashMap<ProducerId, Vec<SearchHit>>,
     /// The timestamp cutoff: later records cannot be among the oldest `limit` hits.
-    newest: Timestamp,
+    cutoff_timestamp: Timestamp,
     found: SearchResult,
-    total: u64,
+    total_offsets: u64,
 }
 
 impl TopicSearcher {
@@ -135,12 +135,12 @@ impl TopicSearcher {
         Ok(TopicSearcher {
             matcher: TextMatcher::new(text)?,
             limit,
-            parts,
+            pending_ranges: parts,
             shared_cursor: None,
-            open,
-            newest: Timestamp::MAX,
+            hits_in_open_transactions: open,
+            cutoff_timestamp: Timestamp::MAX,
             found,
-            total: 0,
+            total_offsets: 0,
         })
     }
 
@@ -193,8 +193,8 @@ impl TopicSearcher {
         });
         for range in scan.ranges().iter().filter(|range| range.start < range.end) {
             let log_end = bounds.iter().find(|log| log.partition == range.partition).map_or(range.end, |log| log.end);
-            self.total += (range.end - range.start) as u64;
-            self.parts.push_back(UnsearchedOffsetRange {
+            self.total_offsets += (range.end - range.start) as u64;
+            self.pending_ranges.push_back(UnsearchedOffsetRange {
                 topic: topic.clone(),
                 range: *range,
                 log_end,
@@ -207,22 +207,22 @@ impl TopicSearcher {
 
     /// Returns the number of offsets searched so far, and the total number to search.
     pub fn progress(&self) -> (u64, u64) {
-        let left: i64 = self.parts.iter().map(|part| (part.range.end - part.range.start).max(0)).sum();
-        (self.total - left as u64, self.total)
+        let left: i64 = self.pending_ranges.iter().map(|part| (part.range.end - part.range.start).max(0)).sum();
+        (self.total_offsets - left as u64, self.total_offsets)
     }
 
     /// Returns the topic, partition and offset from which another search can resume. Returns `None` if the search is
     /// finished or a hit is still waiting for its transaction marker.
     pub fn position(&self) -> Option<(&str, (i32, Offset))> {
-        let part = self.parts.front().filter(|_| self.open.is_empty())?;
+        let part = self.pending_ranges.front().filter(|_| self.hits_in_open_transactions.is_empty())?;
         Some((part.topic.source.topic(), (part.range.partition, part.range.start)))
     }
 
     /// Resumes from a saved [position](TopicSearcher::position), which must be in the first topic. Call this before the
     /// first step.
     pub fn skip_to(&mut self, topic: &str, partition: i32, offset: Offset) {
-        self.parts.retain(|part| part.topic.source.topic() != topic || part.range.partition >= partition);
-        if let Some(part) = self.parts.front_mut()
+        self.pending_ranges.retain(|part| part.topic.source.topic() != topic || part.range.partition >= partition);
+        if let Some(part) = self.pending_ranges.front_mut()
             && part.topic.source.topic() == topic
             && part.range.partition == partition
         {
@@ -236,7 +236,7 @@ impl TopicSearcher {
     /// The errors of [`ScanReader::next_batch`](crate::ScanReader::next_batch). Unauthorized topics and deleted records
     /// are skipped instead.
     pub fn step(&mut self) -> Result<bool, ScanError> {
-        let Some(mut part) = self.parts.pop_front() else { return Ok(false) };
+        let Some(mut part) = self.pending_ranges.pop_front() else { return Ok(false) };
         let topic = part.topic.clone();
         let name = topic.source.topic();
 
@@ -249,8 +249,8 @@ impl TopicSearcher {
             }
             Err(error) => {
                 self.skip_topic(name, error)?;
-                while self.parts.front().is_some_and(|other| Arc::ptr_eq(&other.topic, &topic))
-                    && let Some(mut other) = self.parts.pop_front()
+                while self.pending_ranges.front().is_some_and(|other| Arc::ptr_eq(&other.topic, &topic))
+                    && let Some(mut other) = self.pending_ranges.pop_front()
                 {
                     self.leave_shared_cursor(&mut other);
                 }
@@ -258,11 +258,11 @@ impl TopicSearcher {
             }
         };
 
-        if has_more && (part.range.start < part.range.end || !self.open.is_empty()) {
-            self.parts.push_front(part);
+        if has_more && (part.range.start < part.range.end || !self.hits_in_open_transactions.is_empty()) {
+            self.pending_ranges.push_front(part);
         } else {
-            for hit in std::mem::take(&mut self.open).into_values().flatten() {
-                self.keep(hit);
+            for hit in std::mem::take(&mut self.hits_in_open_transactions).into_values().flatten() {
+                self.add_hit(hit);
             }
         }
 
@@ -307,7 +307,7 @@ impl TopicSearcher {
     /// Opens a single cursor for `first` and all remaining remote ranges.
     fn open_shared_cursor(&mut self, client: &KafkaFetchSource, first: &mut UnsearchedOffsetRange) {
         let mut ranges = Vec::new();
-        for part in std::iter::once(first).chain(&mut self.parts) {
+        for part in std::iter::once(first).chain(&mut self.pending_ranges) {
             if let Some(source) = part.topic.source.as_remote() {
                 part.cursor = RangeCursor::Shared;
                 ranges.push((source, part.range));
@@ -332,7 +332,7 @@ impl TopicSearcher {
         }
         if let (RangeCursor::Shared, Some(shared)) = (&part.cursor, &mut self.shared_cursor) {
             let chunk = shared.next()?;
-            if chunk.is_some() || self.open.is_empty() {
+            if chunk.is_some() || self.hits_in_open_transactions.is_empty() {
                 return Ok(chunk);
             }
             part.range.start = part.range.end;
@@ -373,9 +373,9 @@ impl TopicSearcher {
         if batch.is_control() {
             if let Some(marker) = EndTxnMarker::read(batch)? {
                 let transaction = Some(if marker.committed { "committed" } else { "aborted" });
-                let hits = self.open.remove(&batch.producer_id()).unwrap_or_default();
+                let hits = self.hits_in_open_transactions.remove(&batch.producer_id()).unwrap_or_default();
                 for hit in hits {
-                    self.keep(SearchHit { transaction, ..hit });
+                    self.add_hit(SearchHit { transaction, ..hit });
                 }
             }
             return Ok(());
@@ -392,7 +392,7 @@ impl TopicSearcher {
             let matcher = &self.matcher;
             let is_wanted = (part.range.start..part.range.end).contains(&record.offset)
                 && times.contains(record.timestamp)
-                && record.timestamp <= self.newest;
+                && record.timestamp <= self.cutoff_timestamp;
             if !is_wanted {
                 continue;
             }
@@ -410,17 +410,17 @@ impl TopicSearcher {
                 key: matcher
                     .number_of(&record)
                     .map(|number| number.to_string())
-                    .or_else(|| decoder.shown(&record, ColumnForm::Key)),
-                value: decoder.shown(&record, ColumnForm::Value),
+                    .or_else(|| decoder.display_text(&record, ColumnForm::Key)),
+                value: decoder.display_text(&record, ColumnForm::Value),
                 headers: headers.collect(),
                 transaction: batch.is_transactional().then_some("open"),
             };
 
             if !batch.is_transactional() {
-                self.keep(hit);
+                self.add_hit(hit);
                 continue;
             }
-            let open = self.open.entry(batch.producer_id()).or_default();
+            let open = self.hits_in_open_transactions.entry(batch.producer_id()).or_default();
             open.push(hit);
             if open.len() / 2 > self.limit {
                 self.found.has_more |= keep_oldest(open, self.limit);
@@ -430,12 +430,12 @@ impl TopicSearcher {
         Ok(())
     }
 
-    fn keep(&mut self, hit: SearchHit) {
+    fn add_hit(&mut self, hit: SearchHit) {
         let hits = &mut self.found.hits;
         hits.push(hit);
         if hits.len() / 2 > self.limit {
             self.found.has_more |= keep_oldest(hits, self.limit);
-            self.newest = hits.last().map_or(Timestamp::MIN, |hit| hit.timestamp);
+            self.cutoff_timestamp = hits.last().map_or(Timestamp::MIN, |hit| hit.timestamp);
         }
     }
 }

@@ -29,9 +29,9 @@ impl TopicTailReader {
         offsets.iter().try_for_each(|(partition, offset)| {
             let name = self.topic_partition(*partition);
             self.consumer.seek(&name, *offset)?;
-            self.buffer.forget(std::slice::from_ref(&name));
+            self.buffer.drop_partitions(std::slice::from_ref(&name));
             self.unpositioned.retain(|other| *other != name);
-            self.started.insert(*partition);
+            self.started_partitions.insert(*partition);
             self.positions.insert(*partition, *offset);
             self.uncommitted.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(*offset) });
             Ok(())
@@ -50,7 +50,7 @@ impl TopicTailReader {
             let first = waiting.flat_map(|batch| batch.records()).next().map(|record| record.offset);
             if let Some(offset) = first {
                 self.consumer.seek(&name[0], offset)?;
-                self.buffer.forget(&name);
+                self.buffer.drop_partitions(&name);
             }
             Ok(())
         })
@@ -89,7 +89,7 @@ impl TopicTailReader {
     ) -> Result<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>), ClientError> {
         let no_group = || ClientError::invalid("the stream has no group: create it with group_id");
         let committer = self.consumer.committer().ok_or_else(no_group)?;
-        if self.commits {
+        if self.auto_commits {
             return Err(ClientError::invalid(
                 "the stream commits offsets automatically, even for aborted transactions: create it with commit=False",
             ));

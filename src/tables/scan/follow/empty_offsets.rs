@@ -21,7 +21,7 @@ impl TopicTailReader {
         for (name, fetched) in self.consumer.positions() {
             let Some(position) = self.positions.get_mut(&name.partition) else { continue };
             // The rows beyond the end were fetched, but not returned.
-            let end = self.ends.as_ref().map(|ends| ends.get(&name.partition).copied().unwrap_or(*position));
+            let end = self.end_offsets.as_ref().map(|ends| ends.get(&name.partition).copied().unwrap_or(*position));
             let offset = end.map_or(fetched.offset, |end| end.min(fetched.offset));
             if offset <= *position || buffered.contains(&name.partition) {
                 continue;

@@ -14,7 +14,7 @@ pub(super) const END_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 impl TopicTailReader {
     /// Sets the exclusive end offset of each partition. Partitions missing from `ends` return no rows.
     pub fn stop_at(&mut self, ends: BTreeMap<i32, Offset>) {
-        self.ends = Some(ends);
+        self.end_offsets = Some(ends);
     }
 
     /// Returns whether the last call of [`TopicTailReader::next`] found no rows left before the end offsets.
@@ -24,7 +24,7 @@ impl TopicTailReader {
 
     /// Returns whether all rows before the end offsets have been fetched from the assigned partitions.
     pub(super) fn has_fetched_to_end(&self) -> bool {
-        let Some(ends) = self.ends.as_ref().filter(|_| self.has_assignment) else { return false };
+        let Some(ends) = self.end_offsets.as_ref().filter(|_| self.has_assignment) else { return false };
         let positions = self.consumer.positions();
         self.consumer.assignment().iter().all(|name| {
             let Some(end) = ends.get(&name.partition) else { return true };
@@ -35,7 +35,7 @@ impl TopicTailReader {
     /// Marks the reader as finished, and advances the positions past any trailing offsets that hold no rows.
     pub(super) fn finish(&mut self) {
         self.is_at_end = true;
-        let Some(ends) = &self.ends else { return };
+        let Some(ends) = &self.end_offsets else { return };
         for name in self.consumer.assignment() {
             if let (Some(position), Some(end)) = (self.positions.get_mut(&name.partition), ends.get(&name.partition)) {
                 *position = (*position).max(*end);
@@ -45,7 +45,7 @@ impl TopicTailReader {
 
     /// Returns the part of a batch that precedes the end offset, if there is any.
     pub(super) fn before_end(&self, mut batch: FetchedBatch) -> Option<FetchedBatch> {
-        let Some(ends) = &self.ends else { return Some(batch) };
+        let Some(ends) = &self.end_offsets else { return Some(batch) };
         let end = *ends.get(&batch.partition().partition)?;
         if batch.next_offset() <= end {
             return Some(batch);

@@ -53,19 +53,19 @@ pub struct TopicTailReader {
     topic: Arc<str>,
     topic_id: Uuid,
     /// Whether to also read partitions that are added later.
-    all: bool,
+    follows_new_partitions: bool,
     /// The start offset for each partition that has no committed offset. A partition missing from this map starts at
     /// its first record.
     start_offsets: BTreeMap<i32, Offset>,
-    /// The start timestamp, if any. Earlier rows are skipped until a partition is in `started`, which holds the
+    /// The start timestamp, if any. Earlier rows are skipped until a partition is in `started_partitions`, which holds the
     /// partitions that have reached this time or were positioned by a seek or a committed offset.
-    start: Option<Timestamp>,
-    started: BTreeSet<i32>,
+    start_timestamp: Option<Timestamp>,
+    started_partitions: BTreeSet<i32>,
     scan_schema: ScanSchema,
     schema: SchemaRef,
     limits: RowBatchLimits,
     /// Whether the offsets of returned rows are committed when the next batch is requested.
-    commits: bool,
+    auto_commits: bool,
     buffer: FetchedBatchBuffer,
     /// The next offset to commit for each partition with uncommitted progress.
     uncommitted: HashMap<TopicPartition, CommittedOffset>,
@@ -81,11 +81,11 @@ pub struct TopicTailReader {
     /// The offset after the last returned row of each partition.
     positions: BTreeMap<i32, Offset>,
     /// Whether the fields of JSON values still have to be inferred.
-    infers: bool,
+    needs_inference: bool,
     /// The columns to select after inference, or `None` for all columns.
     columns: Option<Vec<(String, String)>>,
     /// The end offset of each partition, if the stream is bounded.
-    ends: Option<BTreeMap<i32, Offset>>,
+    end_offsets: Option<BTreeMap<i32, Offset>>,
     is_at_end: bool,
     /// Whether the assignment is complete. Only then does an empty assignment mean that there is nothing to read.
     has_assignment: bool,
@@ -120,20 +120,20 @@ impl TopicTailReader {
 
         Ok(TopicTailReader {
             positions: start_offsets.clone(),
-            ends: None,
+            end_offsets: None,
             is_at_end: false,
             has_assignment: consumer.config().group_id.is_none(),
             returned_at: None,
-            infers: false,
+            needs_inference: false,
             columns: None,
-            commits: commits && consumer.config().group_id.is_some(),
+            auto_commits: commits && consumer.config().group_id.is_some(),
             consumer,
             topic: parts.topic.as_str().into(),
             topic_id: parts.topic_id,
-            all,
+            follows_new_partitions: all,
             start_offsets,
-            start: parts.times.start,
-            started: BTreeSet::new(),
+            start_timestamp: parts.times.start,
+            started_partitions: BTreeSet::new(),
             schema: parts.scan_schema.schema(),
             scan_schema: parts.scan_schema.clone(),
             limits: RowBatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
@@ -149,7 +149,7 @@ impl TopicTailReader {
 
     /// Defers JSON schema inference until the first rows with fields arrive, and then selects `columns`.
     pub fn infer_from_first_rows(&mut self, columns: Option<Vec<(String, String)>>) {
-        self.infers = true;
+        self.needs_inference = true;
         self.columns = columns;
     }
 
@@ -193,7 +193,7 @@ impl TopicTailReader {
     pub fn next(&mut self, timeout: Option<Duration>) -> BoxFuture<'_, Result<Option<RecordBatch>, ScanError>> {
         Box::pin(async move {
             self.is_at_end = false;
-            if self.commits {
+            if self.auto_commits {
                 self.auto_commit().await?;
             }
             self.returned_at = None;
@@ -207,10 +207,10 @@ impl TopicTailReader {
             let deadline = timeout.map(|timeout| self.now() + timeout);
             loop {
                 self.position_new_partitions().await?;
-                if let Some(start) = self.start {
-                    self.buffer.skip_before(start, &mut self.started);
+                if let Some(start) = self.start_timestamp {
+                    self.buffer.skip_before(start, &mut self.started_partitions);
                 }
-                if self.skip_empty_offsets() && self.commits {
+                if self.skip_empty_offsets() && self.auto_commits {
                     self.auto_commit().await?;
                 }
 
@@ -242,10 +242,10 @@ impl TopicTailReader {
                 let age = self.consumer.network().age();
                 let metadata_ttl = self.consumer.network().config().metadata_max_age.saturating_sub(age);
                 if metadata_ttl.is_zero() && self.consumer.config().group_id.is_none() {
-                    self.refresh().await;
+                    self.refresh_metadata().await;
                 }
 
-                let end_check = self.ends.as_ref().map(|_| END_CHECK_INTERVAL);
+                let end_check = self.end_offsets.as_ref().map(|_| END_CHECK_INTERVAL);
                 let wait =
                     [batch_wait, time_left, end_check].into_iter().flatten().fold(TOPIC_CHECK_INTERVAL, Duration::min);
                 let wait = wait.min(metadata_ttl.max(Duration::from_millis(100)));
@@ -380,7 +380,7 @@ impl TopicTailReader {
                 for name in &partitions {
                     self.uncommitted.remove(name);
                 }
-                self.buffer.forget(&partitions);
+                self.buffer.drop_partitions(&partitions);
             }
         }
     }
@@ -401,12 +401,12 @@ impl TopicTailReader {
 
         for name in std::mem::take(&mut self.unpositioned) {
             if self.buffer.keeps_position(&name, committed.contains_key(&name)) {
-                self.started.insert(name.partition);
+                self.started_partitions.insert(name.partition);
                 self.positions.extend(committed.get(&name).map(|committed| (name.partition, committed.offset)));
                 continue;
             }
 
-            self.started.remove(&name.partition);
+            self.started_partitions.remove(&name.partition);
             let log_start = log_starts.get(&name).map_or(0, |listed| listed.offset);
             let offset = self.start_offsets.get(&name.partition).copied().unwrap_or(log_start);
             self.consumer.seek(&name, offset)?;
@@ -414,10 +414,10 @@ impl TopicTailReader {
             self.uncommitted.insert(name, CommittedOffset { topic_id: self.topic_id, ..CommittedOffset::new(offset) });
         }
 
-        if self.commits { self.auto_commit().await } else { Ok(()) }
+        if self.auto_commits { self.auto_commit().await } else { Ok(()) }
     }
 
-    async fn refresh(&self) {
+    async fn refresh_metadata(&self) {
         if let Err(error) = self
             .consumer
             .network()
@@ -448,7 +448,7 @@ impl TopicTailReader {
 
         let known_count = self.start_offsets.last_key_value().map_or(0, |(partition, _)| partition + 1);
         let count = topic.partitions.len() as i32;
-        if self.all && known_count < count && self.consumer.config().group_id.is_none() {
+        if self.follows_new_partitions && known_count < count && self.consumer.config().group_id.is_none() {
             self.consumer.assign_from((0..count).map(|index| (TopicPartition::new(&*self.topic, index), None)))?;
             self.start_offsets.extend((known_count..count).map(|partition| (partition, 0)));
         }
@@ -499,7 +499,7 @@ impl TopicTailReader {
         let is_path = |field: &Field| field.data_type().is_null() && FieldPath::find(&typed, field.name()).is_some();
         let json = Schema::new(json.fields().iter().filter(|field| !is_path(field)).cloned().collect::<Fields>());
         if json.fields().iter().any(|field| !field.data_type().is_null()) {
-            self.infers = false;
+            self.needs_inference = false;
         }
 
         let has_headers = self.scan_schema.columns.iter().any(|(_, column)| *column == ScanColumn::Headers);
@@ -519,7 +519,7 @@ impl TopicTailReader {
     /// Returns the buffered rows as a record batch, stopping at the size limit or before the first record that cannot
     /// be decoded. That record's error is returned once no rows precede it.
     fn take_record_batch(&mut self) -> Result<RecordBatch, ScanError> {
-        if self.infers {
+        if self.needs_inference {
             self.infer()?;
         }
 
@@ -527,7 +527,7 @@ impl TopicTailReader {
         if self.widen(&decoded) {
             decoded = self.decode()?;
         }
-        let DecodedArrowRows { batch: record_batch, failed, notices, .. } = decoded;
+        let DecodedArrowRows { batch: record_batch, error: failed, notices, .. } = decoded;
         if let (0, Some(error)) = (record_batch.num_rows(), failed) {
             return Err(error);
         }

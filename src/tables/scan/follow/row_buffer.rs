@@ -16,13 +16,13 @@ pub(super) struct FetchedBatchBuffer {
     pub(super) rows: usize,
     bytes: usize,
     /// When the oldest buffered row arrived.
-    since: Duration,
+    oldest_arrival: Duration,
 }
 
 impl FetchedBatchBuffer {
     pub(super) fn push(&mut self, batch: FetchedBatch, now: Duration) {
         if self.batches.is_empty() {
-            self.since = now;
+            self.oldest_arrival = now;
         }
         self.rows += batch.len();
         self.bytes += batch.range().len();
@@ -35,7 +35,7 @@ impl FetchedBatchBuffer {
             return None;
         }
         let full = self.rows >= limits.batch_rows || self.bytes >= BATCH_BYTES;
-        Some(if full { Duration::ZERO } else { (self.since + limits.max_wait).saturating_sub(now) })
+        Some(if full { Duration::ZERO } else { (self.oldest_arrival + limits.max_wait).saturating_sub(now) })
     }
 
     /// Returns whether a newly assigned partition keeps the consumer's position, which it does if it has a committed
@@ -43,7 +43,7 @@ impl FetchedBatchBuffer {
     /// them from the consumer's default position, and they will be read again.
     pub(super) fn keeps_position(&mut self, name: &TopicPartition, committed: bool) -> bool {
         if !committed {
-            self.forget(std::slice::from_ref(name));
+            self.drop_partitions(std::slice::from_ref(name));
         }
         committed
     }
@@ -70,7 +70,7 @@ impl FetchedBatchBuffer {
 
     /// Takes the first `rows` rows.
     pub(super) fn take(&mut self, mut rows: usize) -> Vec<FetchedBatch> {
-        let since = self.since;
+        let since = self.oldest_arrival;
         let mut taken = Vec::new();
         for mut batch in std::mem::take(self).batches {
             let count = batch.len();
@@ -88,7 +88,7 @@ impl FetchedBatchBuffer {
     /// Drops each partition's leading rows whose timestamps precede `start`. Once a partition reaches `start`, it is
     /// added to `started` and is not filtered again.
     pub(super) fn skip_before(&mut self, start: Timestamp, started: &mut BTreeSet<i32>) {
-        let since = self.since;
+        let since = self.oldest_arrival;
         for mut batch in std::mem::take(self).batches {
             let partition = batch.partition().partition;
             if !started.contains(&partition) {
@@ -103,8 +103,8 @@ impl FetchedBatchBuffer {
     }
 
     /// Drops the rows of these partitions.
-    pub(super) fn forget(&mut self, partitions: &[TopicPartition]) {
-        let since = self.since;
+    pub(super) fn drop_partitions(&mut self, partitions: &[TopicPartition]) {
+        let since = self.oldest_arrival;
         for batch in std::mem::take(self).batches {
             if !partitions.contains(batch.partition()) {
                 self.push(batch, since);
@@ -189,7 +189,7 @@ mod tests {
         [(0, 2), (1, 3), (0, 1)].into_iter().for_each(|(partition, rows)| buffer.push(batch(partition, rows), at(5)));
         let taken = buffer.take(3);
         assert_eq!(taken.iter().map(|batch| (batch.len(), batch.next_offset())).collect::<Vec<_>>(), [(2, 2), (1, 1)]);
-        assert_eq!((buffer.rows, buffer.batches[0].len(), buffer.since), (3, 2, at(5)));
+        assert_eq!((buffer.rows, buffer.batches[0].len(), buffer.oldest_arrival), (3, 2, at(5)));
         assert_eq!((buffer.take(0).len(), buffer.take(3).len(), buffer.rows), (0, 2, 0));
     }
 
@@ -212,10 +212,10 @@ mod tests {
     fn rows_of_lost_partitions_are_dropped() {
         let mut buffer = FetchedBatchBuffer::default();
         [(0, 2), (1, 2), (0, 1)].into_iter().for_each(|(partition, rows)| buffer.push(batch(partition, rows), at(5)));
-        buffer.forget(&[TopicPartition::new("t", 0)]);
+        buffer.drop_partitions(&[TopicPartition::new("t", 0)]);
         assert_eq!((buffer.rows, buffer.batches.len()), (2, 1));
         assert_eq!(buffer.time_until_due(LIMITS, at(7)), Some(at(8)));
-        buffer.forget(&[TopicPartition::new("t", 1)]);
+        buffer.drop_partitions(&[TopicPartition::new("t", 1)]);
         assert_eq!((buffer.rows, buffer.bytes, buffer.time_until_due(LIMITS, at(7))), (0, 0, None));
     }
 }

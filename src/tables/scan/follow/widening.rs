@@ -26,7 +26,7 @@ impl TopicTailReader {
         let mut inferred =
             self.scan_schema.json.iter().flat_map(|json| json.fields()).filter(|field| is_inferred(field));
         let lacks_part = |field: &FieldRef| decoded.notices.left_out.keys().any(|path| path.starts_with(field.name()));
-        if !decoded.misfits && !inferred.any(lacks_part) {
+        if !decoded.has_misfits && !inferred.any(lacks_part) {
             return false;
         }
 

@@ -86,7 +86,7 @@ impl GroupByIndex {
     }
 
     /// Appends a group's rows to `rows`, and unlinks its removed rows.
-    pub(super) fn collect(&mut self, hash: u64, rows: &mut Vec<RowId>) {
+    pub(super) fn collect_rows(&mut self, hash: u64, rows: &mut Vec<RowId>) {
         let Some(id) = self.ids.get(&hash) else { return };
         let group = &mut self.groups[*id as usize];
 

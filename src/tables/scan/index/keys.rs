@@ -20,16 +20,16 @@ pub(crate) struct UpsertRecordMetadata {
 
 struct LatestKeyRecord {
     record: UpsertRecordMetadata,
-    /// The location of the key in [`KeyIndex::bytes`].
+    /// The location of the key in [`KeyIndex::key_bytes`].
     key_start: usize,
     key_len: u32,
     /// The key's head in another partition, or `NONE`.
-    next: u32,
+    next_head: u32,
     /// The row assigned to this record, or `NONE`.
     row: RowId,
     /// Whether this head starts the key's chain.
     is_first: bool,
-    /// Whether this head is listed in [`KeyIndex::changed`].
+    /// Whether this head is listed in [`KeyIndex::changed_heads`].
     is_changed: bool,
     /// Whether the record has been deleted from the log.
     is_expired: bool,
@@ -52,11 +52,11 @@ pub(crate) struct KeyIndex {
     hasher: RandomState,
     table: HashTable<KeyIndexHashEntry>,
     heads: Vec<LatestKeyRecord>,
-    bytes: Vec<u8>,
+    key_bytes: Vec<u8>,
     /// The first head of each key that has changed since the last commit.
-    changed: Vec<u32>,
+    changed_heads: Vec<u32>,
     /// The rows whose records have been replaced since the last commit.
-    replaced: Vec<RowId>,
+    replaced_rows: Vec<RowId>,
 }
 
 impl KeyIndex {
@@ -70,7 +70,7 @@ impl KeyIndex {
     }
 
     fn key(&self, head: &LatestKeyRecord) -> &[u8] {
-        &self.bytes[head.key_start..][..head.key_len as usize]
+        &self.key_bytes[head.key_start..][..head.key_len as usize]
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
@@ -83,7 +83,7 @@ impl KeyIndex {
     }
 
     fn heads_from(&self, first: u32) -> impl Iterator<Item = u32> {
-        chain(first, |id| self.head(id).next)
+        chain(first, |id| self.head(id).next_head)
     }
 
     /// Adds a record and returns its head. The records of each partition must arrive in offset order.
@@ -104,17 +104,17 @@ impl KeyIndex {
         let id = self.heads.len() as u32;
         self.heads.push(LatestKeyRecord {
             record,
-            key_start: self.bytes.len(),
+            key_start: self.key_bytes.len(),
             key_len: key.len() as u32,
-            next: NONE,
+            next_head: NONE,
             row: NONE,
             is_first: true,
             is_changed: true,
             is_expired: false,
         });
 
-        self.bytes.extend_from_slice(key);
-        self.changed.push(id);
+        self.key_bytes.extend_from_slice(key);
+        self.changed_heads.push(id);
         self.table.insert_unique(spread(hash), KeyIndexHashEntry { hash, first_head: id }, |slot| spread(slot.hash));
         id
     }
@@ -130,20 +130,20 @@ impl KeyIndex {
             ..*self.head(first)
         };
         self.heads.push(head);
-        self.heads[first as usize].next = id;
+        self.heads[first as usize].next_head = id;
         id
     }
 
     fn mark_changed(&mut self, first: u32) {
         if !std::mem::replace(&mut self.heads[first as usize].is_changed, true) {
-            self.changed.push(first);
+            self.changed_heads.push(first);
         }
     }
 
     fn release_row(&mut self, id: u32) {
         let row = std::mem::replace(&mut self.heads[id as usize].row, NONE);
         if row != NONE {
-            self.replaced.push(row);
+            self.replaced_rows.push(row);
         }
     }
 
@@ -156,7 +156,7 @@ impl KeyIndex {
                     self.heads[id as usize].is_expired = true;
                     self.mark_changed(first);
                 }
-                id = self.head(id).next;
+                id = self.head(id).next_head;
             }
         }
     }
@@ -188,13 +188,13 @@ impl KeyIndex {
     ///
     /// Returns their partitions, their offsets, and the rows that have stopped being current.
     pub(super) fn commit(&mut self, next_row: RowId) -> (Vec<i32>, Vec<Offset>, Vec<RowId>) {
-        let mut added = Vec::with_capacity(self.changed.len());
-        for first in std::mem::take(&mut self.changed) {
+        let mut added = Vec::with_capacity(self.changed_heads.len());
+        for first in std::mem::take(&mut self.changed_heads) {
             self.heads[first as usize].is_changed = false;
             let current = self.current_head(first);
             let mut id = first;
             while id != NONE {
-                let LatestKeyRecord { record, row, next, .. } = *self.head(id);
+                let LatestKeyRecord { record, row, next_head: next, .. } = *self.head(id);
                 if current != Some(id) {
                     self.release_row(id);
                 } else if row == NONE {
@@ -210,7 +210,7 @@ impl KeyIndex {
         }
 
         let (partitions, offsets) = added.into_iter().map(|(partition, offset, _)| (partition, offset)).unzip();
-        (partitions, offsets, std::mem::take(&mut self.replaced))
+        (partitions, offsets, std::mem::take(&mut self.replaced_rows))
     }
 
     /// Renumbers the rows, and drops the heads that cannot affect any result. All changes must be committed first.
@@ -230,7 +230,7 @@ impl KeyIndex {
             self.heads[id as usize].row = head.row;
         }
 
-        for first in std::mem::take(&mut self.changed) {
+        for first in std::mem::take(&mut self.changed_heads) {
             self.heads[first as usize].is_changed = false;
         }
     }

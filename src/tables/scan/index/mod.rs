@@ -50,9 +50,9 @@ pub struct UpsertRowIndex {
     /// No row before this one is live.
     first_live: usize,
     /// The number of records applied since the last commit.
-    uncommitted: usize,
+    uncommitted_count: usize,
     /// The number of tombstones applied since the last compaction.
-    tombstones: usize,
+    tombstone_count: usize,
 }
 
 impl UpsertRowIndex {
@@ -90,17 +90,17 @@ impl UpsertRowIndex {
             let Some(key) = key else { continue };
             let record = UpsertRecordMetadata {
                 partition: partitions.map_or(0, |column| column.value(row)),
-                offset: offsets.map_or((self.uncommitted + row) as Offset, |column| column.value(row)),
+                offset: offsets.map_or((self.uncommitted_count + row) as Offset, |column| column.value(row)),
                 timestamp: timestamps
                     .filter(|column| column.is_valid(row))
                     .map_or(NO_TIMESTAMP, |column| column.value(row)),
                 is_tombstone: tombstones.is_some_and(|column| column.value(row)),
             };
-            self.tombstones += usize::from(record.is_tombstone);
+            self.tombstone_count += usize::from(record.is_tombstone);
             self.keys.add(key, record);
         }
 
-        self.uncommitted += keys.len();
+        self.uncommitted_count += keys.len();
         Ok(())
     }
 
@@ -112,7 +112,7 @@ impl UpsertRowIndex {
     /// Appends a row for each record that has become current, and removes the rows of superseded records.
     pub fn commit(&mut self) -> UpsertRowChanges {
         let (partitions, offsets, removed) = self.keys.commit(self.is_live.len() as RowId);
-        self.uncommitted = 0;
+        self.uncommitted_count = 0;
         self.grow(offsets.len());
         for row in &removed {
             self.remove_row(*row);
@@ -124,10 +124,10 @@ impl UpsertRowIndex {
     /// `all_heads`, it selects the last record of each key in each partition instead. Only for callers that use the
     /// default offsets and never commit.
     pub fn record_mask(&self, all_heads: bool) -> BooleanArray {
-        let mut mask = BooleanBufferBuilder::new(self.uncommitted);
-        mask.append_n(self.uncommitted, false);
+        let mut mask = BooleanBufferBuilder::new(self.uncommitted_count);
+        mask.append_n(self.uncommitted_count, false);
         let select = |record: UpsertRecordMetadata| {
-            if (record.offset as usize) < self.uncommitted {
+            if (record.offset as usize) < self.uncommitted_count {
                 mask.set_bit(record.offset as usize, true);
             }
         };
@@ -228,14 +228,14 @@ impl UpsertRowIndex {
     pub fn group_rows(&mut self, groups: &UInt64Array) -> Int64Array {
         let mut rows = Vec::new();
         for group in groups.values() {
-            self.groups.collect(*group, &mut rows);
+            self.groups.collect_rows(*group, &mut rows);
         }
         sorted(rows)
     }
 
     /// Returns whether enough entries are obsolete to amortize the cost of a compaction.
     pub fn needs_compaction(&self) -> bool {
-        let garbage = (self.is_live.len() - self.live_count).max(self.tombstones);
+        let garbage = (self.is_live.len() - self.live_count).max(self.tombstone_count);
         garbage > self.live_count.max(self.head_count() / 2) + MIN_GARBAGE
     }
 
@@ -253,7 +253,7 @@ impl UpsertRowIndex {
         self.groups.compact(&new_rows);
         self.is_live = vec![true; self.live_count];
         self.first_live = 0;
-        self.tombstones = 0;
+        self.tombstone_count = 0;
     }
 }
 

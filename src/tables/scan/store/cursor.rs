@@ -42,15 +42,15 @@ pub(super) struct ObjectStoreCursor {
     /// The indexes of the segments that were not requested yet.
     segments: Range<usize>,
     /// The index of the segment being requested, and the byte range that has not been requested yet.
-    remaining: Option<(usize, Range<u64>)>,
+    unrequested: Option<(usize, Range<u64>)>,
     /// The requests in flight, in order.
     pub(super) requests: VecDeque<RemoteSegmentRangeRead<JoinHandle<Result<Bytes, RemoteStorageError>>>>,
     /// The start of a batch that continues in the next part.
-    partial: Bytes,
-    /// The rest of a part, after the bytes that completed `partial`.
-    ready: Option<RemoteSegmentRangeRead<Bytes>>,
+    partial_batch: Bytes,
+    /// The rest of a part, after the bytes that completed `partial_batch`.
+    unread_part: Option<RemoteSegmentRangeRead<Bytes>>,
     /// The segment index and next offset of the last verified batch.
-    checked: Option<(usize, Offset)>,
+    last_verified: Option<(usize, Offset)>,
 }
 
 impl ObjectStoreCursor {
@@ -68,11 +68,11 @@ impl ObjectStoreCursor {
             range,
             read_committed,
             segments,
-            remaining: None,
+            unrequested: None,
             requests: VecDeque::new(),
-            partial: Bytes::new(),
-            ready: None,
-            checked: None,
+            partial_batch: Bytes::new(),
+            unread_part: None,
+            last_verified: None,
         }
     }
 
@@ -85,13 +85,13 @@ impl ObjectStoreCursor {
     /// Blocks until a request completes.
     fn wait<T>(&self, request: JoinHandle<Result<T, RemoteStorageError>>) -> Result<T, ScanError> {
         let result = self.source.runtime.block_on(request).map_err(|error| ScanError::Store(error.to_string()))?;
-        result.map_err(|error| self.source.failed(self.range.partition, &error))
+        result.map_err(|error| self.source.scan_error(self.range.partition, &error))
     }
 
     /// Issues range requests until `MAX_IN_FLIGHT` are pending or none remain.
     pub(super) fn request(&mut self) -> Result<(), ScanError> {
         while self.requests.len() < MAX_IN_FLIGHT {
-            let (segment, bytes) = match self.remaining.take() {
+            let (segment, bytes) = match self.unrequested.take() {
                 Some(remaining) => remaining,
                 None => {
                     let Some(index) = self.segments.next() else { return Ok(()) };
@@ -104,7 +104,7 @@ impl ObjectStoreCursor {
             let object = self.segment(segment).object.clone();
             let request = self.source.runtime.spawn(async move { files.read(&object, bytes.start..end).await });
             self.requests.push_back(RemoteSegmentRangeRead { segment, is_last: end == bytes.end, bytes: request });
-            self.remaining = (end < bytes.end).then_some((segment, end..bytes.end));
+            self.unrequested = (end < bytes.end).then_some((segment, end..bytes.end));
         }
         Ok(())
     }
@@ -123,7 +123,7 @@ impl ObjectStoreCursor {
 
     /// Returns the next part, which starts on a batch boundary.
     fn next_part(&mut self) -> Result<Option<RemoteSegmentRangeRead<Bytes>>, ScanError> {
-        if let Some(ready) = self.ready.take() {
+        if let Some(ready) = self.unread_part.take() {
             return Ok(Some(ready));
         }
 
@@ -132,21 +132,21 @@ impl ObjectStoreCursor {
             return Ok(None);
         };
         let bytes = self.wait(bytes)?;
-        if self.partial.is_empty() {
+        if self.partial_batch.is_empty() {
             return Ok(Some(RemoteSegmentRangeRead { segment, is_last, bytes }));
         }
 
         // Only the batch that spans two parts is copied.
-        let (batch, others) = complete_batch(&self.partial, bytes);
-        self.ready = (!others.is_empty()).then_some(RemoteSegmentRangeRead { segment, is_last, bytes: others });
-        Ok(Some(RemoteSegmentRangeRead { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
+        let (batch, others) = complete_batch(&self.partial_batch, bytes);
+        self.unread_part = (!others.is_empty()).then_some(RemoteSegmentRangeRead { segment, is_last, bytes: others });
+        Ok(Some(RemoteSegmentRangeRead { segment, is_last: is_last && self.unread_part.is_none(), bytes: batch }))
     }
 
     /// Verifies the batches in `part`, and saves a trailing incomplete batch for the next part. Returns the batches
     /// within the scan's range, and the offset after them.
-    fn select(&mut self, part: &RemoteSegmentRangeRead<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
+    fn verify_and_select(&mut self, part: &RemoteSegmentRangeRead<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
         let segment = self.segment(part.segment);
-        let checked = self.checked.filter(|(index, _)| *index == part.segment);
+        let checked = self.last_verified.filter(|(index, _)| *index == part.segment);
         let mut next = checked.map_or(segment.start, |(_, next)| next);
         let object_end = names::end_of(&segment.object).unwrap_or(Offset::MAX);
 
@@ -183,13 +183,13 @@ impl ObjectStoreCursor {
             }
         }
 
-        self.partial = part.bytes.slice(position..);
-        self.checked = Some((part.segment, next));
+        self.partial_batch = part.bytes.slice(position..);
+        self.last_verified = Some((part.segment, next));
         Ok((part.bytes.slice(needed), needed_end))
     }
 
     /// Returns the producer ID and first offset of each aborted transaction that overlaps `start..end`.
-    fn aborted(&self, start: Offset, end: Offset) -> Result<Vec<(i64, Offset)>, ScanError> {
+    fn aborted_transactions(&self, start: Offset, end: Offset) -> Result<Vec<(i64, Offset)>, ScanError> {
         let source = self.source.clone();
         let partition = self.range.partition;
         let found = self.wait(self.source.runtime.spawn(async move {
@@ -212,10 +212,12 @@ impl PartitionCursor for ObjectStoreCursor {
         while self.range.start < self.range.end
             && let Some(part) = self.next_part()?
         {
-            let (batches, end) =
-                self.select(&part).map_err(|error| self.source.failed(self.range.partition, &error.into()))?;
+            let (batches, end) = self
+                .verify_and_select(&part)
+                .map_err(|error| self.source.scan_error(self.range.partition, &error.into()))?;
             if !batches.is_empty() {
-                let aborted = if self.read_committed { self.aborted(self.range.start, end)? } else { Vec::new() };
+                let aborted =
+                    if self.read_committed { self.aborted_transactions(self.range.start, end)? } else { Vec::new() };
                 self.range.start = end;
                 return Ok(Some(RawRecordBatches { batches, aborted }));
             }

@@ -48,13 +48,13 @@ impl ObjectStoreThenBrokerSource {
     pub fn check(&self) -> Result<(), ScanError> {
         let bounds = self.brokers.bounds(false)?;
         match self.brokers.tiered_ranges(&bounds)?.first() {
-            Some(tiered) => self.stored(tiered.partition, tiered.end).map(drop),
+            Some(tiered) => self.tiered_source(tiered.partition, tiered.end).map(drop),
             None => Ok(()),
         }
     }
 
     /// Returns a source for the partition's tiered records. Fails unless the store contains the records up to `end`.
-    fn stored(&self, partition: i32, end: Offset) -> Result<ObjectStoreSource, ScanError> {
+    fn tiered_source(&self, partition: i32, end: Offset) -> Result<ObjectStoreSource, ScanError> {
         let topic = self.brokers.topic().to_owned();
         let topic_id = self.brokers.topic_id();
         let cluster_id = self.brokers.cluster_id().unwrap_or_default();
@@ -101,7 +101,7 @@ impl ScanSource for ObjectStoreThenBrokerSource {
     }
 
     fn without_crc_checks(&self) -> Option<SharedScanSource> {
-        Some(Arc::new(ObjectStoreThenBrokerSource { brokers: self.brokers.unchecked(), ..self.clone() }))
+        Some(Arc::new(ObjectStoreThenBrokerSource { brokers: self.brokers.without_crc_checks(), ..self.clone() }))
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
@@ -133,12 +133,18 @@ impl ScanSource for ObjectStoreThenBrokerSource {
         if let Some(tiered) = tiered.filter(|_| range.start < range.end) {
             let end = tiered.end.min(range.end);
             let old = PartitionOffsetRange { end, ..range };
-            match self.stored(range.partition, end).and_then(|source| source.open(old, read_committed)) {
+            match self.tiered_source(range.partition, end).and_then(|source| source.open(old, read_committed)) {
                 Ok(cursor) => stored = Some((cursor, end)),
                 Err(error) => self.warn(range.partition, &error),
             }
         }
-        Ok(Box::new(ObjectStoreThenBrokerCursor { source: self.clone(), range, read_committed, stored, brokers: None }))
+        Ok(Box::new(ObjectStoreThenBrokerCursor {
+            source: self.clone(),
+            range,
+            read_committed,
+            tiered: stored,
+            brokers: None,
+        }))
     }
 }
 
@@ -149,14 +155,14 @@ struct ObjectStoreThenBrokerCursor {
     range: PartitionOffsetRange,
     read_committed: bool,
     /// The cursor over the tiered records, and the offset at which they end.
-    stored: Option<(Box<dyn PartitionCursor>, Offset)>,
+    tiered: Option<(Box<dyn PartitionCursor>, Offset)>,
     /// The cursor over the remaining records, opened on first use.
     brokers: Option<Box<dyn PartitionCursor>>,
 }
 
 impl PartitionCursor for ObjectStoreThenBrokerCursor {
     fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError> {
-        while let Some((cursor, end)) = &mut self.stored {
+        while let Some((cursor, end)) = &mut self.tiered {
             match cursor.next() {
                 Ok(Some(chunk)) => {
                     self.range.start = last_batch_end(&chunk.batches).unwrap_or_default().max(self.range.start);
@@ -166,7 +172,7 @@ impl PartitionCursor for ObjectStoreThenBrokerCursor {
                 // Fall back to the brokers, which report an error if retention deleted the records.
                 Err(error) => self.source.warn(self.range.partition, &error),
             }
-            self.stored = None;
+            self.tiered = None;
         }
         if self.range.start >= self.range.end {
             return Ok(None);

@@ -41,7 +41,7 @@ pub struct ObjectStoreSource {
     topic_id: Uuid,
     partitions: Arc<BTreeMap<i32, RemoteLogState>>,
     /// Cached segment footers, by object name.
-    tails: Arc<Mutex<HashMap<String, Arc<SegmentFooter>>>>,
+    footers: Arc<Mutex<HashMap<String, Arc<SegmentFooter>>>>,
 }
 
 impl fmt::Debug for ObjectStoreSource {
@@ -61,7 +61,7 @@ impl ObjectStoreSource {
     ) -> ObjectStoreSource {
         let partitions = Arc::new(partitions);
         let tails = Arc::default();
-        ObjectStoreSource { files, runtime, topic: topic.into(), topic_id, partitions, tails }
+        ObjectStoreSource { files, runtime, topic: topic.into(), topic_id, partitions, footers: tails }
     }
 
     /// Returns the remote log state of each partition.
@@ -69,7 +69,7 @@ impl ObjectStoreSource {
         &self.partitions
     }
 
-    fn failed(&self, partition: i32, error: &RemoteStorageError) -> ScanError {
+    fn scan_error(&self, partition: i32, error: &RemoteStorageError) -> ScanError {
         let name = TopicPartition::new(&*self.topic, partition);
         if error.is_missing() {
             ScanError::Removed { partition: name }
@@ -90,11 +90,11 @@ impl SegmentReader for ObjectStoreSource {
 
     fn tail<'a>(&'a self, segment: &'a RemoteSegment) -> BoxFuture<'a, Result<Arc<SegmentFooter>, RemoteStorageError>> {
         Box::pin(async move {
-            if let Some(known) = self.tails.lock().get(&segment.object) {
+            if let Some(known) = self.footers.lock().get(&segment.object) {
                 return Ok(known.clone());
             }
             let tail = Arc::new(self.files.tail(segment).await?);
-            self.tails.lock().insert(segment.object.clone(), tail.clone());
+            self.footers.lock().insert(segment.object.clone(), tail.clone());
             Ok(tail)
         })
     }
@@ -125,7 +125,7 @@ impl ScanSource for ObjectStoreSource {
             self.runtime.spawn(async move {
                 let Some(state) = this.partitions.get(&partition) else { return Ok((partition, None)) };
                 let found = RemoteLog { state, reader: &this }.find_time(timestamp, state.log_start).await;
-                found.map(|found| (partition, found)).map_err(|error| this.failed(partition, &error))
+                found.map(|found| (partition, found)).map_err(|error| this.scan_error(partition, &error))
             })
         };
         let lookups: Vec<JoinHandle<_>> = partitions.iter().map(spawn_lookup).collect();

@@ -36,7 +36,7 @@ impl RemoteOnlyLogRange {
     }
 
     /// Determines why the segment that contains offset `from` is missing: retention, topic deletion, or damage.
-    fn explain(&self, error: ScanError, from: Offset) -> ScanError {
+    fn explain_missing_segment(&self, error: ScanError, from: Offset) -> ScanError {
         let ScanError::Removed { partition } = error else { return error };
         let ObjectStoreSource { files, runtime, .. } = &self.store;
         match runtime.block_on(files.newest_state(&self.name)) {
@@ -49,7 +49,7 @@ impl RemoteOnlyLogRange {
                 files.url()
             )),
             Ok(_) => ScanError::Removed { partition },
-            Err(error) => self.store.failed(self.name.partition, &error),
+            Err(error) => self.store.scan_error(self.name.partition, &error),
         }
     }
 }
@@ -68,7 +68,7 @@ impl ScanSource for TieredLogScanSource {
     }
 
     fn without_crc_checks(&self) -> Option<SharedScanSource> {
-        Some(Arc::new(TieredLogScanSource { local: self.local.unchecked(), remote: self.remote.clone() }))
+        Some(Arc::new(TieredLogScanSource { local: self.local.without_crc_checks(), remote: self.remote.clone() }))
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
@@ -85,7 +85,7 @@ impl ScanSource for TieredLogScanSource {
         let mut offsets = self.local.offsets_for_time(partitions, timestamp)?;
         for part in partitions.iter().filter_map(|partition| self.remote.get(partition)) {
             let found = part.store.offsets_for_time(&[part.name.partition], timestamp);
-            for (partition, offset) in found.map_err(|error| part.explain(error, part.offsets.start))? {
+            for (partition, offset) in found.map_err(|error| part.explain_missing_segment(error, part.offsets.start))? {
                 if offset < part.offsets.end {
                     offsets.insert(partition, offset.max(part.offsets.start));
                 }
@@ -119,7 +119,8 @@ struct TieredLogCursor {
 impl PartitionCursor for TieredLogCursor {
     fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError> {
         if let Some(remote) = &mut self.remote
-            && let Some(chunk) = remote.next().map_err(|error| self.part.explain(error, self.next_offset))?
+            && let Some(chunk) =
+                remote.next().map_err(|error| self.part.explain_missing_segment(error, self.next_offset))?
         {
             self.next_offset = last_batch_end(&chunk.batches).unwrap_or(self.next_offset);
             return Ok(Some(chunk));

@@ -32,7 +32,7 @@ fn records(batch: &RecordBatch, options: &ArrowProduceOptions) -> Vec<Result<Row
     let mut start = 0;
     // Stop after every row, to exercise resuming.
     while start < rows.count() {
-        let stop = rows.each(&plan, "t", start, |row, record| {
+        let stop = rows.for_each_record(&plan, "t", start, |row, record| {
             if row > start {
                 return false;
             }
