@@ -45,21 +45,30 @@ pub(crate) fn single_message(schema: &ParsedSchema, indexes: &[u8], data: &[u8])
     let mut fields = columns::columns(schema, indexes, ColumnForm::Key).ok_or(NO_MESSAGE)?;
     loop {
         let mut cells = new_cells(&fields);
-        let mut overflows = HashSet::new();
-        let read = Read::compile(schema, ColumnForm::Key, indexes, &fields, &mut cells, &mut Vec::new())?;
-        match (read.decode(schema, data, &mut cells, 0), cells.pop()) {
-            (Err(OVERFLOW), Some(mut cells)) => cells.collect_overflows(&mut vec![0], &mut overflows),
-            (read, cells) => {
-                return read
-                    .map_err(str::to_owned)
-                    .and(cells.map(Cells::finish).transpose().map_err(|error| error.to_string()));
-            }
+        let plan = Read::compile(schema, ColumnForm::Key, indexes, &fields, &mut cells, &mut Vec::new())?;
+        let decoded = plan.decode(schema, data, &mut cells, 0);
+        let column = cells.pop();
+
+        // If a number or a time does not fit its type, decode the value again with wider types.
+        if matches!(decoded, Err(OVERFLOW))
+            && let Some(mut column) = column
+        {
+            let mut overflows = HashSet::new();
+            column.collect_overflows(&mut vec![0], &mut overflows);
+            fields = widened(&fields, &overflows, &wider_for_display);
+            continue;
         }
 
-        fields = widened(&fields, &overflows, &|kind| match kind {
-            DataType::Decimal128(MAX_DIGITS, scale) => DataType::Decimal256(76, *scale),
-            kind => wider(kind),
-        });
+        decoded?;
+        return column.map(Cells::finish).transpose().map_err(|error| error.to_string());
+    }
+}
+
+/// Like [`wider`], but widens the largest 128-bit decimal to a 256-bit decimal.
+fn wider_for_display(kind: &DataType) -> DataType {
+    match kind {
+        DataType::Decimal128(MAX_DIGITS, scale) => DataType::Decimal256(76, *scale),
+        kind => wider(kind),
     }
 }
 

@@ -229,7 +229,7 @@ impl SchemaBuilder {
     #[inline]
     fn read_cells(&mut self, index: usize, data: &[u8]) -> Result<(), String> {
         if matches!(self.part, Part::Json(_)) {
-            self.switch_part(false).map_err(|error| error.to_string())?;
+            self.switch_part().map_err(|error| error.to_string())?;
         }
 
         let (plan, Part::Cells(cells)) = (&mut self.plans[index], &mut self.part) else { return Ok(()) };
@@ -271,13 +271,15 @@ impl SchemaBuilder {
 
     /// Adds a JSON object, or a row of nulls for `None`. `plan` is the index of the object's registry schema, if any.
     fn read_json(&mut self, object: Option<&[u8]>, plan: Option<usize>) -> Result<(), String> {
-        if let Some(object) = object.filter(|_| !self.byte_columns.is_empty()) {
+        if let Some(object) = object
+            && !self.byte_columns.is_empty()
+        {
             let beside = self.changes.declared().cloned();
             let own = plan.map(|index| self.plans[index].declared.clone()).filter(|own| !own.is_empty()).or(beside);
             self.byte_columns.check(object, &own.unwrap_or_default(), &mut self.overflows)?;
         }
         if matches!(self.part, Part::Cells(_)) {
-            self.switch_part(true).map_err(|error| error.to_string())?;
+            self.switch_part().map_err(|error| error.to_string())?;
         }
         if let Part::Json(json) = &mut self.part {
             json.push(object);
@@ -351,9 +353,9 @@ impl SchemaBuilder {
         index
     }
 
-    /// Finishes the current part and starts a new one: for JSON if `to_json` is set, otherwise for Avro and Protobuf.
-    fn switch_part(&mut self, to_json: bool) -> Result<(), ArrowError> {
-        let next = if to_json {
+    /// Finishes the current part and starts one of the other kind: JSON, or Avro and Protobuf.
+    fn switch_part(&mut self) -> Result<(), ArrowError> {
+        let next = if matches!(self.part, Part::Cells(_)) {
             Part::Json(Box::new(JsonBuilder::exact(&self.wanted, self.inferred)))
         } else {
             Part::Cells(new_cells(self.wanted.fields()))
@@ -421,7 +423,10 @@ impl SchemaBuilder {
     /// Returns the path of a JSON field's column, if the value is valid under its schema but overflows the column's
     /// type.
     fn overflow_of(&self, misfit: &TypeMismatch) -> Option<Path> {
-        let (path, kind) = types::find(self.wanted.fields(), &misfit.field).filter(|_| !misfit.is_unreadable)?;
+        if misfit.is_unreadable {
+            return None;
+        }
+        let (path, kind) = types::find(self.wanted.fields(), &misfit.field)?;
         let value = misfit.value.trim_end_matches("...");
         let is_valid = match kind {
             _ if self.schemas.form() == ColumnForm::Debezium || self.schemas.is_connect() => true,

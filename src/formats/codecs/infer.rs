@@ -280,7 +280,10 @@ impl Sample<'_> {
 
         // Among JSON change events, a value that starts with a zero byte is just a corrupt record. Only report the
         // missing registry if no columns were found.
-        if let Some(key) = self.seen_schemas.keys().next().filter(|_| declared.is_none() && schemas.has_no_registry()) {
+        if let Some(key) = self.seen_schemas.keys().next()
+            && declared.is_none()
+            && schemas.has_no_registry()
+        {
             schemas.get(key).map_err(Error::from)?;
         }
 
@@ -292,7 +295,9 @@ impl Sample<'_> {
             fields => fields.unwrap_or_default(),
         };
 
-        if let Some(reason) = self.first_error.filter(|_| fields.is_empty()) {
+        if let Some(reason) = self.first_error
+            && fields.is_empty()
+        {
             let what = if form == ColumnForm::Key { KEY } else { VALUE };
             let message = format!("no {what} of topic {topic} has a schema that defines columns: {reason}");
             return Err(Error::Invalid(message).into());
@@ -306,7 +311,7 @@ impl Sample<'_> {
         let versions = versions.chain(latest.as_ref().map(|version| &*version.parsed));
         let json_schemas: Option<Vec<_>> =
             versions.map(|parsed| if let ParsedSchema::Json(schema) = parsed { Some(schema) } else { None }).collect();
-        let json_schemas = json_schemas.filter(|_| form == ColumnForm::Value && !schemas.is_connect());
+        let json_schemas = if form == ColumnForm::Value && !schemas.is_connect() { json_schemas } else { None };
 
         let has_text_times = |fields: &Fields| {
             let row = DataType::Struct(fields.clone());

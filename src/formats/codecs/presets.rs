@@ -77,7 +77,7 @@ impl Preset {
             }
             _ => return cells.push_null(),
         }
-        // `done_list` also completes cells that are not lists.
+        // `complete_list` also completes cells that are not lists.
         cells.complete_list();
     }
 }

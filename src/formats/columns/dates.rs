@@ -56,7 +56,10 @@ impl Dates {
         let text = strandline_json::raw::string(string)?;
         let rest = after(text.as_bytes(), b"9999-99-99")?;
         if let [separator, time @ ..] = rest {
-            let zone = after_time(time).filter(|_| matches!(separator, b'T' | b' '))?;
+            if !matches!(separator, b'T' | b' ') {
+                return None;
+            }
+            let zone = after_time(time)?;
             self.has_time = true;
             self.has_zone |= !zone.is_empty();
             is_zone(zone).then_some(())?;

@@ -53,7 +53,10 @@ pub(crate) fn days(text: &str, utc: &Tz) -> Option<i32> {
 
 /// Parses a time of day like `05:15:00.5`.
 pub(crate) fn time_of_day(text: &str, unit: TimeUnit) -> Option<i64> {
-    let time = string_to_time_nanoseconds(text).ok().filter(|_| has_at_most_nanosecond_precision(text))?;
+    let time = string_to_time_nanoseconds(text).ok()?;
+    if !has_at_most_nanosecond_precision(text) {
+        return None;
+    }
     convert_exact(time.into(), nanos(unit))
 }
 

@@ -77,8 +77,9 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     let integer =
         move |text: &[u8]| number::integer(text).filter(|value| (first..=last).contains(value)).map(i256::from_i128);
     // A temporal type that was inferred from strings rejects numbers, because their unit is unknown.
-    let since_1970 =
-        move |text: &[u8]| integer(text).filter(|_| rules.inferred == SchemaOrigin::No || rules.has_schema);
+    let since_1970 = move |text: &[u8]| {
+        if rules.inferred == SchemaOrigin::No || rules.has_schema { integer(text) } else { None }
+    };
 
     Some(match *kind {
         // An inferred integer column rejects numeric strings, because the original string could not be recovered.
@@ -87,7 +88,9 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
         }),
         Float64 => Parse::new(
             move |text| rules.double()(text).map(|value| value.to_bits() as i64),
-            move |text| parse_float_string(text).filter(|_| rules.rounds()).map(|value| value.to_bits() as i64),
+            move |text| {
+                if rules.rounds() { parse_float_string(text).map(|value| value.to_bits() as i64) } else { None }
+            },
         ),
         Float32 => floats(|value| (f64::from(value as f32), (value as f32).to_bits().into())),
         Float16 => floats(|value| (Half::from_f64(value).to_f64(), Half::from_f64(value).to_bits().into())),

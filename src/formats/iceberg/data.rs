@@ -103,12 +103,14 @@ impl DataWriter {
         let batch = RecordBatch::try_new(self.arrow.clone(), converted.collect::<Result<_, _>>()?)?;
 
         let time_index = self.schema.fields.iter().position(|field| field.id == TIMESTAMP);
-        let time_index = time_index.filter(|_| self.partitioning != Partitioning::None);
-        let Some(time_index) = time_index else { return self.write_to(None, &batch) };
+        let time_index = match time_index {
+            Some(index) if self.partitioning != Partitioning::None => index,
+            _ => return self.write_to(None, &batch),
+        };
 
         let times = batch.column(time_index).as_primitive::<TimestampMicrosecondType>();
         let partition =
-            |row: usize| times.is_valid(row).then(|| self.partitioning.partition_for(times.value(row))).flatten();
+            |row: usize| if times.is_valid(row) { self.partitioning.partition_for(times.value(row)) } else { None };
 
         let mut rows_by_partition: BTreeMap<Option<i32>, Vec<u32>> = BTreeMap::new();
         let mut start = 0;
@@ -360,9 +362,11 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
                 Physical::BYTE_ARRAY => converted_type == ConvertedType::UTF8,
                 _ => false,
             };
-            let bounds = statistics
-                .filter(|_| is_plain && !is_repeated)
-                .and_then(|stats| Some((stats.min_bytes_opt()?.to_vec(), stats.max_bytes_opt()?.to_vec())));
+            let bounds = if is_plain && !is_repeated {
+                statistics.and_then(|stats| Some((stats.min_bytes_opt()?.to_vec(), stats.max_bytes_opt()?.to_vec())))
+            } else {
+                None
+            };
             let all_null = nulls == Some(column.num_values());
 
             summary.bounds = match (summary.bounds.take(), bounds) {
@@ -410,10 +414,10 @@ mod tests {
         let schema = Schema {
             id: 0,
             fields: vec![
-                Field::plain(2, "offset", true, PrimitiveType::Long),
-                Field::plain(3, "timestamp", false, PrimitiveType::Timestamptz),
-                Field::plain(4, "key", false, PrimitiveType::Binary),
-                Field::plain(9, "later", false, PrimitiveType::String),
+                Field::required(2, "offset", PrimitiveType::Long),
+                Field::optional(3, "timestamp", PrimitiveType::Timestamptz),
+                Field::optional(4, "key", PrimitiveType::Binary),
+                Field::optional(9, "later", PrimitiveType::String),
             ],
         };
         let mut writer = DataWriter::new(schema, Partitioning::Day, 1 << 20);

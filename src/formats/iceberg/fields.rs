@@ -32,6 +32,13 @@ pub struct FieldColumns {
     pub notes: ColumnAnnotations,
 }
 
+/// Whether fields are a table's columns or the members of a struct.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nesting {
+    TopLevel,
+    Nested,
+}
+
 /// Column information that the Iceberg schema cannot express, keyed by field ID.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ColumnAnnotations {
@@ -87,12 +94,15 @@ impl ColumnAnnotations {
     /// them. Engines read a dot as nested field access, and many are case-insensitive. An older column is renamed only
     /// if its name would make the table unreadable.
     pub fn settle_names(&mut self, schema: &mut Schema, first_new: i32) {
-        self.settle_names_in(&mut schema.fields, first_new, true);
+        self.settle_names_in(&mut schema.fields, first_new, Nesting::TopLevel);
     }
 
-    fn settle_names_in(&mut self, fields: &mut [Field], first_new: i32, is_top: bool) {
-        let reserved = RESERVED.into_iter().chain(PARTITION_COLUMNS).filter(|_| is_top);
-        let mut taken: HashSet<String> = reserved.map(str::to_owned).collect();
+    fn settle_names_in(&mut self, fields: &mut [Field], first_new: i32, nesting: Nesting) {
+        let is_top = nesting == Nesting::TopLevel;
+        let mut taken: HashSet<String> = HashSet::new();
+        if is_top {
+            taken.extend(RESERVED.into_iter().chain(PARTITION_COLUMNS).map(str::to_owned));
+        }
         let parents = fields.iter().filter(|field| !matches!(field.kind, Type::Plain(_)));
         let parents: HashSet<String> = parents.map(|field| field.name.to_lowercase()).collect();
 
@@ -123,7 +133,7 @@ impl ColumnAnnotations {
             }
 
             if let Some(inner) = field.kind.fields_mut() {
-                self.settle_names_in(inner, first_new, false);
+                self.settle_names_in(inner, first_new, Nesting::Nested);
             }
         }
     }

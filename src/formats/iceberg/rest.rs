@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(request["requirements"][0]["snapshot-id"], Value::Null);
         assert_eq!(request["updates"][1]["snapshot"]["timestamp-ms"], 52);
         add(&mut copy, 7);
-        own.set_schema(Schema { id: 0, fields: vec![Field::plain(1, "n", false, PrimitiveType::Long)] }, 1);
+        own.set_schema(Schema { id: 0, fields: vec![Field::optional(1, "n", PrimitiveType::Long)] }, 1);
         own.expire_snapshots(1);
         let request = update(&own, &copy).unwrap().unwrap();
         let expected = ["add-schema", "set-current-schema", "add-snapshot", "set-snapshot-ref", "remove-snapshots"];

@@ -249,9 +249,14 @@ impl FieldIdAllocator {
 }
 
 impl Field {
-    /// Creates a field with a primitive type.
-    pub fn plain(id: i32, name: &str, required: bool, kind: PrimitiveType) -> Field {
-        Field { id, name: name.to_owned(), required, kind: Type::Plain(kind) }
+    /// Creates a required field with a primitive type.
+    pub fn required(id: i32, name: &str, kind: PrimitiveType) -> Field {
+        Field { id, name: name.to_owned(), required: true, kind: Type::Plain(kind) }
+    }
+
+    /// Creates an optional field with a primitive type.
+    pub fn optional(id: i32, name: &str, kind: PrimitiveType) -> Field {
+        Field { required: false, ..Field::required(id, name, kind) }
     }
 
     /// Converts the field to Arrow, with its field ID in the metadata.

@@ -31,7 +31,10 @@ pub struct NumberParts {
 impl NumberParts {
     /// Parses a number. Returns `None` if it is not valid JSON.
     pub fn parse(text: &[u8]) -> Option<NumberParts> {
-        let text = str::from_utf8(text).ok().filter(|_| is_number(text))?;
+        if !is_number(text) {
+            return None;
+        }
+        let text = str::from_utf8(text).ok()?;
         let (negative, rest) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
         let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -60,7 +63,10 @@ impl NumberParts {
     /// Returns whether the number is an integer multiple of `step`. Returns `None` if `step` is 0 or has more than 37
     /// digits.
     pub fn is_multiple_of(&self, step: &NumberParts) -> Option<bool> {
-        let divisor = step.digits.parse::<u128>().ok().filter(|_| step.digits.len() <= 37)?;
+        if step.digits.len() > 37 {
+            return None;
+        }
+        let divisor = step.digits.parse::<u128>().ok()?;
         let Ok(zeros) = usize::try_from(self.exponent - step.exponent) else { return Some(self.sign == 0) };
         // The divisor has fewer than 128 factors of 2 or 5, so additional zeros cannot change the result.
         let digits = self.digits.bytes().chain(std::iter::repeat_n(b'0', zeros.min(128)));

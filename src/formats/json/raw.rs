@@ -24,7 +24,7 @@ pub fn get<'a>(members: &[Member<'a>], name: &str) -> Option<&'a [u8]> {
 
 /// Returns the content of a string; `None` for other values.
 pub fn string(value: &[u8]) -> Option<Cow<'_, str>> {
-    value.starts_with(b"\"").then(|| Reader::new(value).string().map(lossy)).flatten()
+    if value.starts_with(b"\"") { Reader::new(value).string().map(lossy) } else { None }
 }
 
 /// Converts bytes to a string, replacing invalid UTF-8 with U+FFFD.

@@ -200,7 +200,7 @@ impl Seen {
         let is_rare = self.text_count <= MAX_ODD
             && self.cell_count >= 2 + self.text_count
             && self.cell_count > 2 * self.text_count;
-        self.first_texts.first().filter(|_| is_rare)
+        if is_rare { self.first_texts.first() } else { None }
     }
 }
 

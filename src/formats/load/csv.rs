@@ -301,7 +301,9 @@ impl Csv {
         }
 
         let key = options.key.as_ref().map(|key| key_index(&columns, key)).transpose()?;
-        if let Some(key) = key.filter(|_| options.drops_key) {
+        if let Some(key) = key
+            && options.drops_key
+        {
             columns[key] = None;
         }
 
@@ -407,7 +409,9 @@ fn header<R: Read>(
 ) -> Result<(Vec<String>, usize), String> {
     let mut above = 0;
     while rows.next()? {
-        if let Some(fence) = Fence::opening(&rows.record).filter(|_| given != Some(rows.line)) {
+        if let Some(fence) = Fence::opening(&rows.record)
+            && given != Some(rows.line)
+        {
             notices.push(format!("line {} opens a Markdown code block: it is not sent", rows.line));
             rows.fence = Some(fence);
             above += 1;

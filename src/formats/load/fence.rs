@@ -25,5 +25,5 @@ impl Fence {
 }
 
 fn only_cell(row: &csv::StringRecord) -> Option<&str> {
-    row.get(0).filter(|_| row.len() == 1).map(str::trim)
+    if row.len() == 1 { row.get(0).map(str::trim) } else { None }
 }

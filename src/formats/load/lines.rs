@@ -21,7 +21,7 @@ pub fn records<'a>(source: Box<dyn Read + 'a>, key: Option<&'a str>, drops_key: 
             return Err(ArrowError::JsonError(format!("line {line} is not a JSON object: {reason}")));
         }
 
-        let rest = key.filter(|_| drops_key).and_then(|name| without(&text, name));
+        let rest = if drops_key { key.and_then(|name| without(&text, name)) } else { None };
         let key = key.and_then(|name| raw::get(&raw::members(text.as_bytes())?, name)).map(|value| {
             let mut key = Vec::new();
             raw::put_text(value, &mut key);

@@ -143,7 +143,10 @@ impl OddRows {
         let mut totals = Vec::new();
         let mut sent = Vec::new();
         for (row, rows_after) in last.into_iter().rev().zip(0..) {
-            let Some(column) = label_column(&row).filter(|_| row.row + rows_after + 1 == count) else { break };
+            let Some(column) = label_column(&row) else { break };
+            if row.row + rows_after + 1 != count {
+                break;
+            }
             let mut words = row.cells[column].split(|letter: char| !letter.is_alphabetic());
             let is_total =
                 sums.subtract_and_check_total(&row.cells) || words.any(|word| TOTALS.contains(&&*word.to_lowercase()));

@@ -90,14 +90,14 @@ impl Document {
         }
     }
 
-    /// Serializes a node compactly with `edits` applied, sorting object keys if `sorts` is set.
-    pub(crate) fn text(&self, value: &Value, sorts: bool, edits: &DocumentEdits) -> String {
+    /// Serializes a node compactly with `edits` applied, and its object keys in `key_order`.
+    pub(crate) fn text(&self, value: &Value, key_order: KeyOrder, edits: &DocumentEdits) -> String {
         let mut out = String::new();
-        self.write(value, sorts, edits, &mut out);
+        self.write(value, key_order, edits, &mut out);
         out
     }
 
-    fn write(&self, value: &Value, sorts: bool, edits: &DocumentEdits, out: &mut String) {
+    fn write(&self, value: &Value, key_order: KeyOrder, edits: &DocumentEdits, out: &mut String) {
         match value {
             Value::Object(object) => {
                 let edit = edits.get(&address(value));
@@ -106,7 +106,7 @@ impl Document {
                     .map(|(name, value)| (name, edit.and_then(|changes| changes.get(name)).unwrap_or(value)));
                 let added = edit.into_iter().flatten().filter(|(name, _)| !object.contains_key(*name));
                 let mut members: Vec<_> = kept.chain(added).collect();
-                if sorts {
+                if key_order == KeyOrder::Sorted {
                     members.sort_by_key(|(name, _)| *name);
                 }
 
@@ -115,7 +115,7 @@ impl Document {
                     out.extend((index > 0).then_some(','));
                     out.push_str(&Value::from(name.as_str()).to_string());
                     out.push(':');
-                    self.write(value, sorts, edits, out);
+                    self.write(value, key_order, edits, out);
                 }
                 out.push('}');
             }
@@ -123,7 +123,7 @@ impl Document {
                 out.push('[');
                 for (index, item) in items.iter().enumerate() {
                     out.extend((index > 0).then_some(','));
-                    self.write(item, sorts, edits, out);
+                    self.write(item, key_order, edits, out);
                 }
                 out.push(']');
             }
@@ -146,6 +146,13 @@ fn find_digits(own: &Value, quoted: &Value, digits: &mut HashMap<usize, String>)
     }
 }
 
+/// The order in which an object's keys are serialized.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyOrder {
+    AsWritten,
+    Sorted,
+}
+
 #[derive(Default)]
 struct Parser {
     /// Whether to parse a number that would be rounded as a string of its digits.
@@ -157,19 +164,28 @@ struct Parser {
 impl Parser {
     fn parse_document(&mut self, text: &[u8]) -> Result<Value, String> {
         let mut json = Reader::with(text, Strictness::Standard);
-        self.value(&mut json, 0).filter(|_| json.end().is_some()).ok_or_else(|| {
-            if self.is_too_deep {
-                format!("its JSON is nested more than {MAX_DEPTH} deep")
-            } else {
-                format!("it is not valid JSON: {}", json.error())
-            }
-        })
+        if let Some(value) = self.value(&mut json, 0)
+            && json.end().is_some()
+        {
+            return Ok(value);
+        }
+
+        if self.is_too_deep {
+            Err(format!("its JSON is nested more than {MAX_DEPTH} deep"))
+        } else {
+            Err(format!("it is not valid JSON: {}", json.error()))
+        }
     }
 
     fn value(&mut self, json: &mut Reader<'_>, depth: usize) -> Option<Value> {
         self.is_too_deep = depth > MAX_DEPTH;
         let utf8 = |bytes: Cow<'_, [u8]>| String::from_utf8(bytes.into_owned()).ok();
-        Some(match json.peek().filter(|_| !self.is_too_deep)? {
+        let first_byte = json.peek()?;
+        if self.is_too_deep {
+            return None;
+        }
+
+        Some(match first_byte {
             b'[' => {
                 let mut items = Vec::new();
                 let mut has_more = json.open(b']')?;
@@ -211,7 +227,7 @@ mod tests {
     fn numbers_keep_their_digits() {
         let text = r#"{"b":[99999999999999999999.99,1.5,"\"1"],"a":123456789012345678901234567890}"#;
         let document = Document::parse(text.as_bytes()).unwrap();
-        assert_eq!(document.clone().text(document.root(), false, &DocumentEdits::new()), text);
+        assert_eq!(document.clone().text(document.root(), KeyOrder::AsWritten, &DocumentEdits::new()), text);
         assert_ne!(document, Document::parse(text.replace(".99", ".98").as_bytes()).unwrap());
     }
 

@@ -227,15 +227,18 @@ impl RegistryImage {
     /// Returns the subjects named like `hint` that use this ID in any context, if their schemas differ. Always empty if
     /// `hint` is outside the default context, because it then names its context explicitly.
     pub(super) fn ambiguous_subjects(&self, id: i32, hint: &Subject) -> Vec<String> {
-        let contexts = self.contexts.keys().filter(|_| hint.context == DEFAULT_CONTEXT);
-        let found = contexts.filter_map(|context| {
+        if hint.context != DEFAULT_CONTEXT {
+            return Vec::new();
+        }
+
+        let found = self.contexts.keys().filter_map(|context| {
             let subject = Subject { context: context.clone(), name: hint.name.clone() };
             let (_, version) = self.versions(&subject).find(|(_, version)| version.id == id)?;
             Some((format!(":{context}:{}", hint.name), &version.definition))
         });
         let found: Vec<_> = found.collect();
         let differ = found.windows(2).any(|pair| pair[0].1.hash() != pair[1].1.hash());
-        found.into_iter().filter(|_| differ).map(|(subject, _)| subject).collect()
+        if differ { found.into_iter().map(|(subject, _)| subject).collect() } else { Vec::new() }
     }
 
     /// Returns a schema's ID and parsed form, from the context in which `subject` uses it. Falls back to the default

@@ -17,20 +17,16 @@ pub(crate) struct Level {
 
 /// The compatibility levels by name.
 const LEVELS: [(&str, Level); 7] = [
-    ("NONE", Level::new(false, false, false)),
-    ("BACKWARD", Level::new(true, false, false)),
-    ("BACKWARD_TRANSITIVE", Level::new(true, false, true)),
-    ("FORWARD", Level::new(false, true, false)),
-    ("FORWARD_TRANSITIVE", Level::new(false, true, true)),
-    ("FULL", Level::new(true, true, false)),
-    ("FULL_TRANSITIVE", Level::new(true, true, true)),
+    ("NONE", Level { backward: false, forward: false, transitive: false }),
+    ("BACKWARD", Level { backward: true, forward: false, transitive: false }),
+    ("BACKWARD_TRANSITIVE", Level { backward: true, forward: false, transitive: true }),
+    ("FORWARD", Level { backward: false, forward: true, transitive: false }),
+    ("FORWARD_TRANSITIVE", Level { backward: false, forward: true, transitive: true }),
+    ("FULL", Level { backward: true, forward: true, transitive: false }),
+    ("FULL_TRANSITIVE", Level { backward: true, forward: true, transitive: true }),
 ];
 
 impl Level {
-    const fn new(backward: bool, forward: bool, transitive: bool) -> Level {
-        Level { backward, forward, transitive }
-    }
-
     /// Returns the level with this name.
     pub(crate) fn named(name: &str) -> Option<Level> {
         LEVELS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, level)| *level)

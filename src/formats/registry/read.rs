@@ -28,6 +28,13 @@ pub enum RegistryResponse {
     Nothing,
 }
 
+/// The request for which an equivalent version is searched.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SearchPurpose {
+    Lookup,
+    Registration,
+}
+
 /// Information about the cluster that hosts the registry.
 #[derive(Debug, Clone, Default)]
 pub struct RegistryEnvironment {
@@ -195,9 +202,9 @@ impl RegistryImage {
     /// Resolves a subject alias. A subject that has versions of its own is returned unchanged.
     pub(super) fn resolve_alias(&self, subject: &Subject) -> Subject {
         let alias = self.own_config(subject).and_then(|config| config.get("alias")).and_then(Value::as_str);
-        match alias.filter(|_| !self.subjects.contains_key(subject)) {
-            Some(alias) => Subject::parse(alias, &subject.context),
-            None => subject.clone(),
+        match alias {
+            Some(alias) if !self.subjects.contains_key(subject) => Subject::parse(alias, &subject.context),
+            _ => subject.clone(),
         }
     }
 
@@ -272,7 +279,7 @@ impl RegistryImage {
 
     /// Returns a schema's text in the requested format, or the stored text if the format is unknown.
     fn schema_text(&self, definition: &Definition, subject: &Subject, format: &str) -> String {
-        let parsed = (!format.is_empty()).then(|| self.parsed(definition, subject).ok()).flatten();
+        let parsed = if format.is_empty() { None } else { self.parsed(definition, subject).ok() };
         parsed.and_then(|parsed| parsed.formatted(format)).unwrap_or_else(|| definition.text.clone())
     }
 
@@ -321,7 +328,8 @@ impl RegistryImage {
         number: Number,
         shown: &VersionFilter,
     ) -> Result<RegistryResponse, RegistryApiError> {
-        let (number, _) = self.version(subject, number, true)?;
+        let includes_deleted = true;
+        let (number, _) = self.version(subject, number, includes_deleted)?;
         let target = (subject.clone(), number);
         let ids: BTreeSet<i32> = self
             .subjects
@@ -359,8 +367,9 @@ impl RegistryImage {
         &self,
         subject: &Subject,
         posted: &PostedSchema,
-        is_lookup: bool,
+        purpose: SearchPurpose,
     ) -> Result<Option<(i32, &Version)>, RegistryApiError> {
+        let is_lookup = purpose == SearchPurpose::Lookup;
         let includes_deleted = is_lookup && posted.shown.deleted;
         let wanted = self.to_definition(subject, posted)?;
         let hash = wanted.hash();
@@ -447,7 +456,7 @@ impl RegistryImage {
         if self.versions(subject).all(|(_, version)| version.is_deleted && !posted.shown.deleted) {
             return Err(RegistryApiError::no_subject(subject));
         }
-        let found = self.find_equivalent(subject, posted, true)?;
+        let found = self.find_equivalent(subject, posted, SearchPurpose::Lookup)?;
         if found.is_none() {
             self.to_valid_definition(subject, posted)?;
         }
@@ -467,7 +476,10 @@ impl RegistryImage {
         let versions = match version {
             None if level.transitive => self.live_versions(subject).rev().collect(),
             None | Some(None) => latest(),
-            Some(number) => vec![self.version(subject, number, false)?],
+            Some(number) => {
+                let includes_deleted = false;
+                vec![self.version(subject, number, includes_deleted)?]
+            }
         };
 
         let found = self.incompatibilities(subject, &definition, level, &versions)?;

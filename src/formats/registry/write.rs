@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::image::{RegistryImage, referred};
 use super::levels::{self, Mode};
 use super::problem::RegistryApiError;
-use super::read::RegistryResponse;
+use super::read::{RegistryResponse, SearchPurpose};
 use super::records::{Record, StoredSchema};
 use super::routes::{Number, Operation, PostedSchema};
 use super::subject::{DEFAULT_CONTEXT, Subject};
@@ -107,10 +107,10 @@ impl RegistryImage {
     }
 
     fn register(&self, subject: &Subject, posted: &PostedSchema) -> Result<WritePlan, RegistryApiError> {
-        let import = (self.mode(subject) == Mode::Import).then_some(posted.id).flatten();
+        let import = if self.mode(subject) == Mode::Import { posted.id } else { None };
         // Registering an existing schema succeeds even in read-only mode, so that a producer can restart.
         if import.is_none()
-            && let Some((number, version)) = self.find_equivalent(subject, posted, false)?
+            && let Some((number, version)) = self.find_equivalent(subject, posted, SearchPurpose::Registration)?
             && posted.id.is_none_or(|id| id == version.id)
         {
             return Ok(WritePlan::answer(self.version_json(subject, number, version, &posted.shown.format)));
@@ -242,13 +242,13 @@ impl RegistryImage {
                 Err(RegistryApiError::new(40404, message))
             }
             (_, true, true) => {
-                self.check_unreferenced(subject, true)?;
+                self.check_unreferenced(subject, permanent)?;
                 let mut records = self.removal_records(subject, &all);
                 records.extend(self.settings_tombstones(subject));
                 Ok(WritePlan { records, answer: RegistryResponse::Json(all.into()) })
             }
             (Some(last), false, false) => {
-                self.check_unreferenced(subject, false)?;
+                self.check_unreferenced(subject, permanent)?;
                 let mut records = vec![Record::DeleteSubject(subject.to_string(), *last)];
                 records.extend(self.settings_tombstones(subject));
                 Ok(WritePlan { records, answer: RegistryResponse::Json(live.into()) })
@@ -291,7 +291,10 @@ impl RegistryImage {
         self.check_writable(subject)?;
         let (number, version) = match number {
             None => self.version(subject, None, permanent)?,
-            Some(_) => self.version(subject, number, true)?,
+            Some(_) => {
+                let includes_deleted = true;
+                self.version(subject, number, includes_deleted)?
+            }
         };
 
         let reject = |code, message: &str| {

@@ -19,7 +19,7 @@ use strandline_iceberg::metadata::{Partitioning, TableMetadata};
 use strandline_iceberg::schema::{Field, PrimitiveType, Schema, Type};
 use tokio::runtime::Handle;
 
-use super::fill::{Columns, ConvertedFiles, DataFileSet, RecordConverter, Uploads, ValueColumns};
+use super::fill::{Columns, ConvertedFiles, DataFileSet, DeadLetterFiles, RecordConverter, Uploads, ValueColumns};
 use super::source::{ReadPosition, ReadablePartition};
 use super::table::{Change, Table, commit_name};
 use super::table_dir::{Result, TableDir, TableError};
@@ -32,11 +32,18 @@ use modes::Modes;
 #[derive(Debug)]
 pub(super) struct TopicTables {
     table: Table,
-    /// The dead-letter directory, and its table once an invalid record has been seen; `None` if invalid records are
-    /// dropped.
-    dead_letters: Option<(TableDir, Option<Table>)>,
+    /// `None` if invalid records are dropped.
+    dead_letters: Option<DeadLetterTable>,
     /// For each table name, the table's `next_version` when it was last sent to the external catalog.
     sent_versions: BTreeMap<String, u64>,
+}
+
+/// The destination of a topic's invalid records.
+#[derive(Debug)]
+struct DeadLetterTable {
+    dir: TableDir,
+    /// `None` until an invalid record has been seen.
+    table: Option<Table>,
 }
 
 /// Opens the table of a topic, and creates it if it does not exist.
@@ -53,15 +60,14 @@ fn new_table(
     partitioning: Partitioning,
     now: Timestamp,
 ) -> TableMetadata {
-    let header =
-        [Field::plain(8, "key", true, PrimitiveType::String), Field::plain(9, "value", false, PrimitiveType::Binary)];
+    let header = [Field::required(8, "key", PrimitiveType::String), Field::optional(9, "value", PrimitiveType::Binary)];
     let header = Field { id: 7, name: "element".to_owned(), required: true, kind: Type::Struct(header.into()) };
     let headers = Field { id: 6, name: "headers".to_owned(), required: true, kind: Type::List(Box::new(header)) };
     let record_columns = vec![
-        Field::plain(1, "partition", true, PrimitiveType::Int),
-        Field::plain(2, "offset", true, PrimitiveType::Long),
-        Field::plain(3, "timestamp", false, PrimitiveType::Timestamptz),
-        Field::plain(4, "key", false, PrimitiveType::Binary),
+        Field::required(1, "partition", PrimitiveType::Int),
+        Field::required(2, "offset", PrimitiveType::Long),
+        Field::optional(3, "timestamp", PrimitiveType::Timestamptz),
+        Field::optional(4, "key", PrimitiveType::Binary),
         headers,
     ];
 
@@ -88,9 +94,9 @@ impl TopicTables {
 
         let mut bad = match bad {
             None => None,
-            Some(dir) => Some((dir.clone(), Table::open_if_exists(dir).await?)),
+            Some(dir) => Some(DeadLetterTable { dir: dir.clone(), table: Table::open_if_exists(dir).await? }),
         };
-        if let Some((_, Some(table))) = &mut bad {
+        if let Some(DeadLetterTable { table: Some(table), .. }) = &mut bad {
             table.update_moved_urls(now).await?;
         }
         Ok(TopicTables { table, dead_letters: bad, sent_versions: BTreeMap::new() })
@@ -153,12 +159,15 @@ impl TopicTables {
             let name = commit_name(table.next_version());
             DataFileSet::new(table.dir().clone(), name, columns(&table.metadata), table.metadata.partitioning())
         };
-        let bad = self.dead_letters.as_ref().map(|(dir, table)| match table {
-            Some(table) => (files(table), self.dead_letter_offsets(&table.metadata, &unread)),
+        let bad = self.dead_letters.as_ref().map(|DeadLetterTable { dir, table }| match table {
+            Some(table) => DeadLetterFiles {
+                files: files(table),
+                next_offsets: self.dead_letter_offsets(&table.metadata, &unread),
+            },
             None => {
                 let metadata = new_bad_table(dir.url().to_owned(), now);
                 let files = DataFileSet::new(dir.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
-                (files, BTreeMap::new())
+                DeadLetterFiles { files, next_offsets: BTreeMap::new() }
             }
         });
         let epochs: BTreeMap<_, _> =
@@ -171,7 +180,7 @@ impl TopicTables {
         let ConvertedFiles { table: files, dead_letters: bad_files, offsets, is_full } = filled;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();
 
-        if let (Some((dir, table)), Some(files)) =
+        if let (Some(DeadLetterTable { dir, table }), Some(files)) =
             (&mut self.dead_letters, bad_files.filter(|files| !files.files.is_empty()))
         {
             let table = match table {
@@ -213,7 +222,7 @@ impl TopicTables {
             "the log lost records that the table has: the table keeps them, and gets the new records with the same offsets too"
         );
 
-        let dead_letters = self.dead_letters.as_mut().and_then(|(_, table)| table.as_mut());
+        let dead_letters = self.dead_letters.as_mut().and_then(|dead_letters| dead_letters.table.as_mut());
         for table in dead_letters.into_iter().chain([&mut self.table]) {
             let files =
                 DataFileSet::new(table.dir().clone(), String::new(), columns(&table.metadata), Partitioning::None);
@@ -227,8 +236,10 @@ impl TopicTables {
     /// Sends each table to the external catalog, unless its current version has already been sent.
     pub(super) async fn send_to_external(&mut self, tables: &IcebergTables, topic: &str) {
         let sent = &mut self.sent_versions;
-        let dead_letters =
-            self.dead_letters.as_ref().and_then(|(_, table)| Some((format!("{topic}{BAD_TABLE}"), table.as_ref()?)));
+        let dead_letters = self
+            .dead_letters
+            .as_ref()
+            .and_then(|dead_letters| Some((format!("{topic}{BAD_TABLE}"), dead_letters.table.as_ref()?)));
         for (name, table) in [(topic.to_owned(), &self.table)].into_iter().chain(dead_letters) {
             let version = table.next_version();
             if sent.get(&name) != Some(&version) && tables.send_to_external(&name, &table.metadata).await {

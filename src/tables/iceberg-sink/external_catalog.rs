@@ -31,6 +31,7 @@ use strandline_store::cluster_tables_dir;
 use tokio::sync::OnceCell;
 
 use super::IcebergTables;
+use super::catalog::CatalogResponse;
 
 /// The supported options, other than `ssl.*`.
 const OPTIONS: [&str; 7] = ["warehouse", "namespace", "token", "credential", "scope", "oauth2-server-uri", "replaces"];
@@ -145,7 +146,7 @@ impl ExternalCatalog {
     ) -> Result<TableMetadata, String> {
         let path = format!("{tables}/{name}");
         let copy = match self.request("GET", &path, None, token).await? {
-            (404, _) => {
+            CatalogResponse { status: 404, .. } => {
                 let staged = self.request("POST", tables, Some(&rest::stage(name, own)), token).await;
                 let staged = staged.and_then(|response| self.require_success(response));
                 // A catalog that does not support staged creation may still accept the commit on its own.
@@ -172,16 +173,16 @@ impl ExternalCatalog {
         let prefix = configured.map_or("/v1".to_owned(), |prefix| format!("/v1/{prefix}"));
 
         let path = format!("{prefix}/namespaces/{}", percent::encode(self.namespace()));
-        let (status, _) = self.request("GET", &path, None, token).await?;
+        let status = self.request("GET", &path, None, token).await?.status;
         if status == 200 {
             return Ok(prefix);
         }
 
         let body = json!({"namespace": [self.namespace()], "properties": {}});
         match self.request("POST", &format!("{prefix}/namespaces"), Some(&body), token).await? {
-            (409, _) => {}
+            CatalogResponse { status: 409, .. } => {}
             // The user may have permissions only on the tables, not on the namespace.
-            (403, _) if status == 403 => {}
+            CatalogResponse { status: 403, .. } if status == 403 => {}
             response => drop(self.require_success(response)?),
         }
         Ok(prefix)
@@ -219,7 +220,7 @@ impl ExternalCatalog {
         path: &str,
         body: Option<&Value>,
         token: Option<&str>,
-    ) -> Result<(u16, Value), String> {
+    ) -> Result<CatalogResponse, String> {
         let text = body.map(Value::to_string);
         let body = text.as_ref().map(|text| ("application/json", text.as_bytes()));
         self.exchange(&self.url_for(path), method, body, token).await
@@ -231,9 +232,9 @@ impl ExternalCatalog {
         method: &str,
         body: Option<(&str, &[u8])>,
         token: Option<&str>,
-    ) -> Result<(u16, Value), String> {
+    ) -> Result<CatalogResponse, String> {
         let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
-        let tls = self.tls.as_ref().filter(|_| url.is_secure);
+        let tls = if url.is_secure { self.tls.as_ref() } else { None };
         let content = HttpRequestSpec { method, body, largest: MAX_RESPONSE_BYTES };
 
         let (response, _) = tokio::select! {
@@ -242,12 +243,13 @@ impl ExternalCatalog {
                 return Err(format!("{}:{}: no response within {REQUEST_TIMEOUT:?}", url.host, url.port));
             }
         };
-        Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
+        let body = serde_json::from_slice(&response.body).unwrap_or_default();
+        Ok(CatalogResponse { status: response.status, body })
     }
 
     /// Returns the body of a 2xx response, or an error message for any other status.
-    fn require_success(&self, response: (u16, Value)) -> Result<Value, String> {
-        let (status, body) = response;
+    fn require_success(&self, response: CatalogResponse) -> Result<Value, String> {
+        let CatalogResponse { status, body } = response;
         if (200..300).contains(&status) {
             return Ok(body);
         }

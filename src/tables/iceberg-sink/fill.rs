@@ -125,10 +125,23 @@ impl DataFileSet {
 /// Converts records to the data files of one commit.
 pub(super) struct RecordConverter {
     pub(super) values: ValueColumns,
-    /// The main table's files. `dead_letters` holds the dead-letter table's files and its next offset in each partition.
+    /// The main table's files.
     pub(super) table: DataFileSet,
-    pub(super) dead_letters: Option<(DataFileSet, BTreeMap<i32, Offset>)>,
+    pub(super) dead_letters: Option<DeadLetterFiles>,
     pub(super) uploads: Uploads,
+}
+
+/// The dead-letter table's files in one commit.
+pub(super) struct DeadLetterFiles {
+    pub(super) files: DataFileSet,
+    /// The dead-letter table's next offset in each partition.
+    pub(super) next_offsets: BTreeMap<i32, Offset>,
+}
+
+/// How far a partition's range was converted.
+struct ConversionProgress {
+    next_offset: Offset,
+    is_complete: bool,
 }
 
 /// The uploaded data files of one commit.
@@ -151,21 +164,21 @@ impl RecordConverter {
             if is_full {
                 break;
             }
-            let (next, is_complete) = self.convert_partition(&partition)?;
-            offsets.insert(partition.range.partition, next);
-            is_full = !is_complete;
+            let progress = self.convert_partition(&partition)?;
+            offsets.insert(partition.range.partition, progress.next_offset);
+            is_full = !progress.is_complete;
         }
 
         self.table.finish(&self.uploads)?;
-        let mut bad = self.dead_letters.map(|(files, _)| files);
+        let mut bad = self.dead_letters.map(|dead_letters| dead_letters.files);
         if let Some(bad) = &mut bad {
             bad.finish(&self.uploads)?;
         }
         Ok(ConvertedFiles { table: self.table, dead_letters: bad, offsets, is_full })
     }
 
-    /// Converts a partition's records. Returns the next offset to read, and whether the whole range was converted.
-    fn convert_partition(&mut self, partition: &ReadablePartition) -> Result<(Offset, bool)> {
+    /// Converts a partition's records until they run out or the commit reaches its size limit.
+    fn convert_partition(&mut self, partition: &ReadablePartition) -> Result<ConversionProgress> {
         let range = partition.range;
         let options = ScanOptions {
             start: ScanBound::Offset(range.start),
@@ -186,16 +199,18 @@ impl RecordConverter {
             let bad =
                 BatchWriter { files: &mut self.table, uploads: &self.uploads, batch: &batch }.write(&self.values)?;
             self.write_dead_letters(&batch, bad)?;
-            if let Some(last) = last_offset(&batch).filter(|_| self.table.bytes() >= MAX_COMMIT_BYTES) {
-                return Ok((last + 1, false));
+            if let Some(last) = last_offset(&batch)
+                && self.table.bytes() >= MAX_COMMIT_BYTES
+            {
+                return Ok(ConversionProgress { next_offset: last + 1, is_complete: false });
             }
         }
-        Ok((range.end, true))
+        Ok(ConversionProgress { next_offset: range.end, is_complete: true })
     }
 
     /// Writes invalid rows to the dead-letter table.
     fn write_dead_letters(&mut self, batch: &RecordBatch, mut bad: InvalidRows) -> Result<()> {
-        let Some((files, next)) = &mut self.dead_letters else { return Ok(()) };
+        let Some(DeadLetterFiles { files, next_offsets: next }) = &mut self.dead_letters else { return Ok(()) };
         let (Some(partitions), Some(offsets)) = (batch.column_by_name("partition"), batch.column_by_name("offset"))
         else {
             return Ok(());

@@ -92,9 +92,8 @@ pub struct IcebergTables {
     /// The external catalog client, if configured. It is replaced when its options change.
     external_catalog: Mutex<Option<Arc<ExternalCatalog>>>,
     network: OnceLock<Arc<NetworkClient>>,
-    /// The topics that have a committer on this broker, by id: the topic name, and the time when its table was last
-    /// caught up.
-    committers: Mutex<HashMap<Uuid, (String, Timestamp)>>,
+    /// The committers that run on this broker, by topic ID.
+    committers: Mutex<HashMap<Uuid, CommitterStatus>>,
     progress: Mutex<holding::Progress>,
     /// Signals each committer to make one final commit and exit.
     draining: Shutdown,
@@ -102,6 +101,14 @@ pub struct IcebergTables {
     finished: Notify,
     /// Limits the number of tables that are written concurrently.
     write_permits: Semaphore,
+}
+
+/// The progress of a table's committer.
+#[derive(Debug)]
+struct CommitterStatus {
+    topic: String,
+    /// When the table was last caught up.
+    caught_up_at: Timestamp,
 }
 
 /// The settings of an Iceberg-enabled topic whose table this broker commits.
@@ -207,14 +214,14 @@ impl IcebergTables {
 
     /// Records that a table contains all the records written before `now`.
     fn record_caught_up(&self, topic: &str, id: Uuid, now: Timestamp) {
-        self.committers.lock().insert(id, (topic.to_owned(), now));
+        self.committers.lock().insert(id, CommitterStatus { topic: topic.to_owned(), caught_up_at: now });
     }
 
     /// Starts a task for each table that this broker commits, unless it already has one.
     fn start_committers(self: &Arc<IcebergTables>) {
         for led in self.led_topics() {
             if let Entry::Vacant(entry) = self.committers.lock().entry(led.id) {
-                entry.insert((led.name.clone(), self.node.clock.now()));
+                entry.insert(CommitterStatus { topic: led.name.clone(), caught_up_at: self.node.clock.now() });
                 self.node.shutdown.spawn(self.clone().run_committer(led.name, led.id, self.node.clock.busy()));
             }
         }
@@ -292,8 +299,11 @@ impl IcebergTables {
                 if let Some(origin) = origin.filter(|origin| origin.ends.is_some() && opened.are_new()) {
                     let partitions =
                         self.partitions_of(&led.name, led.id, &led.leaders, &BTreeMap::new(), &stop).await?;
-                    let ranges = partitions.iter().filter(|_| !led.is_compacted).map(|partition| partition.range);
-                    let complete_from = ranges.map(|range| (range.partition, range.start)).collect();
+                    let complete_from = if led.is_compacted {
+                        BTreeMap::new()
+                    } else {
+                        partitions.iter().map(|partition| (partition.range.partition, partition.range.start)).collect()
+                    };
                     let inheriting = InheritingTopic { origin, mode: &led.mode, complete_from };
                     opened.inherit(store, inheriting, &self.node.shutdown, now).await.inspect_err(|_| {
                         tracing::warn!(
@@ -315,7 +325,9 @@ impl IcebergTables {
 
         // Confirm the store's identity before uploading. If files went to a different store and the right one then came
         // back, the commit would reference missing files.
-        if let Some(checkpoint) = self.broker.store_checkpoint().filter(|_| has_changed) {
+        if let Some(checkpoint) = self.broker.store_checkpoint()
+            && has_changed
+        {
             checkpoint.confirm().await?;
         }
 
@@ -387,13 +399,13 @@ impl IcebergSinkService for IcebergTables {
     }
 
     fn lag_ms(&self, id: Uuid) -> Option<i64> {
-        self.committers.lock().get(&id).map(|(_, at)| (self.node.clock.now() - at).max(0))
+        self.committers.lock().get(&id).map(|status| (self.node.clock.now() - status.caught_up_at).max(0))
     }
 
     fn add_metrics(&self, samples: &mut MetricSamples) {
         let now = self.node.clock.now();
-        for (topic, at) in self.committers.lock().values() {
-            samples.add(Metric::TableLag, &[topic], (now - at) as f64 / 1000.0);
+        for CommitterStatus { topic, caught_up_at } in self.committers.lock().values() {
+            samples.add(Metric::TableLag, &[topic], (now - caught_up_at) as f64 / 1000.0);
         }
     }
 }

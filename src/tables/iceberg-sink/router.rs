@@ -305,20 +305,22 @@ impl Object {
 
                     // The first typed list column takes over the name of the column created for empty lists.
                     let is_empty = |column: &&Column| known.notes.roles.get(&column.id) == Some(&ColumnRole::Empty);
-                    let empty = slot.columns.iter().filter(|_| class.list_depth > 0).find(is_empty);
+                    let empty = if class.list_depth > 0 { slot.columns.iter().find(is_empty) } else { None };
                     if let Some(old) =
                         empty.and_then(|old| positions.get(&old.id)).map(|position| &mut fields[*position])
                     {
                         name = old.name.clone();
                         old.name.push_str("_empty");
                         known.notes.roles.insert(old.id, ColumnRole::Replaced);
-                        known.notes.sources.extend((!is_top).then(|| (old.id, slot.name.clone())));
+                        if !is_top {
+                            known.notes.sources.insert(old.id, slot.name.clone());
+                        }
                     }
 
                     if is_top {
                         known.top.entry(slot.name.clone()).or_default().push(*id);
-                    } else {
-                        known.notes.sources.extend((name != slot.name).then(|| (*id, slot.name.clone())));
+                    } else if name != slot.name {
+                        known.notes.sources.insert(*id, slot.name.clone());
                     }
                     positions.insert(*id, fields.len());
                     fields.push(Field { id: *id, name, required: false, kind });
@@ -331,7 +333,9 @@ impl Object {
                     _ => known.notes.roles.remove(id),
                 };
 
-                if let Some(inner) = fields[positions[id]].kind.fields_mut().filter(|_| class.leaf == Leaf::Object) {
+                if let Some(inner) = fields[positions[id]].kind.fields_mut()
+                    && class.leaf == Leaf::Object
+                {
                     object.store(inner, known, false, ids);
                 }
             }
@@ -387,7 +391,10 @@ impl Slot {
             }
         }
 
-        let column = is_last.then(|| self.column_for(JSON, state)).flatten().ok_or(RouteError::NoColumn)?;
+        if !is_last {
+            return Err(RouteError::NoColumn);
+        }
+        let column = self.column_for(JSON, state).ok_or(RouteError::NoColumn)?;
         out.extend_from_slice(&self.columns[column].key);
         out.extend_from_slice(value);
         Ok(())
@@ -406,7 +413,8 @@ impl Slot {
 
     fn grow(&mut self, value: &[u8], class: Class, depth: usize, state: &mut State) {
         state.cells = 0;
-        if self.write(value, class, depth, false, state, &mut Vec::new()).is_ok() {
+        let is_last = false;
+        if self.write(value, class, depth, is_last, state, &mut Vec::new()).is_ok() {
             return;
         }
 

@@ -83,7 +83,10 @@ pub(super) fn name_of(url: &str) -> &str {
 /// Returns the directory name as stored. On a local filesystem, only the last 255 bytes are kept, which include the
 /// topic id.
 pub(super) fn stored_name<'a>(store: &Store, name: &'a str) -> &'a str {
-    name.get(name.len().saturating_sub(255)..).filter(|_| store.is_local_dir()).unwrap_or(name)
+    if !store.is_local_dir() {
+        return name;
+    }
+    name.get(name.len().saturating_sub(255)..).unwrap_or(name)
 }
 
 impl TableDir {

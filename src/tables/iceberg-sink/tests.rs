@@ -199,7 +199,10 @@ const VALUES: [&str; 6] = [r#"{"n": 1}"#, r#"{"n": 2, "s": "x"}"#, "?", r#"{"n":
 /// invalid values.
 fn sent(count: i64, good: bool) -> BTreeMap<i32, Vec<Offset>> {
     let offsets: Vec<_> = (0..count).filter(|offset| (offset % 3 == 2) != good).collect();
-    (0..2).filter(|_| !offsets.is_empty()).map(|partition| (partition, offsets.clone())).collect()
+    if offsets.is_empty() {
+        return BTreeMap::new();
+    }
+    (0..2).map(|partition| (partition, offsets.clone())).collect()
 }
 
 async fn check(topic: &Topic, count: i64, when: &str) {

@@ -167,7 +167,11 @@ fn widen(
             let new = Type::of_arrow(kind, &mut FieldIdAllocator { last: 0 });
             let current_type = known.to_arrow();
             let new_type = new.to_arrow();
-            if join(&current_type, &new_type).filter(|_| may_promote(&current_type, &new_type))? != current_type {
+            let joined = join(&current_type, &new_type)?;
+            if !may_promote(&current_type, &new_type) {
+                return None;
+            }
+            if joined != current_type {
                 *known = new;
             }
         }
@@ -194,7 +198,7 @@ mod tests {
     use super::*;
 
     fn table() -> Columns {
-        let fields = vec![Field::plain(1, "offset", true, PrimitiveType::Long)];
+        let fields = vec![Field::required(1, "offset", PrimitiveType::Long)];
         Columns { schema: Schema { id: 0, fields }, last_column_id: 1, fields: FieldColumns::default() }
     }
 

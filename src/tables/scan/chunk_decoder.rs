@@ -15,7 +15,7 @@ use super::outgrown::OutgrownParts;
 use super::parallel::{self, BatchSizeEstimator, ParallelDecodeCapacity, PartitionBatchRange};
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::scan::{BATCH_ROWS, TopicScan};
-use super::schema::ScanSchema;
+use super::schema::{ScanSchema, UntypedFields};
 use super::schema_prefetch::prefetch_schemas;
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
@@ -95,7 +95,8 @@ impl ChunkDecoder {
         let scan_schema = self.scan_schema.clone();
         let selection = self.selection.clone();
         let max_rows = usize::try_from(rows_left).unwrap_or(usize::MAX);
-        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.schema.clone(), max_rows, self.may_outgrow);
+        let untyped_fields = if self.may_outgrow { UntypedFields::AsNull } else { UntypedFields::AsText };
+        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.schema.clone(), max_rows, untyped_fields);
         rows.times = self.times;
         rows.selection = selection.as_ref();
         rows.use_buffers(&self.buffers);
@@ -115,7 +116,7 @@ impl ChunkDecoder {
             slice.add_to(&mut rows)?;
         }
         self.buffers.expected_bytes = rows.value_bytes();
-        (rows.len() > 0).then(|| rows.finish()).transpose()
+        if rows.len() > 0 { rows.finish().map(Some) } else { Ok(None) }
     }
 
     /// Returns the next decoded part that has rows or an error.
@@ -165,7 +166,8 @@ impl ChunkDecoder {
         let is_widening = self.outgrown.is_some();
         let selection = self.selection.as_ref();
         self.decoded.extend(parallel::map(parts, |part| {
-            let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, may_outgrow);
+            let untyped_fields = if may_outgrow { UntypedFields::AsNull } else { UntypedFields::AsText };
+            let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, untyped_fields);
             rows.times = times;
             rows.selection = selection;
             part.iter().try_for_each(|slice| slice.clone().add_to(&mut rows))?;

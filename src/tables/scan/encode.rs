@@ -23,7 +23,8 @@ use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
 use super::objects::JsonRowWriter;
 use super::plan::{
-    ArrowProducePlan, CellToBytesConversion, KeyOrValueEncodingPlan, NO_VALUE, ResolvedPartitioning, cell_conversion,
+    ArrowProducePlan, CellToBytesConversion, KeyOrValueEncodingPlan, NO_VALUE, ResolvedPartitioning,
+    TimestampOnlyColumn, cell_conversion,
 };
 use strandline_codecs::declared::{EncodedValues, RowWriter};
 use strandline_codecs::recast;
@@ -434,7 +435,9 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
                 seconds.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(seconds)))
             });
         }
-        (_, Some((_, is_truncated))) if numbers.iter().flatten().any(|number| number % divisor != 0) => {
+        (_, Some(TimestampOnlyColumn { is_truncated, .. }))
+            if numbers.iter().flatten().any(|number| number % divisor != 0) =>
+        {
             *is_truncated.get_or_init(|| ())
         }
         _ => {}
@@ -450,10 +453,10 @@ fn parse_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array
             let problem = format!("timestamp is {text:?}: expected ISO 8601, such as \"2026-01-31T12:00:00Z\"");
             return Err(ArrowError::ParseError(problem));
         };
-        if let Some((_, is_truncated)) = &plan.only_timestamp
+        if let Some(column) = &plan.only_timestamp
             && nanos % 1_000_000 != 0
         {
-            is_truncated.get_or_init(|| ());
+            column.is_truncated.get_or_init(|| ());
         }
         // Years have four digits, so the cast cannot overflow.
         Ok(nanos.div_euclid(1_000_000) as i64)

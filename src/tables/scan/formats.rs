@@ -211,7 +211,7 @@ impl TopicScan {
         let sample = self.sample_or_all(rows);
 
         // Check the first range on its own, because it is usually enough to decide.
-        let first = sample.each_range().next().filter(|_| sample.ranges.len() > 1);
+        let first = if sample.ranges.len() > 1 { sample.each_range().next() } else { None };
         for part in first.into_iter().chain([sample]) {
             part.for_each_payload(ColumnForm::Value, &mut |value, header| {
                 has_object = has_object || is_object(data(value));
@@ -249,7 +249,8 @@ impl TopicScan {
         catalog: &SchemaLookup,
         rows: Option<usize>,
     ) -> Result<ScanSchema, ScanError> {
-        match keys.then(|| self.format(ColumnForm::Key, catalog, rows)).transpose()? {
+        let key_format = if keys { Some(self.format(ColumnForm::Key, catalog, rows)?) } else { None };
+        match key_format {
             Some(DetectedPayloadFormat::Schema(schemas)) => {
                 scan_schema.key_schemas = Some((schemas.clone(), self.infer_key(&schemas, rows)?));
             }
@@ -257,7 +258,9 @@ impl TopicScan {
             Some(DetectedPayloadFormat::Text) => scan_schema.key = PrimitiveSerdeFormat::Utf8,
             Some(DetectedPayloadFormat::Binary) | None => {}
         }
-        let fields = match values.then(|| self.format(ColumnForm::Value, catalog, rows)).transpose()? {
+
+        let value_format = if values { Some(self.format(ColumnForm::Value, catalog, rows)?) } else { None };
+        let fields = match value_format {
             Some(DetectedPayloadFormat::Schema(schemas)) => {
                 self.infer_schemas(scan_schema.schemas.insert(schemas), rows)?
             }

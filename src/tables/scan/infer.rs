@@ -49,11 +49,10 @@ impl TopicScan {
     pub fn unparsed_dates(&self) -> Result<Vec<Vec<String>>, ScanError> {
         let scan_schema = &self.scan_schema;
         let is_inferred_json = scan_schema.schemas.is_none() && scan_schema.inferred != SchemaOrigin::No;
-        let Some(known) =
-            scan_schema.json.as_ref().filter(|_| is_inferred_json && scan_schema.date_fields == DateFields::None)
-        else {
+        if !is_inferred_json || scan_schema.date_fields != DateFields::None {
             return Ok(Vec::new());
-        };
+        }
+        let Some(known) = &scan_schema.json else { return Ok(Vec::new()) };
 
         let parsing = self.with_shape(ScanSchema { date_fields: DateFields::All, ..scan_schema.clone() })?;
         let names = known.fields().iter().map(|field| field.name().as_str());

@@ -173,7 +173,8 @@ impl TopicScan {
         if recent.ranges == self.ranges {
             return Ok(recent);
         }
-        let logs = self.source.bounds(false)?;
+        let read_committed = false;
+        let logs = self.source.bounds(read_committed)?;
         for (narrowed, original) in recent.ranges.iter_mut().zip(&self.ranges) {
             if logs.iter().any(|log| log.partition == narrowed.partition && narrowed.start <= log.start) {
                 narrowed.start = original.start;
@@ -199,7 +200,7 @@ impl TopicScan {
         let Some(batch) = batches(&chunk.batches).next().transpose().map_err(corrupt)? else { return Ok(false) };
         let deleted = batch.base_offset()..log.start;
         let since_start = TimeRange { start: Some(start_time), end: None };
-        let (newer_records, _) = since_start.find_matches(&batch, &deleted).map_err(corrupt)?;
+        let newer_records = since_start.find_matches(&batch, &deleted).map_err(corrupt)?.count;
         Ok(!deleted.is_empty() && newer_records == 0)
     }
 }

@@ -21,7 +21,7 @@ use crate::parallel::{self, PartitionBatchRange};
 use crate::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use crate::sample::{payload_columns, visit};
 use crate::scan::{INFERRED_FROM, TopicScan};
-use crate::schema::ScanSchema;
+use crate::schema::{ScanSchema, UntypedFields};
 
 /// Outgrown parts may take this many bytes, plus [`BYTES_PER_DECODED_BYTE`] for each byte of the table so far. The limit
 /// matters when a scan selects a small column from a large topic.
@@ -115,7 +115,10 @@ impl OutgrownParts {
         let schema = scan_schema.schema();
 
         let converted: Option<Vec<_>> = fitting.into_iter().map(|batch| widen_batch(&batch, &schema)).collect();
-        let Some(converted) = converted.filter(|_| has_all_rows) else { return Ok(Widening::TypesOnly(widened)) };
+        let converted = match converted {
+            Some(converted) if has_all_rows => converted,
+            _ => return Ok(Widening::TypesOnly(widened)),
+        };
 
         let decoded = parallel::map(self.parts, |part| {
             Ok::<_, ScanError>((part.preceding_rows, decode(scan, &scan_schema, part.slices)?))
@@ -166,7 +169,7 @@ fn decode(
     scan_schema: &ScanSchema,
     slices: Vec<PartitionBatchRange>,
 ) -> Result<DecodedArrowRows, ScanError> {
-    let mut rows = ArrowRowsBuilder::new(scan_schema, scan_schema.schema(), usize::MAX, true);
+    let mut rows = ArrowRowsBuilder::new(scan_schema, scan_schema.schema(), usize::MAX, UntypedFields::AsNull);
     rows.times = scan.times;
     slices.into_iter().try_for_each(|slice| slice.add_to(&mut rows))?;
     let mut rows = rows.finish()?;

@@ -10,21 +10,29 @@ use strandline_common::ids::Timestamp;
 pub struct ReplayRate {
     /// Seconds of event time per second of wall-clock time.
     speed: f64,
-    /// The first row's timestamp, and the monotonic time at which that row was due.
-    first: Option<(Timestamp, Duration)>,
+    first_row: Option<FirstRow>,
+}
+
+/// The row from which the replay is timed.
+#[derive(Debug, Clone, Copy)]
+struct FirstRow {
+    timestamp: Timestamp,
+    /// The monotonic time at which the row was due.
+    due_at: Duration,
 }
 
 impl ReplayRate {
     /// Creates a replay rate. Returns `None` unless `speed` is positive.
     pub fn new(speed: f64) -> Option<ReplayRate> {
-        (speed > 0.0).then_some(ReplayRate { speed, first: None })
+        (speed > 0.0).then_some(ReplayRate { speed, first_row: None })
     }
 
     /// Returns the time remaining until a row with `timestamp` is due. `now` is on the monotonic clock.
     pub(super) fn wait(&mut self, timestamp: Timestamp, now: Duration) -> Duration {
-        let (first, began) = *self.first.get_or_insert((timestamp, now));
-        let seconds = timestamp.saturating_sub(first).max(0) as f64 / 1000.0 / self.speed;
-        began.saturating_add(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)).saturating_sub(now)
+        let first_row = *self.first_row.get_or_insert(FirstRow { timestamp, due_at: now });
+        let seconds = timestamp.saturating_sub(first_row.timestamp).max(0) as f64 / 1000.0 / self.speed;
+        let delay = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        first_row.due_at.saturating_add(delay).saturating_sub(now)
     }
 }
 

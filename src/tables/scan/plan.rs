@@ -85,6 +85,14 @@ pub struct ArrowProduceOptions {
     pub allow_nan: bool,
 }
 
+/// A column that is stored only as the record timestamp.
+#[derive(Debug)]
+pub(super) struct TimestampOnlyColumn {
+    pub(super) name: String,
+    /// Set once a timestamp loses precision by truncation to milliseconds.
+    pub(super) is_truncated: OnceLock<()>,
+}
+
 /// [`ArrowProduceOptions`] resolved against a schema.
 #[derive(Debug)]
 pub struct ArrowProducePlan {
@@ -100,9 +108,8 @@ pub struct ArrowProducePlan {
     pub(super) has_key_id: bool,
     /// Whether the keys or the values have a declared schema.
     pub(super) is_declared: bool,
-    /// The name of the timestamp column, if the key and value do not also store it. The `OnceLock` is set once a
-    /// timestamp loses precision by truncation to milliseconds.
-    pub(super) only_timestamp: Option<(String, OnceLock<()>)>,
+    /// The timestamp column, if the key and value do not also store it.
+    pub(super) only_timestamp: Option<TimestampOnlyColumn>,
     /// A record column name, such as `timestamp`, if the default value includes both that column and `value.<name>`.
     /// This triggers a warning, because the record column then takes the original name of the `value.<name>` field.
     pub(super) shadowing_column: Option<&'static str>,
@@ -147,14 +154,15 @@ impl ArrowProduceOptions {
     /// Returns the names of the columns that are excluded from the default value because they have another role.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
-        for mapping in
-            [&self.key, &self.value].into_iter().filter(|_| self.value != KeyOrValueColumnMapping::RestAndKey)
-        {
-            used.extend(mapping.names());
+        if self.value != KeyOrValueColumnMapping::RestAndKey {
+            used.extend(self.key.names());
+            used.extend(self.value.names());
         }
-        used.extend(
-            self.timestamp.iter().filter(|_| !self.keeps_timestamp).chain(&self.headers).chain(&self.tombstones),
-        );
+        if !self.keeps_timestamp {
+            used.extend(&self.timestamp);
+        }
+        used.extend(&self.headers);
+        used.extend(&self.tombstones);
         if let PartitioningStrategy::Column(name) = &self.partition {
             used.insert(name);
         }
@@ -241,7 +249,12 @@ impl ArrowProducePlan {
             (KeyOrValueEncodingPlan::Object(object), Some(index)) => object.columns.contains(&index),
             _ => false,
         };
-        let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
+        let only_timestamp = match &options.timestamp {
+            Some(name) if !has_time(&key) && !has_time(&value) => {
+                Some(TimestampOnlyColumn { name: name.clone(), is_truncated: OnceLock::new() })
+            }
+            _ => None,
+        };
         let is_in_value = |name: &str| {
             matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
                 && rest.iter().any(|column| column == name)
@@ -257,7 +270,7 @@ impl ArrowProducePlan {
             tombstones: tombstones.transpose()?,
             partition,
             timestamp,
-            only_timestamp: only_timestamp.map(|name| (name, OnceLock::new())),
+            only_timestamp,
             headers: headers.transpose()?,
             has_schema_id: false,
             has_key_id: false,
@@ -285,9 +298,9 @@ pub fn with_key(
     let schema = batches.schema();
     let kind = key.data_type().clone();
     let has_uuids = is_uuid(schema.field(index));
-    let convert = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt().filter(|_| has_uuids) {
-        Some(uuids) => Ok(hyphenated_uuids(uuids)),
-        None => match flat(keys.data_type()) {
+    let convert = move |keys: &ArrayRef| match keys.as_fixed_size_binary_opt() {
+        Some(uuids) if has_uuids => Ok(hyphenated_uuids(uuids)),
+        _ => match flat(keys.data_type()) {
             // Arrow is built without the time zone database, so it can only format fixed offsets.
             DataType::Timestamp(unit, Some(zone)) if !zone.starts_with(['+', '-']) => {
                 recast(&recast(keys, &DataType::Timestamp(unit, Some("+00:00".into())))?, &kind)

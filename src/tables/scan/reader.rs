@@ -201,7 +201,7 @@ impl TopicScan {
                     count += u64::try_from(batch.record_count()).unwrap_or(0);
                     continue;
                 }
-                count += self.times.find_matches(&batch, &range).map_err(corrupt)?.0;
+                count += self.times.find_matches(&batch, &range).map_err(corrupt)?.count;
             }
         }
         Ok((count.min(limit), chunks.lost))

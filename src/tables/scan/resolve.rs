@@ -83,7 +83,7 @@ impl ColumnRequest {
         let lacks_fields = is_sampled && fields.as_ref().is_some_and(|fields| scan_schema.lacks_json_fields(fields));
         let awaits_fields = self.is_stream && lacks_fields;
         // A stream that decodes with schemas cannot add columns after it starts.
-        if let Some(schemas) = self.value.schemas.as_ref().filter(|_| awaits_fields) {
+        if awaits_fields && let Some(schemas) = &self.value.schemas {
             let message = if schemas.is_connect() {
                 "the topic is empty, so its fields are unknown: pass a schema"
             } else {
@@ -182,10 +182,15 @@ impl ColumnRequest {
     }
 
     fn spelling_warnings(&self, scan: &TopicScan) -> Result<Vec<String>, ScanError> {
-        let Some(declared) = self.declared_fields().filter(|_| self.checks_spelling) else { return Ok(Vec::new()) };
+        if !self.checks_spelling {
+            return Ok(Vec::new());
+        }
+        let Some(declared) = self.declared_fields() else { return Ok(Vec::new()) };
         // Change events have metadata columns that the user did not declare.
-        let declared =
-            self.declared.as_ref().filter(|_| self.value.format == ReadFormat::Debezium).unwrap_or(&declared);
+        let declared = match &self.declared {
+            Some(given) if self.value.format == ReadFormat::Debezium => given,
+            _ => &declared,
+        };
         // Records that cannot be decoded are reported when they are read.
         let check = |scan: &TopicScan, rows| {
             self.fields_in(scan, rows).map(|found| misspelled(declared.fields(), found.fields())).unwrap_or_default()

@@ -24,7 +24,7 @@ use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::{HeaderValueBuilder, HeadersBuilder};
 use super::json_keys::JsonKeyColumnBuilder;
 use super::row_positions::RowPositions;
-use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin};
+use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin, UntypedFields};
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
@@ -99,6 +99,13 @@ impl DecodedArrowRows {
     }
 }
 
+/// The decoded fields of a batch's values.
+struct ValueColumns {
+    columns: Vec<ArrayRef>,
+    /// Whether any value does not match its inferred column type.
+    has_misfits: bool,
+}
+
 /// The decoded columns of a batch, before they are put in the order of the scan's schema.
 struct FinishedColumns {
     key: Option<ArrayRef>,
@@ -108,17 +115,16 @@ struct FinishedColumns {
 }
 
 impl<'a> ArrowRowsBuilder<'a> {
-    /// Creates a builder for up to `max_rows` rows. With `strict_nulls`, a value in a field inferred as always null is
-    /// a type mismatch. Otherwise the field is read as text.
+    /// Creates a builder for up to `max_rows` rows.
     pub(super) fn new(
         scan_schema: &'a ScanSchema,
         schema: SchemaRef,
         max_rows: usize,
-        strict_nulls: bool,
+        untyped_fields: UntypedFields,
     ) -> ArrowRowsBuilder<'a> {
         let is_projected = |column| scan_schema.columns.iter().any(|(_, projected)| *projected == column);
         let mut uncast_values = None;
-        let (json, schema_values) = match (scan_schema.projected_value_fields(strict_nulls), &scan_schema.schemas) {
+        let (json, schema_values) = match (scan_schema.projected_value_fields(untyped_fields), &scan_schema.schemas) {
             (Some((projected, schema)), Some(schemas)) => {
                 let casts = scan_schema.inferred == SchemaOrigin::No
                     && schema.fields().iter().any(|field| declared_types::needs_cast(field));
@@ -131,13 +137,15 @@ impl<'a> ArrowRowsBuilder<'a> {
             }
         };
 
-        let schema_keys =
-            scan_schema.key_schemas.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(|(schemas, _)| {
+        let mut schema_keys = None;
+        let mut json_keys = None;
+        if is_projected(ScanColumn::Key) {
+            schema_keys = scan_schema.key_schemas.as_ref().map(|(schemas, _)| {
                 let wanted = Schema::new(vec![Field::new(KEY, scan_schema.key_type(), true)]);
                 SchemaBuilder::new(schemas, Arc::new(wanted), SchemaOrigin::Types)
             });
-        let json_keys =
-            scan_schema.key_json.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(JsonKeyColumnBuilder::new);
+            json_keys = scan_schema.key_json.as_ref().map(JsonKeyColumnBuilder::new);
+        }
 
         let header_values = scan_schema.header_columns.iter().enumerate();
         let header_values = header_values
@@ -388,18 +396,20 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut notices = DecodeWarnings::default();
 
         if let Some((projected, json)) = self.json_values.take() {
-            let (columns, has_misfits) = self.finish_json_values(json, &mut problems, &mut notices)?;
+            let ValueColumns { columns, has_misfits } = self.finish_json_values(json, &mut problems, &mut notices)?;
             fields = projected.into_iter().zip(columns).collect();
             misfits = has_misfits;
         }
         if let Some((projected, values)) = self.schema_values.take() {
-            let (columns, has_misfits) = self.finish_schema_values(values, &mut problems, &mut notices)?;
+            let ValueColumns { columns, has_misfits } =
+                self.finish_schema_values(values, &mut problems, &mut notices)?;
             fields = projected.into_iter().zip(columns).collect();
             misfits = has_misfits;
         }
 
-        if let Some(declared) =
-            self.scan_schema.json.as_ref().filter(|_| self.has_values && self.scan_schema.inferred == SchemaOrigin::No)
+        if self.has_values
+            && self.scan_schema.inferred == SchemaOrigin::No
+            && let Some(declared) = &self.scan_schema.json
         {
             for (index, array) in &fields {
                 let field = declared.field(*index);
@@ -467,13 +477,13 @@ impl<'a> ArrowRowsBuilder<'a> {
         Ok((key.map(|key| key.array), value.map(|value| value.array)))
     }
 
-    /// Returns the columns of the JSON values, and whether a value does not match its inferred type.
+    /// Returns the columns of the JSON values.
     fn finish_json_values(
         &self,
         json: JsonBuilder,
         problems: &mut DecodeFailures,
         notices: &mut DecodeWarnings,
-    ) -> Result<(Vec<ArrayRef>, bool), ScanError> {
+    ) -> Result<ValueColumns, ScanError> {
         let mut decoded = json.finish()?;
         notices.warnings.extend(decoded.warnings.into_iter().chain(self.scan_schema.text_warnings()));
 
@@ -498,19 +508,19 @@ impl<'a> ArrowRowsBuilder<'a> {
         notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad));
         problems.add_invalid_cells("value", "json", decoded.bad);
         notices.left_out = decoded.left_out;
-        Ok((decoded.columns, misfits))
+        Ok(ValueColumns { columns: decoded.columns, has_misfits: misfits })
     }
 
-    /// Returns the columns of the values that have a schema, and whether a value has outgrown its column.
+    /// Returns the columns of the values that have a schema.
     fn finish_schema_values(
         &self,
         values: SchemaBuilder,
         problems: &mut DecodeFailures,
         notices: &mut DecodeWarnings,
-    ) -> Result<(Vec<ArrayRef>, bool), ScanError> {
+    ) -> Result<ValueColumns, ScanError> {
         let mut decoded = values.finish()?;
         if self.scan_schema.inferred == SchemaOrigin::No
-            && let Some((_, declared)) = self.scan_schema.projected_value_fields(false)
+            && let Some((_, declared)) = self.scan_schema.projected_value_fields(UntypedFields::AsText)
         {
             for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
                 if declared_types::needs_cast(field) {
@@ -525,7 +535,7 @@ impl<'a> ArrowRowsBuilder<'a> {
 
         problems.add_invalid_cells("value", "valid for its schema", decoded.bad);
         notices.left_out = decoded.left_out;
-        Ok((decoded.columns, decoded.outgrown))
+        Ok(ValueColumns { columns: decoded.columns, has_misfits: decoded.outgrown })
     }
 
     /// Returns the arrays of the batch, in the order of the scan's schema.

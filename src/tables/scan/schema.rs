@@ -434,9 +434,9 @@ impl ScanSchema {
             }
         }
 
-        match self.projected_value_fields(false).filter(|_| self.schemas.is_none()) {
-            Some((_, fields)) => Ok(strandline_columns::check(&fields)?),
-            None => Ok(()),
+        match self.projected_value_fields(UntypedFields::AsText) {
+            Some((_, fields)) if self.schemas.is_none() => Ok(strandline_columns::check(&fields)?),
+            _ => Ok(()),
         }
     }
 
@@ -521,8 +521,10 @@ impl ScanSchema {
     }
 
     /// Returns the indexes and the schema of the distinct value fields that the columns need. All fields are nullable,
-    /// because a value may omit them. Types are as in [`ScanSchema::schema`], or exactly as inferred if `raw` is set.
-    pub(super) fn projected_value_fields(&self, raw: bool) -> Option<(Vec<usize>, SchemaRef)> {
+    /// because a value may omit them. Types are as in [`ScanSchema::schema`], or exactly as inferred with
+    /// [`UntypedFields::AsNull`].
+    pub(super) fn projected_value_fields(&self, untyped_fields: UntypedFields) -> Option<(Vec<usize>, SchemaRef)> {
+        let raw = untyped_fields == UntypedFields::AsNull;
         let json = self.json.as_ref()?;
         let mut seen = HashSet::new();
         let shown = self.columns.iter().filter_map(|(_, column)| self.field_of(*column));
@@ -534,6 +536,15 @@ impl ScanSchema {
         let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
         Some((shown, schema))
     }
+}
+
+/// How to decode a field for which inference saw only nulls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum UntypedFields {
+    /// The field's values are read as text.
+    AsText,
+    /// The field keeps the null type, so any value is a type mismatch.
+    AsNull,
 }
 
 /// Inserts columns for `fields` at index `at`. A field whose name is already taken gets the prefix `value.`.

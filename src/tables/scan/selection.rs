@@ -45,7 +45,10 @@ impl TopicScan {
 
     /// Returns the scan's row count, ignoring its limit, if the selection alone determines that count.
     pub(super) fn selected_rows(&self) -> Option<u64> {
-        let selection = self.selection.as_ref().filter(|_| self.times.start.is_none())?;
+        if self.times.start.is_some() {
+            return None;
+        }
+        let selection = self.selection.as_ref()?;
         Some(
             self.ranges
                 .iter()

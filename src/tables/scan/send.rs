@@ -29,6 +29,12 @@ const ROWS_PER_CLOCK_CHECK: usize = 64;
 /// A trait object, so that the loop over the rows is compiled in this optimized crate instead of the caller's.
 type Batches<'a> = dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a;
 
+/// The slice of a batch that is being sent.
+struct PendingSlice {
+    rows: RowEncoder,
+    next_row: usize,
+}
+
 /// Sends the rows of a table to a topic, one time slice per call.
 pub struct ArrowTableProducer<'a> {
     plan: ArrowProducePlan,
@@ -36,8 +42,7 @@ pub struct ArrowTableProducer<'a> {
     clock: SharedClock,
     /// The rest of the current `RecordBatch`.
     batch: Option<RecordBatch>,
-    /// The slice of the batch that is being sent, and the index of its next row.
-    slice: Option<(RowEncoder, usize)>,
+    slice: Option<PendingSlice>,
     /// The number of rows before the slice.
     sent_rows: u64,
     is_input_exhausted: bool,
@@ -139,8 +144,9 @@ impl<'a> ArrowTableProducer<'a> {
             )
         });
 
-        let truncated = self.plan.only_timestamp.iter().filter(|(_, is_truncated)| is_truncated.get().is_some());
-        let timestamp_warning = truncated.map(|(name, _)| {
+        let truncated = self.plan.only_timestamp.iter().filter(|column| column.is_truncated.get().is_some());
+        let timestamp_warning = truncated.map(|column| {
+            let name = &column.name;
             format!(
                 "timestamp: column {name:?} has fractions of a millisecond, which a record's timestamp truncates: \
                  keep=True keeps them in the value; or round the column"
@@ -178,7 +184,7 @@ impl<'a> ArrowTableProducer<'a> {
             let slice = batch.slice(0, rows.min(SLICE_ROWS));
             let encoder =
                 RowEncoder::new(&self.plan, &slice, self.sent_rows as usize).map_err(data_error(self.sent_rows))?;
-            self.slice = Some((encoder, 0));
+            self.slice = Some(PendingSlice { rows: encoder, next_row: 0 });
             self.batch = (rows > SLICE_ROWS).then(|| batch.slice(SLICE_ROWS, rows - SLICE_ROWS));
             return Ok(true);
         }
@@ -186,7 +192,7 @@ impl<'a> ArrowTableProducer<'a> {
 
     /// Sends rows from the current slice, and clears the slice after its last row.
     fn send(&mut self, deadline: Duration) -> Result<(), ArrowProduceError> {
-        let Some((rows, next)) = &mut self.slice else { return Ok(()) };
+        let Some(PendingSlice { rows, next_row: next }) = &mut self.slice else { return Ok(()) };
         let bulk = &mut self.bulk;
         let clock = &self.clock;
         let first = self.sent_rows;

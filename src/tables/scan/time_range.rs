@@ -55,15 +55,11 @@ impl TimeRange {
 
     /// Counts the batch's records that are in both the time range and the offset `range`. Also returns the offset of
     /// the last match.
-    pub(super) fn find_matches(
-        &self,
-        batch: &Batch<'_>,
-        range: &Range<Offset>,
-    ) -> Result<(u64, Option<Offset>), BatchError> {
+    pub(super) fn find_matches(&self, batch: &Batch<'_>, range: &Range<Offset>) -> Result<MatchingRecords, BatchError> {
         let mut count = 0;
         let mut last = None;
         if batch.is_control() || self.excludes(batch) {
-            return Ok((count, last));
+            return Ok(MatchingRecords { count, last_offset: last });
         }
 
         for record in batch.body(DECOMPRESSED_LIMIT)?.iter() {
@@ -73,8 +69,14 @@ impl TimeRange {
                 last = Some(record.offset);
             }
         }
-        Ok((count, last))
+        Ok(MatchingRecords { count, last_offset: last })
     }
+}
+
+/// The records of a batch that are in a time range.
+pub(super) struct MatchingRecords {
+    pub(super) count: u64,
+    last_offset: Option<Offset>,
 }
 
 /// The result of a search for out-of-order records.
@@ -110,7 +112,7 @@ pub(super) fn find_late_records(
         while let Some(chunk) = cursor.next()? {
             for batch in batches(&chunk.batches) {
                 let batch = batch.map_err(corrupt)?;
-                if let (_, Some(last)) = times.find_matches(&batch, &(rest.start..rest.end)).map_err(corrupt)? {
+                if let Some(last) = times.find_matches(&batch, &(rest.start..rest.end)).map_err(corrupt)?.last_offset {
                     ends[index] = last + 1;
                 }
                 // Counting by batch makes the result independent of the fetch sizes.

@@ -181,7 +181,10 @@ impl<'a> Compiler<'a> {
         self.converts_decimals = converted_decimals;
         self.converts_zones = converted_zones;
 
-        match first_misfit.filter(|_| !fits) {
+        if fits {
+            return Ok(View::Kinds(views));
+        }
+        match first_misfit {
             Some(_) if has_mixed_numbers(kinds, all) => self.compile_mixed(id, kinds, &DataType::Utf8),
             misfit => misfit.map_or(Ok(View::Kinds(views)), Err),
         }
@@ -280,8 +283,9 @@ impl<'a> Compiler<'a> {
 
         let merged_column =
             |column: &FieldRef| retyped(column, merged_part(all, Some(column.name()), column.data_type()));
-        let only_absent =
-            |column: &FieldRef| absent_id(column.data_type()).filter(|_| has_choice).map(|_| View::Kinds(Vec::new()));
+        let only_absent = |column: &FieldRef| {
+            if has_choice && absent_id(column.data_type()).is_some() { Some(View::Kinds(Vec::new())) } else { None }
+        };
 
         for field in &record.fields {
             let Some(index) = by_name.remove(&field.name) else {

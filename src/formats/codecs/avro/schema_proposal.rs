@@ -45,14 +45,22 @@ pub async fn avro_rows(
     columns: &[(usize, &Field)],
     alone: bool,
 ) -> Result<DeclaredRows, Error> {
-    match find(registry, topic, columns, alone, false).await {
+    let attempt = |decimals| find(registry, topic, columns, alone, decimals);
+    match attempt(Decimals::Keep).await {
         Err(Error::Invalid(_) | Error::Registry(RegistryError::Refused { .. }))
             if columns.iter().any(|(_, column)| has_decimal(column.data_type())) =>
         {
-            find(registry, topic, columns, alone, true).await
+            attempt(Decimals::Convert).await
         }
         found => found,
     }
+}
+
+/// Whether decimal columns may be converted to another type of the schema.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Decimals {
+    Keep,
+    Convert,
 }
 
 async fn find(
@@ -60,8 +68,9 @@ async fn find(
     topic: &str,
     columns: &[(usize, &Field)],
     alone: bool,
-    converts_decimals: bool,
+    decimals: Decimals,
 ) -> Result<DeclaredRows, Error> {
+    let converts_decimals = decimals == Decimals::Convert;
     let subject = registry.settings().subjects.subject(topic, &record_name(topic));
     let latest = registry.latest_version(&subject).await?;
 
@@ -105,7 +114,7 @@ async fn find(
                     check_can_register(registry, &subject, &reason)?;
                     let root_name = schema.kind(schema.root()).named().map(|named| named.name.clone());
                     let generated = generate(&root_name.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
-                    let wider = alone.then(|| widened(schema, generated.clone())).flatten();
+                    let wider = if alone { widened(schema, generated.clone()) } else { None };
                     wider.map_or_else(|| (generated.to_string(), Some(reason)), |text| (text, None))
                 }
                 Err(Misfit::Field(reason)) => return Err(invalid(reason)),
@@ -160,9 +169,12 @@ fn next_version(
 ) -> Result<(Definition, ParsedSchema), String> {
     let (definition, parsed) = latest.changed(text)?;
     let roles = SchemaPair { old: "the latest version", new_reads: true };
-    match replaces.filter(|_| parsed.differences(&latest.parsed, roles, false).is_empty()) {
-        Some(reason) => Err(format!("{reason}: cast the column, or register a new version")),
-        None => Ok((definition, parsed)),
+    let is_lenient = false;
+    match replaces {
+        Some(reason) if parsed.differences(&latest.parsed, roles, is_lenient).is_empty() => {
+            Err(format!("{reason}: cast the column, or register a new version"))
+        }
+        _ => Ok((definition, parsed)),
     }
 }
 

@@ -83,8 +83,10 @@ impl Connect {
 
         if let Some(choices) = json["oneOf"].as_array().or(json["anyOf"].as_array()) {
             let mut non_null = choices.iter().filter(|choice| choice["type"] != "null");
-            let only = non_null.next().filter(|_| non_null.next().is_none());
-            return only.map_or(Connect::Unknown, |value| convert(Node { value, ..node }));
+            return match (non_null.next(), non_null.next()) {
+                (Some(value), None) => convert(Node { value, ..node }),
+                _ => Connect::Unknown,
+            };
         }
 
         if let Some(properties) = json["properties"].as_object() {
@@ -340,7 +342,11 @@ impl Changes {
             return Err(FLATTENED);
         }
 
-        let before = || raw::get(&change, "before").filter(|_| operation.get(1..operation.len() - 1) != Some(UPDATE));
+        let is_update = || operation.get(1..operation.len() - 1) == Some(UPDATE);
+        let before = || match raw::get(&change, "before") {
+            Some(_) if is_update() => None,
+            before => before,
+        };
         let content = raw::get(&change, "after").or_else(before).unwrap_or(b"{}");
         // MongoDB documents are strings that contain JSON.
         let document = raw::string(content);

@@ -267,7 +267,7 @@ impl Plan {
                 input.end()?;
 
                 let [after_start, before_start] = rows;
-                let before_start = before_start.filter(|_| operation != Some(UPDATE));
+                let before_start = if operation == Some(UPDATE) { None } else { before_start };
                 for (start, row_plan) in [(after_start, after), (before_start, before)] {
                     let (Some((start, id)), Some(row_plan)) = (start, row_plan) else { continue };
                     input.bytes = start;
@@ -284,7 +284,8 @@ impl Plan {
                 let ProtobufEnvelope { before, after, operation, time } = ProtobufEnvelope::read(data, numbers)?;
 
                 let input = protobuf::Input::new(schema, data);
-                if let Some(bytes) = after.or(before.filter(|_| operation != Some(UPDATE))) {
+                let content = if operation == Some(UPDATE) { after } else { after.or(before) };
+                if let Some(bytes) = content {
                     input.message(bytes, plan, cells, row, 0)?;
                 }
                 own.push(operation, time, cells, row, &input.budget)?;

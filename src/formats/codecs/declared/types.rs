@@ -333,7 +333,8 @@ impl Compiler {
 
     fn message(&mut self, schema: &ProtoSchema, scope: &str, message: &Message) -> Result<usize, String> {
         self.compile_once(std::ptr::from_ref(message) as usize, &mut |this| {
-            let kind = match special(scope, message).filter(|_| this.depth > 1) {
+            let well_known = if this.depth > 1 { special(scope, message) } else { None };
+            let kind = match well_known {
                 Some(Special::Timestamp) => Type::Temporal(DataType::Timestamp(TimeUnit::Nanosecond, None)),
                 Some(Special::Duration) => Type::Temporal(DataType::Duration(TimeUnit::Nanosecond)),
                 Some(Special::Wrapper(scalar)) => Type::Wrapper(this.scalar(scalar)),
@@ -411,7 +412,8 @@ impl Compiler {
             let type_names = value["type"].as_array().into_iter().flatten().chain([&value["type"]]);
             for name in type_names.filter_map(Value::as_str) {
                 let kind = this.json_type(schema, node, name)?;
-                branches.push(this.add(kind, value[EXACT].as_str().filter(|_| name != "null").unwrap_or(name)));
+                let branch_name = if name == "null" { name } else { value[EXACT].as_str().unwrap_or(name) };
+                branches.push(this.add(kind, branch_name));
             }
 
             if let Type::Record(_) = &this.nodes[this.nodes.len() - 1].kind
@@ -448,7 +450,7 @@ impl Compiler {
         let value = node.value;
         let is_generated = self.defaults.is_some();
         let compile_child = |this: &mut Compiler, value| this.json(schema, json::Node { value, ..node });
-        let limit = |name: &str| value[name].as_i64().filter(|_| is_generated).map(i128::from);
+        let limit = |name: &str| if is_generated { value[name].as_i64().map(i128::from) } else { None };
 
         Ok(match (name, value[EXACT].as_str().and_then(exact_type)) {
             ("null", _) => Type::Null,

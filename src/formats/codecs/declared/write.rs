@@ -606,7 +606,9 @@ impl<'a> Writer<'a> {
                         .position(|candidate| candidate == name)
                         .or_else(|| names().position(|candidate| candidate.rsplit('.').next() == Some(name)))
                 };
-                if let Some(index) = branch_index(class).filter(|_| !class.is_empty()) {
+                if !class.is_empty()
+                    && let Some(index) = branch_index(class)
+                {
                     return write_branch(self, index, datum);
                 }
 

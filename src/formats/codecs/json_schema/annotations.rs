@@ -207,7 +207,9 @@ impl Marks {
 
 /// Returns an object's `value` property, if all other properties are null.
 pub(crate) fn only_value<'a>(members: &[raw::Member<'a>]) -> Option<&'a [u8]> {
-    raw::get(members, VALUE).filter(|_| members.iter().all(|(name, value)| name == VALUE || *value == b"null"))
+    let whole_value = raw::get(members, VALUE)?;
+    let are_others_null = members.iter().all(|(name, value)| name == VALUE || *value == b"null");
+    are_others_null.then_some(whole_value)
 }
 
 /// Returns whether a [`described`] type may contain, at any depth, a string that holds serialized JSON.

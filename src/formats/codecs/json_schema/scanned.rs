@@ -191,13 +191,14 @@ impl<'a> Restorer<'a> {
     /// Fails if the row is ambiguous.
     pub(crate) fn write(&self, json: &[u8], context: &mut Context<'_, 'a>, out: &mut Vec<u8>) -> Result<(), String> {
         let may_be_whole = matches!(self.layout, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
-        let Some(mut members) = may_be_whole.then(|| raw::members(json)).flatten() else {
+        let members = if may_be_whole { raw::members(json) } else { None };
+        let Some(mut members) = members else {
             put(self.texts.as_ref(), VALUE, json, context, out);
             return Ok(());
         };
 
         let whole = only_value(&members).and_then(|value| {
-            let text = json_in(value).filter(|_| !self.has_json_value);
+            let text = if self.has_json_value { None } else { json_in(value) };
             let readings = text.as_deref().map(str::as_bytes).into_iter().chain([value]);
             readings
                 .filter(|reading| !reading.starts_with(b"{"))

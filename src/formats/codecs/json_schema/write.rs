@@ -91,7 +91,11 @@ pub async fn framing(
     };
 
     let wider = |column: &&Field| {
-        let root = known.filter(|_| settings.registers && !is_empty(column))?.root().value;
+        let known = known?;
+        if !settings.registers || is_empty(column) {
+            return None;
+        }
+        let root = known.root().value;
         Some((root, widened(&root["properties"][column.name()], column)?))
     };
     let wider: Vec<_> = columns.iter().map(wider).collect();
@@ -110,10 +114,11 @@ pub async fn framing(
         put_prefix(&mut prefix, id, None);
 
         let roles = SchemaPair { old: "the latest version", new_reads: false };
+        let is_lenient = false;
         let needs_rows = |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, top).is_some();
         let is_checked = is_loose
             || matches!(&*reader, ParsedSchema::Json(reader) if needs_rows(reader))
-            || !reader.differences(&schema, roles, false).is_empty();
+            || !reader.differences(&schema, roles, is_lenient).is_empty();
         let warning = if let ParsedSchema::Json(reader) = &*reader { warning(reader, columns, top) } else { None };
         Framing { prefix, validation_schema: is_checked.then_some(reader), top, warning }
     };
@@ -169,7 +174,7 @@ fn describe_columns<'a>(
             field.set_data_type(for_new_field(column, field.data_type().clone()));
         }
 
-        if let Some((root, wider)) = wider.filter(|_| !is_fixed) {
+        if !is_fixed && let Some((root, wider)) = wider {
             changes.push((root, Some(column.name().clone()), wider));
             fields.push(any(&field));
             continue;
@@ -307,7 +312,9 @@ pub(crate) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>>
     let mut found = vec![node];
     let mut at = 0;
     let mut targets = HashSet::new();
-    while let Some(node) = found.get(at).copied().filter(|_| found.len() < MAX_PARTS) {
+    while found.len() < MAX_PARTS
+        && let Some(node) = found.get(at).copied()
+    {
         let target = node.value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
         found.extend(target.filter(|target| targets.insert(address(target.value))));
         let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value[keyword].as_array());
@@ -397,13 +404,17 @@ fn compare<'a>(
     }
 
     let values = inner(&parts, |part| &part["additionalProperties"]).filter(|values| values.value.is_object());
-    if let Some(values) = values.filter(|_| generated["additionalProperties"].is_object()) {
+    if let Some(values) = values
+        && generated["additionalProperties"].is_object()
+    {
         // Keep only the changes that widen a null type. Map values are validated row by row.
         let mut value_changes = Vec::new();
         compare(schema, values, &generated["additionalProperties"], &mut value_changes)?;
         changes.extend(value_changes.into_iter().filter(|(_, name, _)| name.is_none()));
     }
-    if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| generated["items"].is_object()) {
+    if let Some(items) = inner(&parts, |part| &part["items"])
+        && generated["items"].is_object()
+    {
         return compare(schema, items, &generated["items"], changes);
     }
 
@@ -538,7 +549,9 @@ fn object<'a>(columns: impl Iterator<Item = &'a Field>) -> Value {
 /// Returns the schema for a column's values as [`strandline_columns::encoder`] writes them.
 pub(super) fn value_schema(column: &Field) -> Value {
     let mut schema = plain_schema(column);
-    if let Some(name) = exact_name(&flat(column.data_type())).filter(|_| column.extension_type_name().is_none()) {
+    if let Some(name) = exact_name(&flat(column.data_type()))
+        && column.extension_type_name().is_none()
+    {
         schema[EXACT] = name.into();
     }
     schema

@@ -67,11 +67,16 @@ pub(crate) fn extended(
         let Some(ResolvedType::Message(message)) = schema.get(&scope) else { continue };
 
         let mut new_columns = Vec::new();
-        for (name, kind) in columns.iter().filter(|_| special(&scope, message).is_none()) {
+        // A well-known type has no fields to extend.
+        let columns = if special(&scope, message).is_none() { &columns[..] } else { &[] };
+        for (name, kind) in columns {
             let field = schema.fields(&scope, message).find(|field| field.name == *name);
-            let Some(field) = field.filter(|_| kind.is_null() || !is_placeholder(message, name)) else {
-                new_columns.push((name.as_str(), kind));
-                continue;
+            let field = match field {
+                Some(field) if kind.is_null() || !is_placeholder(message, name) => field,
+                _ => {
+                    new_columns.push((name.as_str(), kind));
+                    continue;
+                }
             };
             if let (DataType::Struct(fields), Some(name)) = (values_of(kind), message_of(schema, field, &scope)) {
                 pending.push((name.to_owned(), owned(&named(&fields))));
@@ -141,7 +146,10 @@ fn add_fields(
                            start with a digit";
             return Err(format!("column {name:?}: {problem}: rename it"));
         }
-        if let Some(other) = by_json_name.insert(json_name(name), (*name).to_owned()).filter(|_| existing.is_none()) {
+        let same_json_name = by_json_name.insert(json_name(name), (*name).to_owned());
+        if existing.is_none()
+            && let Some(other) = same_json_name
+        {
             let problem = format!("field {other:?} has the same JSON name, {:?}", json_name(name));
             return Err(format!("column {name:?}: {problem}, which Protobuf does not allow: rename the column"));
         }

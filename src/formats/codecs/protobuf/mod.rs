@@ -338,5 +338,5 @@ pub(crate) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
 fn in_unit(bytes: &[u8], unit: i64) -> Decoded<Option<i64>> {
     let (seconds, nanos) = time_of(bytes)?;
     let whole = i128::from(seconds) * i128::from(1_000_000_000 / unit) + i128::from(nanos / unit);
-    Ok(i64::try_from(whole).ok().filter(|_| nanos % unit == 0))
+    Ok(if nanos % unit == 0 { i64::try_from(whole).ok() } else { None })
 }

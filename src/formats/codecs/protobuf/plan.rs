@@ -210,7 +210,7 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
         return Ok(Read::Decimal(*precision, *scale));
     }
     if let FieldType::Scalar(scalar) = kind {
-        return can_store(cells, *scalar).then_some(Read::Scalar(*scalar)).ok_or(MISFIT);
+        return if can_store(cells, *scalar) { Ok(Read::Scalar(*scalar)) } else { Err(MISFIT) };
     }
 
     let (values, kind) = match schema.type_of(kind, scope).ok_or(MISFIT)? {

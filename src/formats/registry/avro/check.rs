@@ -24,8 +24,10 @@ impl AvroSchema {
             let Some(name) = avro_type.kind.named().map(|named| &named.name) else { continue };
             check_length(&name.to_string())?;
             check_name(&name.name, avro_type.kind.word())?;
-            for part in name.namespace.split('.').filter(|_| !name.namespace.is_empty()) {
-                check_name(part, "namespace")?;
+            if !name.namespace.is_empty() {
+                for part in name.namespace.split('.') {
+                    check_name(part, "namespace")?;
+                }
             }
 
             match &avro_type.kind {

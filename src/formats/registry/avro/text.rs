@@ -9,18 +9,26 @@ use serde_json::{Map, Value};
 
 use super::{AvroSchema, Field, Kind, Name, Named, TypeId};
 
+/// How to write the types that referenced schemas define.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReferencedTypes {
+    ByName,
+    Inlined,
+}
+
 impl AvroSchema {
     /// Returns the schema as text.
     pub fn text(&self) -> String {
-        self.write(false).to_string()
+        self.write(ReferencedTypes::ByName).to_string()
     }
 
     /// Returns the schema as text, with types from referenced schemas inlined.
     pub fn resolved_text(&self) -> String {
-        self.write(true).to_string()
+        self.write(ReferencedTypes::Inlined).to_string()
     }
 
-    fn write(&self, with_references: bool) -> Value {
+    fn write(&self, referenced_types: ReferencedTypes) -> Value {
+        let with_references = referenced_types == ReferencedTypes::Inlined;
         let mut writer = Writer { schema: self, written: HashSet::new(), with_references };
         writer.schema(self.root, "")
     }

@@ -160,7 +160,8 @@ impl RegistryClient {
     /// # Errors
     /// Fails if the request fails, or if the ID is ambiguous because the subject uses it in several contexts.
     pub async fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<RegisteredSchema> {
-        self.lookup_schema(key, subject, false).await
+        let is_version = false;
+        self.lookup_schema(key, subject, is_version).await
     }
 
     /// Implements [`RegistryClient::schema_of`]. With `is_version`, the ID is known to belong to a version of
@@ -185,9 +186,10 @@ impl RegistryClient {
 
         let id = if let SchemaKey::Id(id) = key { *id } else { 0 };
         let names_context = self.settings.urls.iter().any(|url| url.path.contains("/contexts/"));
-        let ambiguous_subjects =
-            response[AMBIGUOUS_SUBJECTS_FIELD].as_array().filter(|_| !names_context).into_iter().flatten();
-        let ambiguous_subjects: Vec<String> = ambiguous_subjects.filter_map(Value::as_str).map(str::to_owned).collect();
+        let ambiguous_subjects = match response[AMBIGUOUS_SUBJECTS_FIELD].as_array() {
+            Some(subjects) if !names_context => subjects.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            _ => Vec::new(),
+        };
         if !ambiguous_subjects.is_empty() && !is_version {
             return Err(RegistryError::Schema(ambiguous(id, &ambiguous_subjects)));
         }
@@ -267,7 +269,8 @@ impl RegistryClient {
     /// Fails if a request fails or the schema is unusable.
     pub async fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>> {
         let Some((id, _)) = self.fetch_latest(subject).await? else { return Ok(None) };
-        self.lookup_schema(&SchemaKey::Id(id), subject, true).await.map(Some)
+        let is_version = true;
+        self.lookup_schema(&SchemaKey::Id(id), subject, is_version).await.map(Some)
     }
 
     /// Like [`RegistryClient::latest`], but includes what is needed to derive a new version.

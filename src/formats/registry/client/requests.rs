@@ -106,7 +106,11 @@ impl RegistryClient {
 
             let is_moved =
                 matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();
-            let next = header(&headers, "location").filter(|_| is_moved).and_then(|location| {
+            if !is_moved {
+                return Ok((response, headers));
+            }
+
+            let next = header(&headers, "location").and_then(|location| {
                 if location.starts_with('/') {
                     Some(HttpUrl { path: location.to_owned(), ..url.clone() })
                 } else {

@@ -195,7 +195,7 @@ impl Settings {
         let proxy = proxy(&keys)?;
         let issuer = issuer(&keys, &mut notices)?;
         let mut endpoints = urls.iter().chain(proxy.as_ref().map(|proxy| &proxy.url)).chain(&issuer);
-        let tls = endpoints.any(|url| url.is_secure).then(|| tls(&keys, kafka)).transpose()?;
+        let tls = if endpoints.any(|url| url.is_secure) { Some(tls(&keys, kafka)?) } else { None };
 
         let timeout = Duration::from_secs_f64(number(&keys, "timeout", 30.0)?);
         let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));

@@ -31,7 +31,11 @@ impl Anchors {
         for anchor in ["$anchor", "$id"].into_iter().filter_map(|keyword| value[keyword].as_str()) {
             self.by_name.entry(anchor.trim_start_matches('#').to_owned()).or_insert(index);
         }
-        for keyword in ["$defs", "definitions"].into_iter().filter(|_| depth < MAX_DEPTH) {
+        if depth >= MAX_DEPTH {
+            return;
+        }
+
+        for keyword in ["$defs", "definitions"] {
             let definitions = value[keyword].as_object().into_iter().flatten();
             for (name, definition) in definitions.filter(|(name, _)| name.len() <= MAX_NAME) {
                 self.definitions.push((index, keyword, name.clone()));

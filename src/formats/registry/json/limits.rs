@@ -62,7 +62,10 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
     }
 
     let mut check_keyword = |kind, keyword, added, changed, fits: &dyn Fn(&Value, &Value) -> bool| {
-        let Some(ours) = value(reader, keyword).filter(|_| has_type(kind)) else { return };
+        let Some(ours) = value(reader, keyword) else { return };
+        if !has_type(kind) {
+            return;
+        }
         let theirs = value(writer, keyword);
         if ours == Value::Bool(false) || theirs.as_ref().is_some_and(|theirs| fits(&ours, theirs)) {
             return;

@@ -21,7 +21,7 @@ pub mod validate;
 use serde_json::Value;
 
 use self::anchors::Anchors;
-use crate::document::{Document, DocumentEdits};
+use crate::document::{Document, DocumentEdits, KeyOrder};
 use crate::error::SchemaParseError;
 
 /// A JSON Schema and the schemas that it references.
@@ -75,12 +75,13 @@ impl JsonSchema {
 
     /// Returns the schema as compact text, with its keys in alphabetical order if `normalize` is set.
     pub fn text(&self, normalize: bool) -> String {
-        self.documents[0].1.text(self.root().value, normalize, &DocumentEdits::new())
+        let key_order = if normalize { KeyOrder::Sorted } else { KeyOrder::AsWritten };
+        self.documents[0].1.text(self.root().value, key_order, &DocumentEdits::new())
     }
 
     /// Returns the schema as compact text with `edits` applied.
     pub fn edited(&self, edits: &DocumentEdits) -> String {
-        self.documents[0].1.text(self.root().value, false, edits)
+        self.documents[0].1.text(self.root().value, KeyOrder::AsWritten, edits)
     }
 
     /// Returns whether two schemas are the same JSON. A registry may have rounded a stored schema's numbers to doubles,

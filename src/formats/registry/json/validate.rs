@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::pattern::Patterns;
 use super::{JsonSchema, Node};
-use crate::document::{Document, DocumentEdits, address};
+use crate::document::{Document, DocumentEdits, KeyOrder, address};
 use crate::error::SchemaViolation;
 
 /// Limits on the recursion depth and on the number of steps for validating one value.
@@ -103,8 +103,9 @@ impl<'a> Validator<'a> {
         let Some((keyword, wanted)) = condition else {
             return Err(SchemaViolation(format!("{path}the schema allows no value here")));
         };
-        let value = document.text(value, false, &DocumentEdits::new());
-        let wanted = self.schema.documents[wanted.document].1.text(wanted.value, false, &DocumentEdits::new());
+        let value = document.text(value, KeyOrder::AsWritten, &DocumentEdits::new());
+        let wanted =
+            self.schema.documents[wanted.document].1.text(wanted.value, KeyOrder::AsWritten, &DocumentEdits::new());
         Err(SchemaViolation(format!("{path}{value:.80} does not satisfy {keyword:?}: {wanted:.200}")))
     }
 }
@@ -168,7 +169,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
 
     /// Returns a keyword's value, unless the schema's draft does not define that keyword.
     fn get(&self, node: Node<'a>, keyword: &str) -> Option<&'a Value> {
-        node.value.get(keyword).filter(|_| !self.validator.ignored_keywords.contains(&keyword))
+        let value = node.value.get(keyword)?;
+        if self.validator.ignored_keywords.contains(&keyword) { None } else { Some(value) }
     }
 
     /// Returns whether a value satisfies an applicator keyword, which contains subschemas. Returns true for other
@@ -240,7 +242,9 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 let Some(items) = value.as_array() else { return Ok(true) };
                 let found: Vec<&Value> =
                     items.iter().filter(|item| self.validate_node(wanted, item, depth).is_ok()).collect();
-                seen.extend(found.iter().filter(|_| self.validator.tracks_evaluated).map(|item| address(item)));
+                if self.validator.tracks_evaluated {
+                    seen.extend(found.iter().map(|item| address(item)));
+                }
                 let limit = |keyword| self.get(node, keyword).and_then(Value::as_u64);
                 let counts = limit("minContains").unwrap_or(1)..=limit("maxContains").unwrap_or(u64::MAX);
                 return Ok(counts.contains(&(found.len() as u64)));
@@ -301,7 +305,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             "uniqueItems" if wanted == true => {
                 let mut texts = HashSet::new();
                 let mut items = value.as_array().into_iter().flatten();
-                items.all(|item| texts.insert(document.text(item, true, &DocumentEdits::new())))
+                items.all(|item| texts.insert(document.text(item, KeyOrder::Sorted, &DocumentEdits::new())))
             }
             _ => {
                 let size = match (keyword, value) {
@@ -322,7 +326,10 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             rest => (node.value.get("prefixItems"), rest),
         };
         for (index, item) in items.iter().enumerate() {
-            let others = || self.get(node, "unevaluatedItems").filter(|_| !seen.contains(&address(item)));
+            let others = || match self.get(node, "unevaluatedItems") {
+                Some(schema) if !seen.contains(&address(item)) => Some(schema),
+                _ => None,
+            };
             let Some(value) = first.and_then(|first| first.get(index)).or(rest).or_else(others) else { continue };
             self.validate_node(Node { value, ..node }, item, depth)?;
             seen.extend(self.validator.tracks_evaluated.then(|| address(item)));
@@ -347,7 +354,10 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 patterns.into_iter().flatten().filter(|(pattern, _)| self.matches(pattern, name) == Some(true));
             let mut schemas: Vec<&'a Value> = matching.map(|(_, schema)| schema).chain(named).collect();
             if schemas.is_empty() {
-                let others = || self.get(node, "unevaluatedProperties").filter(|_| !seen.contains(&address(field)));
+                let others = || match self.get(node, "unevaluatedProperties") {
+                    Some(schema) if !seen.contains(&address(field)) => Some(schema),
+                    _ => None,
+                };
                 schemas.extend(node.value.get("additionalProperties").or_else(others));
             }
 

@@ -144,7 +144,7 @@ impl ProtoSchema {
     pub fn feature<'a>(&'a self, scope: &str, field: &'a Field, name: &str) -> Option<&'a str> {
         let file = self.file_of(scope);
         let is_edition = matches!(file.syntax, Syntax::Edition(_));
-        is_edition.then(|| feature(&field.options, name).or_else(|| feature(&file.options, name))).flatten()
+        if is_edition { feature(&field.options, name).or_else(|| feature(&file.options, name)) } else { None }
     }
 
     /// Returns whether a scalar field of the message `scope` tracks presence, so that an absent value differs from the
@@ -451,13 +451,17 @@ fn collect(
     enums: &[Enum],
     path: &mut Vec<usize>,
 ) {
-    let place = |path: &[usize], index, is_enum| Location { file, path: [path, &[index]].concat(), is_enum };
+    let path_to = |path: &[usize], index| [path, &[index]].concat();
     for (index, enum_def) in enums.iter().enumerate() {
-        types.entry(full(scope, &enum_def.name)).or_insert_with(|| place(path, index, true));
+        types.entry(full(scope, &enum_def.name)).or_insert_with(|| Location {
+            file,
+            path: path_to(path, index),
+            is_enum: true,
+        });
     }
     for (index, message) in messages.iter().enumerate() {
         let name = full(scope, &message.name);
-        types.entry(name.clone()).or_insert_with(|| place(path, index, false));
+        types.entry(name.clone()).or_insert_with(|| Location { file, path: path_to(path, index), is_enum: false });
         path.push(index);
         collect(types, file, &name, &message.messages, &message.enums, path);
         path.pop();

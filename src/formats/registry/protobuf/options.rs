@@ -218,7 +218,9 @@ pub(super) fn encode(options: &[ProtoOption], target: OptionTarget) -> Vec<u8> {
             wire::put_number(&mut features, number, index as u64 + 1);
         }
     }
-    if let Some((number, _)) = target.extras().filter(|_| !features.is_empty()) {
+    if let Some((number, _)) = target.extras()
+        && !features.is_empty()
+    {
         wire::put_bytes(&mut out, number, &features);
     }
 

@@ -386,7 +386,7 @@ impl Parser {
             _ => None,
         };
         // An unlabeled field's type may be named like a label.
-        let label = label.filter(|_| self.peek() != Some(&TokenKind::Sign('=')));
+        let label = if self.peek() == Some(&TokenKind::Sign('=')) { None } else { label };
         if label.is_some() {
             word = self.word()?;
         }

@@ -29,7 +29,7 @@ use super::super::fill::{DataFileSet, FULL};
 use super::super::table::{Change, Table, commit_name};
 use super::super::table_dir::{Result, TableDir, TableError};
 use super::super::{BAD_DIR_SUFFIX, table_dir_name};
-use super::{Modes, TopicTables, columns, new_bad_table};
+use super::{DeadLetterTable, Modes, TopicTables, columns, new_bad_table};
 
 /// A forked or restored topic whose tables inherit rows from its origin.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl TopicTables {
             return Ok(());
         }
 
-        if let Some((dead_letter_dir, dead_letters)) = &mut self.dead_letters {
+        if let Some(DeadLetterTable { dir: dead_letter_dir, table: dead_letters }) = &mut self.dead_letters {
             let committed =
                 dead_letters.as_ref().map(|table| table.metadata.offsets()).filter(|committed| !committed.is_empty());
             if let Some(committed) = committed {

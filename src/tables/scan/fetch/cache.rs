@@ -20,12 +20,19 @@ pub(super) enum RangePart {
     Missing(PartitionOffsetRange),
 }
 
+/// Identifies a cached chunk. The field order keeps a partition's chunks adjacent and sorted by offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ChunkKey {
+    read_committed: bool,
+    partition: i32,
+    start: Offset,
+}
+
 /// The cached chunks of one topic.
 #[derive(Debug, Default)]
 pub(super) struct ChunkCache {
-    /// Keyed by `read_committed`, partition and first offset. A chunk contains every batch from its first offset up to
-    /// its `next_offset`.
-    chunks: BTreeMap<(bool, i32, Offset), FetchedChunk>,
+    /// A chunk contains every batch from its first offset up to its `next_offset`.
+    chunks: BTreeMap<ChunkKey, FetchedChunk>,
     bytes: usize,
 }
 
@@ -41,7 +48,8 @@ impl ChunkCache {
         // A slice would keep the whole response in memory.
         let copy = FetchedChunk { batches: Bytes::copy_from_slice(&chunk.batches), ..chunk.clone() };
         self.bytes += copy.batches.len();
-        if let Some(replaced) = self.chunks.insert((read_committed, range.partition, start), copy) {
+        if let Some(replaced) = self.chunks.insert(ChunkKey { read_committed, partition: range.partition, start }, copy)
+        {
             self.bytes -= replaced.batches.len();
         }
     }
@@ -52,8 +60,8 @@ impl ChunkCache {
         range: PartitionOffsetRange,
         read_committed: bool,
     ) -> impl Iterator<Item = (Offset, &FetchedChunk)> {
-        let keys = (read_committed, range.partition, Offset::MIN)..(read_committed, range.partition, range.end);
-        let chunks = self.chunks.range(keys).map(|((_, _, start), chunk)| (*start, chunk));
+        let key_at = |start| ChunkKey { read_committed, partition: range.partition, start };
+        let chunks = self.chunks.range(key_at(Offset::MIN)..key_at(range.end)).map(|(key, chunk)| (key.start, chunk));
         chunks.filter(move |(_, chunk)| chunk.next_offset > range.start)
     }
 
@@ -81,7 +89,7 @@ impl ChunkCache {
     pub(super) fn remove(&mut self, range: PartitionOffsetRange, read_committed: bool) {
         let starts: Vec<Offset> = self.overlapping(range, read_committed).map(|(start, _)| start).collect();
         for start in starts {
-            if let Some(chunk) = self.chunks.remove(&(read_committed, range.partition, start)) {
+            if let Some(chunk) = self.chunks.remove(&ChunkKey { read_committed, partition: range.partition, start }) {
                 self.bytes -= chunk.batches.len();
             }
         }

@@ -214,7 +214,10 @@ impl TopicSearcher {
     /// Returns the topic, partition and offset from which another search can resume. Returns `None` if the search is
     /// finished or a hit is still waiting for its transaction marker.
     pub fn position(&self) -> Option<(&str, (i32, Offset))> {
-        let part = self.pending_ranges.front().filter(|_| self.hits_in_open_transactions.is_empty())?;
+        if !self.hits_in_open_transactions.is_empty() {
+            return None;
+        }
+        let part = self.pending_ranges.front()?;
         Some((part.topic.source.topic(), (part.range.partition, part.range.start)))
     }
 

@@ -24,7 +24,10 @@ impl TopicTailReader {
 
     /// Returns whether all rows before the end offsets have been fetched from the assigned partitions.
     pub(super) fn has_fetched_to_end(&self) -> bool {
-        let Some(ends) = self.end_offsets.as_ref().filter(|_| self.has_assignment) else { return false };
+        let Some(ends) = &self.end_offsets else { return false };
+        if !self.has_assignment {
+            return false;
+        }
         let positions = self.consumer.positions();
         self.consumer.assignment().iter().all(|name| {
             let Some(end) = ends.get(&name.partition) else { return true };

@@ -39,7 +39,7 @@ use super::decode_failures::DecodeWarnings;
 use super::parts::TopicScanSpec;
 use super::paths::FieldPath;
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
-use super::schema::{ScanColumn, ScanSchema};
+use super::schema::{ScanColumn, ScanSchema, UntypedFields};
 use strandline_columns::Inference;
 
 /// The default time to wait for more rows before returning a partial batch.
@@ -511,7 +511,7 @@ impl TopicTailReader {
     }
 
     fn decode(&self) -> Result<DecodedArrowRows, ScanError> {
-        let mut rows = ArrowRowsBuilder::new(&self.scan_schema, self.schema.clone(), usize::MAX, false);
+        let mut rows = ArrowRowsBuilder::new(&self.scan_schema, self.schema.clone(), usize::MAX, UntypedFields::AsText);
         self.buffer.next_rows().iter().for_each(|batch| rows.add_fetched(batch));
         rows.finish()
     }

@@ -46,6 +46,14 @@ fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
+/// The rows that a commit added and removed.
+pub(super) struct CommittedRows {
+    /// The partition and offset of each added row, in row order.
+    pub(super) partitions: Vec<i32>,
+    pub(super) offsets: Vec<Offset>,
+    pub(super) removed: Vec<RowId>,
+}
+
 /// The heads of all keys, stored without a separate allocation per key.
 #[derive(Default)]
 pub(crate) struct KeyIndex {
@@ -185,9 +193,7 @@ impl KeyIndex {
     }
 
     /// Numbers the records that have become current, starting at `next_row`, in partition and offset order.
-    ///
-    /// Returns their partitions, their offsets, and the rows that have stopped being current.
-    pub(super) fn commit(&mut self, next_row: RowId) -> (Vec<i32>, Vec<Offset>, Vec<RowId>) {
+    pub(super) fn commit(&mut self, next_row: RowId) -> CommittedRows {
         let mut added = Vec::with_capacity(self.changed_heads.len());
         for first in std::mem::take(&mut self.changed_heads) {
             self.heads[first as usize].is_changed = false;
@@ -210,7 +216,7 @@ impl KeyIndex {
         }
 
         let (partitions, offsets) = added.into_iter().map(|(partition, offset, _)| (partition, offset)).unzip();
-        (partitions, offsets, std::mem::take(&mut self.replaced_rows))
+        CommittedRows { partitions, offsets, removed: std::mem::take(&mut self.replaced_rows) }
     }
 
     /// Renumbers the rows, and drops the heads that cannot affect any result. All changes must be committed first.

@@ -18,7 +18,7 @@ use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use strandline_common::ids::{Offset, Timestamp};
 
 use self::groups::GroupByIndex;
-use self::keys::{KeyIndex, UpsertRecordMetadata};
+use self::keys::{CommittedRows, KeyIndex, UpsertRecordMetadata};
 use crate::ScanError;
 
 /// A row number.
@@ -111,7 +111,7 @@ impl UpsertRowIndex {
 
     /// Appends a row for each record that has become current, and removes the rows of superseded records.
     pub fn commit(&mut self) -> UpsertRowChanges {
-        let (partitions, offsets, removed) = self.keys.commit(self.is_live.len() as RowId);
+        let CommittedRows { partitions, offsets, removed } = self.keys.commit(self.is_live.len() as RowId);
         self.uncommitted_count = 0;
         self.grow(offsets.len());
         for row in &removed {

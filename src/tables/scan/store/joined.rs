@@ -46,7 +46,8 @@ impl ObjectStoreThenBrokerSource {
     /// [`ScanError::Store`] with the reason that a scan would fall back to the brokers. Also fails if a broker request
     /// fails.
     pub fn check(&self) -> Result<(), ScanError> {
-        let bounds = self.brokers.bounds(false)?;
+        let read_committed = false;
+        let bounds = self.brokers.bounds(read_committed)?;
         match self.brokers.tiered_ranges(&bounds)?.first() {
             Some(tiered) => self.tiered_source(tiered.partition, tiered.end).map(drop),
             None => Ok(()),
@@ -130,11 +131,13 @@ impl ScanSource for ObjectStoreThenBrokerSource {
         let tiered = self.brokers.tiered_ranges(&[range])?.pop().filter(|tiered| tiered.start <= range.start);
 
         let mut stored = None;
-        if let Some(tiered) = tiered.filter(|_| range.start < range.end) {
+        if let Some(tiered) = tiered
+            && range.start < range.end
+        {
             let end = tiered.end.min(range.end);
             let old = PartitionOffsetRange { end, ..range };
             match self.tiered_source(range.partition, end).and_then(|source| source.open(old, read_committed)) {
-                Ok(cursor) => stored = Some((cursor, end)),
+                Ok(cursor) => stored = Some(TieredCursor { cursor, end }),
                 Err(error) => self.warn(range.partition, &error),
             }
         }
@@ -148,21 +151,26 @@ impl ScanSource for ObjectStoreThenBrokerSource {
     }
 }
 
+/// A cursor over the tiered records before the offset `end`.
+struct TieredCursor {
+    cursor: Box<dyn PartitionCursor>,
+    end: Offset,
+}
+
 /// Reads one partition.
 struct ObjectStoreThenBrokerCursor {
     source: ObjectStoreThenBrokerSource,
     /// The offsets that remain to be read.
     range: PartitionOffsetRange,
     read_committed: bool,
-    /// The cursor over the tiered records, and the offset at which they end.
-    tiered: Option<(Box<dyn PartitionCursor>, Offset)>,
+    tiered: Option<TieredCursor>,
     /// The cursor over the remaining records, opened on first use.
     brokers: Option<Box<dyn PartitionCursor>>,
 }
 
 impl PartitionCursor for ObjectStoreThenBrokerCursor {
     fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError> {
-        while let Some((cursor, end)) = &mut self.tiered {
+        while let Some(TieredCursor { cursor, end }) = &mut self.tiered {
             match cursor.next() {
                 Ok(Some(chunk)) => {
                     self.range.start = last_batch_end(&chunk.batches).unwrap_or_default().max(self.range.start);
