@@ -37,15 +37,15 @@ type StoreFaultSelector = dyn FnMut(&str, &Path) -> InjectedStoreFault + Send;
 /// An object store wrapper that injects faults.
 #[derive(Clone)]
 pub struct FaultyStore {
-    under: Arc<dyn ObjectStore>,
-    choose: Arc<Mutex<Box<StoreFaultSelector>>>,
+    inner: Arc<dyn ObjectStore>,
+    select_fault: Arc<Mutex<Box<StoreFaultSelector>>>,
     /// Blocked requests wait on this semaphore, and closing it releases them.
     gate: Arc<Semaphore>,
 }
 
 impl fmt::Debug for FaultyStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "FaultyStore({})", self.under)
+        write!(f, "FaultyStore({})", self.inner)
     }
 }
 
@@ -63,8 +63,8 @@ impl FaultyStore {
     /// Wraps `under`. No faults are injected until [`FaultyStore::set`] is called.
     pub fn over(under: Arc<dyn ObjectStore>) -> FaultyStore {
         FaultyStore {
-            under,
-            choose: Arc::new(Mutex::new(Box::new(|_, _| InjectedStoreFault::Works))),
+            inner: under,
+            select_fault: Arc::new(Mutex::new(Box::new(|_, _| InjectedStoreFault::Works))),
             gate: Arc::new(Semaphore::new(0)),
         }
     }
@@ -77,11 +77,11 @@ impl FaultyStore {
     /// Sets the function that chooses each request's fault, given the operation (put, upload, get, list, delete) and
     /// the path.
     pub fn set(&self, choose: impl FnMut(&str, &Path) -> InjectedStoreFault + Send + 'static) {
-        *self.choose.lock() = Box::new(choose);
+        *self.select_fault.lock() = Box::new(choose);
     }
 
     fn fault_for(&self, operation: &str, path: &Path) -> InjectedStoreFault {
-        (self.choose.lock())(operation, path)
+        (self.select_fault.lock())(operation, path)
     }
 
     async fn request<T>(&self, operation: &str, path: &Path, work: impl Future<Output = Result<T>>) -> Result<T> {
@@ -114,7 +114,7 @@ impl ObjectStore for FaultyStore {
         'b: 'c,
         Self: 'c,
     {
-        Box::pin(async move { self.request("put", location, self.under.put_opts(location, payload, opts)).await })
+        Box::pin(async move { self.request("put", location, self.inner.put_opts(location, payload, opts)).await })
     }
 
     fn put_multipart_opts<'a, 'b, 'c>(
@@ -128,7 +128,7 @@ impl ObjectStore for FaultyStore {
         Self: 'c,
     {
         Box::pin(async move {
-            let upload = self.request("upload", location, self.under.put_multipart_opts(location, opts)).await?;
+            let upload = self.request("upload", location, self.inner.put_multipart_opts(location, opts)).await?;
             Ok(Box::new(FaultyUpload { upload, store: self.clone(), path: location.clone() })
                 as Box<dyn MultipartUpload>)
         })
@@ -140,7 +140,7 @@ impl ObjectStore for FaultyStore {
         'b: 'c,
         Self: 'c,
     {
-        Box::pin(async move { self.request("get", location, self.under.get_opts(location, options)).await })
+        Box::pin(async move { self.request("get", location, self.inner.get_opts(location, options)).await })
     }
 
     fn get_ranges<'a, 'b, 'd, 'c>(
@@ -154,7 +154,7 @@ impl ObjectStore for FaultyStore {
         'd: 'c,
         Self: 'c,
     {
-        Box::pin(async move { self.request("get", location, self.under.get_ranges(location, ranges)).await })
+        Box::pin(async move { self.request("get", location, self.inner.get_ranges(location, ranges)).await })
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
@@ -164,7 +164,7 @@ impl ObjectStore for FaultyStore {
             async move {
                 let single_path = futures_util::stream::iter([Ok(path.clone())]).boxed();
                 let work = async {
-                    store.under.delete_stream(single_path).try_collect::<Vec<_>>().await.map(|_| path.clone())
+                    store.inner.delete_stream(single_path).try_collect::<Vec<_>>().await.map(|_| path.clone())
                 };
                 store.request("delete", &path, work).await
             }
@@ -174,7 +174,7 @@ impl ObjectStore for FaultyStore {
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let fate = self.fault_for("list", prefix.unwrap_or(&Path::default()));
-        let objects = self.under.list(prefix);
+        let objects = self.inner.list(prefix);
         futures_util::stream::once(self.clone().run_with_fault(fate, async { Ok(objects) })).try_flatten().boxed()
     }
 
@@ -184,7 +184,7 @@ impl ObjectStore for FaultyStore {
         'b: 'c,
         Self: 'c,
     {
-        self.under.list_with_delimiter(prefix)
+        self.inner.list_with_delimiter(prefix)
     }
 
     fn copy_opts<'a, 'b, 'd, 'c>(
@@ -199,7 +199,7 @@ impl ObjectStore for FaultyStore {
         'd: 'c,
         Self: 'c,
     {
-        self.under.copy_opts(from, to, options)
+        self.inner.copy_opts(from, to, options)
     }
 }
 

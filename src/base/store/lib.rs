@@ -222,7 +222,7 @@ impl Store {
         }
 
         let client = client.read();
-        let given = client.options.given().into_iter();
+        let given = client.options.explicit_options().into_iter();
         let mut options: BTreeMap<_, _> = given.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
         if let Some(path) = &client.gcloud_login {
             options.retain(|name, _| !CloudProvider::Google.is_credential(name));

@@ -26,7 +26,7 @@ fn is_request_timeout(name: &str) -> bool {
 /// A store's options. Explicit options override environment variables.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ObjectStoreOptions {
-    given: BTreeMap<String, String>,
+    explicit: BTreeMap<String, String>,
     without_environment: bool,
     without_retries: bool,
 }
@@ -34,13 +34,13 @@ pub struct ObjectStoreOptions {
 impl std::fmt::Debug for ObjectStoreOptions {
     /// Lists only the option names, because values may be secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.given.keys()).finish()
+        f.debug_list().entries(self.explicit.keys()).finish()
     }
 }
 
 impl FromIterator<(String, String)> for ObjectStoreOptions {
     fn from_iter<I: IntoIterator<Item = (String, String)>>(pairs: I) -> ObjectStoreOptions {
-        ObjectStoreOptions { given: pairs.into_iter().collect(), ..ObjectStoreOptions::default() }
+        ObjectStoreOptions { explicit: pairs.into_iter().collect(), ..ObjectStoreOptions::default() }
     }
 }
 
@@ -51,7 +51,7 @@ impl FromIterator<(String, String)> for ObjectStoreOptions {
 pub fn parse(text: &str) -> Result<ObjectStoreOptions, OpenStoreError> {
     if text.trim_start().starts_with('{') {
         let given = serde_json::from_str(text).map_err(|_| OpenStoreError::Json)?;
-        return Ok(ObjectStoreOptions { given, ..ObjectStoreOptions::default() });
+        return Ok(ObjectStoreOptions { explicit: given, ..ObjectStoreOptions::default() });
     }
     let pairs = text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).zip(1..).map(|(pair, number)| {
         let (name, value) = pair.split_once('=').ok_or(OpenStoreError::NoValue(number))?;
@@ -64,17 +64,17 @@ impl ObjectStoreOptions {
     /// Serializes the options in a form that [`parse`] accepts. Uses JSON only if `name=value` pairs cannot express
     /// them.
     pub fn to_text(&self) -> String {
-        let pairs: Vec<_> = self.given.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let pairs: Vec<_> = self.explicit.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let text = pairs.join(",");
-        if parse(&text).is_ok_and(|parsed| parsed.given == self.given) {
+        if parse(&text).is_ok_and(|parsed| parsed.explicit == self.explicit) {
             return text;
         }
-        serde_json::Value::from_iter(self.given.clone()).to_string()
+        serde_json::Value::from_iter(self.explicit.clone()).to_string()
     }
 
     /// Returns the explicit options as name-value pairs.
     pub fn into_pairs(self) -> Vec<(String, String)> {
-        self.given.into_iter().collect()
+        self.explicit.into_iter().collect()
     }
 
     /// Returns the same options, set to ignore the environment.
@@ -91,7 +91,7 @@ impl ObjectStoreOptions {
 
     /// Returns whether the `timeout` option is set.
     pub(super) fn has_request_timeout(&self) -> bool {
-        self.given.iter().any(|(name, value)| is_request_timeout(name) && !value.is_empty())
+        self.explicit.iter().any(|(name, value)| is_request_timeout(name) && !value.is_empty())
     }
 
     /// Returns the client's retry policy.
@@ -104,8 +104,8 @@ impl ObjectStoreOptions {
     }
 
     /// Returns the explicit options to pass to `object_store`.
-    pub(super) fn given(&self) -> Vec<(String, String)> {
-        let given = self.given.iter().filter(|(name, _)| !is_own(name));
+    pub(super) fn explicit_options(&self) -> Vec<(String, String)> {
+        let given = self.explicit.iter().filter(|(name, _)| !is_own(name));
         given.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
@@ -128,11 +128,11 @@ impl ObjectStoreOptions {
 
     /// Returns the AWS profile that the explicit options select.
     pub(super) fn profile(&self) -> Option<String> {
-        PROFILE.iter().find_map(|name| self.given.get(*name)).cloned()
+        PROFILE.iter().find_map(|name| self.explicit.get(*name)).cloned()
     }
 
     pub(super) fn allows_machine_identity(&self) -> bool {
-        self.given.get(MACHINE_IDENTITY).is_some_and(|value| value == "true")
+        self.explicit.get(MACHINE_IDENTITY).is_some_and(|value| value == "true")
     }
 
     /// Returns the default HTTP client options.
@@ -149,8 +149,8 @@ impl ObjectStoreOptions {
     ) -> ObjectStoreOptions {
         let is_replaced = |name: &str| is_own(name) || is_credential(name);
         let mut options = self.clone();
-        options.given.retain(|name, _| !is_replaced(name));
-        options.given.extend(other.given.clone().into_iter().filter(|(name, _)| is_replaced(name)));
+        options.explicit.retain(|name, _| !is_replaced(name));
+        options.explicit.extend(other.explicit.clone().into_iter().filter(|(name, _)| is_replaced(name)));
         options
     }
 

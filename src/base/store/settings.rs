@@ -131,7 +131,7 @@ impl<K: FromStr + Copy + PartialEq> CloudProviderOptions<K> {
         if self.prefix == S3.prefix && options.profile().is_some() {
             environment.retain(|(name, _)| !self.is_credential(name));
         }
-        let merged = self.merge(self.parse(url, environment)?, self.parse(url, options.given())?);
+        let merged = self.merge(self.parse(url, environment)?, self.parse(url, options.explicit_options())?);
         Ok(merged.into_iter().collect())
     }
 

@@ -71,12 +71,12 @@ pub struct WarningReader {
     reader: ScanReader,
     receipt: Option<Receipt>,
     has_begun: bool,
-    ended: bool,
+    has_ended: bool,
 }
 
 impl WarningReader {
     pub(crate) fn new(scan: &TopicScan, reader: ScanReader, receipt: Option<Receipt>) -> WarningReader {
-        WarningReader { topic: scan.topic().to_owned(), reader, receipt, has_begun: false, ended: false }
+        WarningReader { topic: scan.topic().to_owned(), reader, receipt, has_begun: false, has_ended: false }
     }
 
     fn read(&mut self) -> Result<Option<RecordBatch>, ArrowError> {
@@ -92,7 +92,7 @@ impl WarningReader {
         }
 
         // Some consumers call `next` again after the end of the stream.
-        if next.is_none() && !std::mem::replace(&mut self.ended, true) {
+        if next.is_none() && !std::mem::replace(&mut self.has_ended, true) {
             if *self.reader.notices() != DecodeWarnings::default() {
                 warn_from_foreign_thread(|py| emit_decode_warnings(py, &self.topic, self.reader.notices()))?;
             }
@@ -180,16 +180,16 @@ struct Batches {
     reader: Arc<Mutex<ScanReader>>,
     /// The read that was in flight when Ctrl-C interrupted the wait. It yields the next batch, or an error if its
     /// download was cancelled.
-    coming: Mutex<Option<ScanWork<Next>>>,
+    interrupted_read: Mutex<Option<ScanWork<Next>>>,
 }
 
 impl Batches {
     fn new(reader: ScanReader) -> Batches {
-        Batches { reader: Arc::new(Mutex::new(reader)), coming: Mutex::new(None) }
+        Batches { reader: Arc::new(Mutex::new(reader)), interrupted_read: Mutex::new(None) }
     }
 
     fn next(&self, py: Python<'_>) -> PyResult<Next> {
-        let coming = self.coming.lock().take();
+        let coming = self.interrupted_read.lock().take();
         let mut coming = match coming {
             Some(coming) => coming,
             None => {
@@ -200,7 +200,7 @@ impl Batches {
 
         let next = coming.join(py);
         if next.is_err() {
-            *self.coming.lock() = Some(coming);
+            *self.interrupted_read.lock() = Some(coming);
         } else {
             coming.report(py)?;
         }

@@ -23,7 +23,7 @@ pub type SearchOutcome = (NativeBatch, Vec<String>, Vec<String>);
 pub struct NativeSearch {
     finder: ProcessLocal<Arc<Mutex<TopicSearcher>>>,
     /// Newly added topics. The next call to `step` resolves their offset ranges.
-    added: Mutex<Vec<SearchedTopic>>,
+    pending_topics: Mutex<Vec<SearchedTopic>>,
     start: Option<Py<PyAny>>,
     end: Option<Py<PyAny>>,
 }
@@ -48,7 +48,7 @@ impl NativeSearch {
             [parse(&self.start, "start", ScanBound::Earliest)?, parse(&self.end, "end", ScanBound::Latest)?];
         let source = scan::open(py, origin, topic)?;
         let catalog = origin.catalog()?;
-        self.added.lock().push((source, catalog, positions));
+        self.pending_topics.lock().push((source, catalog, positions));
         Ok(())
     }
 
@@ -77,7 +77,7 @@ impl NativeSearch {
         let finder = TopicSearcher::new(text, limit.unwrap_or(LIMIT)).map_err(errors::scan)?;
         Ok(NativeSearch {
             finder: ProcessLocal::new("search", Arc::new(Mutex::new(finder))),
-            added: Mutex::default(),
+            pending_topics: Mutex::default(),
             start,
             end,
         })
@@ -85,7 +85,7 @@ impl NativeSearch {
 
     /// Search the next record batches; return the number of offsets so far and their total, or `None` at the end.
     fn step(&self, py: Python<'_>) -> PyResult<Option<(u64, u64)>> {
-        let added = std::mem::take(&mut *self.added.lock());
+        let added = std::mem::take(&mut *self.pending_topics.lock());
         self.run(py, |finder| {
             finder.add_all(added)?;
             Ok(finder.step()?.then(|| finder.progress()))

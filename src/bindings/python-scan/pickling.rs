@@ -121,9 +121,9 @@ pub(crate) fn write<'py>(
 /// A scan that was restored from a dict.
 pub(crate) struct RestoredScan {
     pub(crate) scan: TopicScan,
-    pub(crate) place: TopicLocation,
+    pub(crate) location: TopicLocation,
     /// Whether the scan was created with `binary="auto"`.
-    pub(crate) auto: bool,
+    pub(crate) is_auto_binary: bool,
     /// The new client, if the topic is in a running cluster.
     pub(crate) cluster: Option<Arc<ClusterSource>>,
 }
@@ -185,7 +185,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let form = item::<Option<bool>>(dict, "schemas")?
         .map(|changes| if changes { ColumnForm::Debezium } else { ColumnForm::Value });
     let key_type: Option<Vec<u8>> = item(dict, "key_type")?;
-    let OpenedTopic { place, source, schemas, cluster } = open(py, dict, &parts)?;
+    let OpenedTopic { location: place, source, schemas, cluster } = open(py, dict, &parts)?;
     let check_crcs = optional::<bool>(dict, "check_crcs")?.unwrap_or(true);
     let source = if check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
 
@@ -202,7 +202,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let fails_at_gaps = optional(dict, "fails_at_gaps")?.unwrap_or(dict.contains("strict")?);
     let gap_policy = if fails_at_gaps { GapPolicy::Fail } else { GapPolicy::Skip };
     let scan = TopicScan::from_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);
-    Ok(RestoredScan { scan, place, auto: binary == "auto", cluster })
+    Ok(RestoredScan { scan, location: place, is_auto_binary: binary == "auto", cluster })
 }
 
 /// The pickled form of schemas that do not come from a registry.
@@ -231,7 +231,7 @@ impl UnregisteredSchemas {
 
 /// A topic that was opened in this process.
 struct OpenedTopic<'py> {
-    place: TopicLocation,
+    location: TopicLocation,
     source: SharedScanSource,
     /// Returns the schemas of the topic's values or keys.
     schemas: Box<dyn Fn(ColumnForm) -> PyResult<Arc<ValueSchemas>> + 'py>,
@@ -256,7 +256,7 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
         let source = store_logs::topic(py, &location.list(py)?, &parts.topic)?;
         let location = TopicLocation::Store(location);
         let schemas = Box::new(origin::store_schemas);
-        return Ok(OpenedTopic { place: location, source: Arc::new(source), schemas, cluster: None });
+        return Ok(OpenedTopic { location, source: Arc::new(source), schemas, cluster: None });
     }
 
     let bootstrap: String = item(dict, "bootstrap_servers")?;
@@ -269,7 +269,7 @@ fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -
     let cluster = Some(source.clone());
     let schemas = move |form| origin::TopicOrigin::Cluster(&source).schemas(py, form);
     let location = TopicLocation::Cluster { bootstrap: bootstrap.into(), config: config.into() };
-    Ok(OpenedTopic { place: location, source: fetched, schemas: Box::new(schemas), cluster })
+    Ok(OpenedTopic { location, source: fetched, schemas: Box::new(schemas), cluster })
 }
 
 fn open_in_dir<'py>(
@@ -283,7 +283,7 @@ fn open_in_dir<'py>(
         return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
     };
     let schemas = Box::new(move |form| origin::schemas(py, &dir, form));
-    Ok(OpenedTopic { place: location, source: logs.source(), schemas, cluster: None })
+    Ok(OpenedTopic { location, source: logs.source(), schemas, cluster: None })
 }
 
 fn arrow(error: ArrowError) -> PyErr {

@@ -193,10 +193,10 @@ fn check_not_time(scan: &TopicScan, offset: Offset, what: &str) -> PyResult<()> 
 pub(crate) struct Resumed {
     pub(crate) scan: TopicScan,
     /// A warning for each requested start offset that is past the end of its partition.
-    pub(crate) ahead: Vec<String>,
+    pub(crate) past_end_warnings: Vec<String>,
     /// A lower bound for each partition's position after the scan. An open transaction can make the scan end before its
     /// requested start.
-    pub(crate) least: BTreeMap<i32, Offset>,
+    pub(crate) min_positions: BTreeMap<i32, Offset>,
 }
 
 /// Resolves a scan's offsets. A scan that starts at per-partition offsets never ends before them, so its end offsets
@@ -207,7 +207,7 @@ pub(crate) fn resumed(
     read_to_end: bool,
 ) -> Result<Resumed, ScanError> {
     let mut scan = TopicScan::searching(source.clone(), options.clone(), read_to_end)?;
-    let unchanged = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
+    let unchanged = |scan| Resumed { scan, past_end_warnings: Vec::new(), min_positions: BTreeMap::new() };
     let ScanBound::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
 
     let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
@@ -238,5 +238,5 @@ pub(crate) fn resumed(
 
     let inside = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
     let min_positions = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
-    Ok(Resumed { scan, ahead, least: min_positions })
+    Ok(Resumed { scan, past_end_warnings: ahead, min_positions })
 }

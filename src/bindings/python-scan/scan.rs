@@ -48,7 +48,8 @@ pub fn make<'py>(
     let is_key_unnamed = given.key.is_none();
     let is_value_unnamed = given.value.is_none();
     let range_check = RangeCheck::new(origin, given.strict);
-    let ResolvedScan { scan, auto, least, start_group, .. } = resolve_scan(py, origin, topic, given)?;
+    let ResolvedScan { scan, is_auto_binary: auto, min_positions: least, start_group, .. } =
+        resolve_scan(py, origin, topic, given)?;
 
     let group = match (origin, start_group) {
         (TopicOrigin::Cluster(source), Some(start)) => Some(GroupRun::new(Arc::clone(source), start)),
@@ -59,11 +60,11 @@ pub fn make<'py>(
     let native = NativeScan {
         tracker: group.is_some().then(|| ReadTracker::new(&scan)),
         scan: ProcessLocal::new("scan", scan),
-        auto,
-        place: origin.place(),
+        is_auto_binary: auto,
+        location: origin.place(),
         group: group.map(|group| Arc::new(ProcessLocal::new("scan", group))),
-        least,
-        unnamed,
+        min_positions: least,
+        omitted_formats: unnamed,
         range_check,
         failure: if let TopicOrigin::Cluster(source) = origin {
             source.failure().clone()
@@ -79,19 +80,19 @@ pub fn make<'py>(
 pub struct NativeScan {
     scan: ProcessLocal<TopicScan>,
     /// Whether the scan was created with `binary="auto"`.
-    auto: bool,
+    is_auto_binary: bool,
     /// The location that another process uses to reopen the topic.
-    place: TopicLocation,
+    location: TopicLocation,
     /// The consumer group that the scan commits to. A derived scan keeps it only if it has all the rows of the original
     /// scan.
     group: Option<Arc<ProcessLocal<GroupRun>>>,
     /// Tracks the reads of a consumer group's scan, and of every scan derived from it.
     tracker: Option<ReadTracker>,
-    /// See [`Resumed::least`](crate::position::Resumed::least).
-    least: BTreeMap<i32, Offset>,
+    /// See [`Resumed::min_positions`](crate::position::Resumed::min_positions).
+    min_positions: BTreeMap<i32, Offset>,
     /// Whether `key_format` and `value_format` were omitted, and the schema lookup used to auto-detect those formats
     /// for display.
-    unnamed: Option<([bool; 2], SchemaLookup)>,
+    omitted_formats: Option<([bool; 2], SchemaLookup)>,
     range_check: RangeCheck,
     failure: FailureCheck,
 }
@@ -103,15 +104,15 @@ impl NativeScan {
         self.scan.get()
     }
 
-    fn with(&self, scan: TopicScan) -> NativeScan {
+    fn with_scan(&self, scan: TopicScan) -> NativeScan {
         NativeScan {
             scan: ProcessLocal::new("scan", scan),
-            auto: self.auto,
-            place: self.place.clone(),
+            is_auto_binary: self.is_auto_binary,
+            location: self.location.clone(),
             group: None,
             tracker: self.tracker.clone(),
-            least: self.least.clone(),
-            unnamed: self.unnamed.clone(),
+            min_positions: self.min_positions.clone(),
+            omitted_formats: self.omitted_formats.clone(),
             range_check: self.range_check.clone(),
             failure: self.failure.clone(),
         }
@@ -124,13 +125,13 @@ impl NativeScan {
     /// Returns a scan of the same rows with a different schema.
     fn reshaped(&self, scan_schema: ScanSchema) -> PyResult<NativeScan> {
         let scan = self.scan.get()?.with_shape(scan_schema).map_err(errors::scan)?;
-        Ok(NativeScan { group: self.group.clone(), ..self.with(scan) })
+        Ok(NativeScan { group: self.group.clone(), ..self.with_scan(scan) })
     }
 
     /// Returns the scan, switching to large binary columns if `views` is false and the user did not choose a layout.
     fn with_binary_layout(&self, views: bool) -> PyResult<TopicScan> {
         let scan = self.scan.get()?;
-        if views || !self.auto {
+        if views || !self.is_auto_binary {
             return Ok(scan.clone());
         }
         scan.with_shape(ScanSchema { binary: Binary::Large, ..scan.scan_schema().clone() }).map_err(errors::scan)
@@ -155,7 +156,7 @@ impl NativeScan {
     #[getter]
     fn positions(&self) -> PyResult<BTreeMap<i32, Offset>> {
         let after = |(partition, _, end): (i32, Offset, Offset)| {
-            (partition, self.least.get(&partition).map_or(end, |min_position| end.max(*min_position)))
+            (partition, self.min_positions.get(&partition).map_or(end, |min_position| end.max(*min_position)))
         };
         Ok(self.ranges()?.into_iter().map(after).collect())
     }
@@ -299,9 +300,9 @@ impl NativeScan {
     /// Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them.
     fn displayed(&self, py: Python<'_>) -> PyResult<NativeScan> {
         let scan = self.readable()?.clone();
-        let Some((parts, catalog)) = self.unnamed.clone() else { return Ok(self.with(scan)) };
+        let Some((parts, catalog)) = self.omitted_formats.clone() else { return Ok(self.with_scan(scan)) };
         let shown = work::run(py, move || scan.displayed(parts, &catalog))?;
-        Ok(NativeScan { unnamed: None, ..self.with(shown) })
+        Ok(NativeScan { omitted_formats: None, ..self.with_scan(shown) })
     }
 
     /// Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
@@ -315,15 +316,17 @@ impl NativeScan {
             warn_of_lost(py, &search.take_lost())?;
         }
         let (scan, may_lack_history) = runtime::outside(py, move || (search.scan(), search.may_lack_history()));
-        Ok((self.with(scan), may_lack_history))
+        Ok((self.with_scan(scan), may_lack_history))
     }
 
     /// Return "json" or "schema" for a reader that needs fields, from a sample or from all records; `None` if no value has
     /// one of these formats.
     fn format_of_fields(&self, py: Python<'_>, reads_all: bool) -> PyResult<Option<&'static str>> {
         let scan = self.readable()?.clone();
-        let catalog: SchemaLookup =
-            self.unnamed.as_ref().map_or_else(|| Arc::new(|_| Ok(None)) as SchemaLookup, |unnamed| unnamed.1.clone());
+        let catalog: SchemaLookup = self
+            .omitted_formats
+            .as_ref()
+            .map_or_else(|| Arc::new(|_| Ok(None)) as SchemaLookup, |unnamed| unnamed.1.clone());
         let rows = (!reads_all).then_some(INFERRED_FROM);
         let found = work::run(py, move || scan.format_of_fields(&catalog, rows))?;
         Ok(found.map(|format| format.name()))
@@ -337,7 +340,7 @@ impl NativeScan {
 
     /// Return a scan that has all rows before this time in milliseconds, and decodes as few others as it can.
     fn mostly_before(&self, timestamp: i64) -> PyResult<NativeScan> {
-        Ok(self.with(self.scan.get()?.mostly_before(timestamp)))
+        Ok(self.with_scan(self.scan.get()?.mostly_before(timestamp)))
     }
 
     /// Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian.
@@ -345,7 +348,7 @@ impl NativeScan {
         let numbers = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(Offset::from_le_bytes).collect();
         let offsets = offsets.iter().map(|(partition, bytes)| (*partition, numbers(bytes.as_bytes())));
         let selection = strandline_scan::SelectedOffsetsByPartition::new(offsets.collect());
-        Ok(self.with(self.scan.get()?.with_selection(selection, None)))
+        Ok(self.with_scan(self.scan.get()?.with_selection(selection, None)))
     }
 
     /// Return the rows of another scan of its topic, with the columns and formats of this one. `more` adds columns of
@@ -358,7 +361,7 @@ impl NativeScan {
             scan_schema.columns.push((name, column));
         }
         let scan = records.scan.get()?.with_shape(scan_schema).map_err(errors::scan)?;
-        Ok(NativeScan { tracker: None, ..self.with(scan) })
+        Ok(NativeScan { tracker: None, ..self.with_scan(scan) })
     }
 
     /// Return the same rows with only their partition, offset and timestamp.
@@ -474,19 +477,19 @@ impl NativeScan {
 
     /// Return the same scan for a read whose rows the program does not receive.
     fn untracked(&self) -> PyResult<NativeScan> {
-        Ok(NativeScan { tracker: None, ..self.with(self.scan.get()?.clone()) })
+        Ok(NativeScan { tracker: None, ..self.with_scan(self.scan.get()?.clone()) })
     }
 
     /// Return the same scan as a part that the user has selected: reading it accounts only for its own ranges.
     fn as_part(&self) -> PyResult<NativeScan> {
         let scan = self.scan.get()?;
         let tracker = self.tracker.as_ref().map(|tracker| tracker.for_part(scan));
-        Ok(NativeScan { tracker, ..self.with(scan.clone()) })
+        Ok(NativeScan { tracker, ..self.with_scan(scan.clone()) })
     }
 
     /// Return the same scan, whose reads fail at deleted offsets instead of skipping them.
     fn failing_at_gaps(&self) -> PyResult<NativeScan> {
-        Ok(self.with(self.scan.get()?.clone().with_gap_policy(GapPolicy::Fail)))
+        Ok(self.with_scan(self.scan.get()?.clone().with_gap_policy(GapPolicy::Fail)))
     }
 
     /// Whether the scan was created before this process was forked, so that only `state` works.
@@ -499,7 +502,7 @@ impl NativeScan {
     fn widened(&self, py: Python<'_>) -> PyResult<NativeScan> {
         let scan = self.readable()?.clone();
         let widened = work::run(py, move || scan.widened())?;
-        Ok(self.with(widened))
+        Ok(self.with_scan(widened))
     }
 
     /// Return the serialized schema of all JSON values, in which the lists and objects of `kept` stay.
@@ -512,25 +515,25 @@ impl NativeScan {
 
     /// Return the same scan with at most this many rows.
     fn limit(&self, rows: u64) -> PyResult<NativeScan> {
-        Ok(self.with(self.scan.get()?.with_limit(rows)))
+        Ok(self.with_scan(self.scan.get()?.with_limit(rows)))
     }
 
     /// Return the same scan with only these offsets: partition, first offset, and the offset after the last.
     fn within(&self, ranges: Vec<(i32, Offset, Offset)>) -> PyResult<NativeScan> {
         let range = |(partition, start, end)| strandline_scan::PartitionOffsetRange { partition, start, end };
-        Ok(self.with(self.scan.get()?.within(&ranges.into_iter().map(range).collect::<Vec<_>>())))
+        Ok(self.with_scan(self.scan.get()?.within(&ranges.into_iter().map(range).collect::<Vec<_>>())))
     }
 
     /// Return the same rows, without the offsets after the limit.
     fn trimmed(&self, py: Python<'_>) -> PyResult<NativeScan> {
         let scan = self.readable()?.clone();
-        Ok(self.with(work::run(py, move || Ok(scan.within(&scan.ranges_within_limit()?)))?))
+        Ok(self.with_scan(work::run(py, move || Ok(scan.within(&scan.ranges_within_limit()?)))?))
     }
 
     /// Return the scan of the last rows of each partition.
     fn tails(&self, py: Python<'_>, rows: usize) -> PyResult<NativeScan> {
         let scan = self.readable()?.clone();
-        Ok(self.with(work::run(py, move || Ok(scan.within(&scan.tail_ranges(rows)?)))?))
+        Ok(self.with_scan(work::run(py, move || Ok(scan.within(&scan.tail_ranges(rows)?)))?))
     }
 
     /// Warn, or raise if the scan is strict, unless the topic contains these offsets.
@@ -562,7 +565,7 @@ impl NativeScan {
         let scan = self.readable()?.clone();
         let timestamp = convert::timestamp(timestamp)?;
         let since = work::run(py, move || scan.since(timestamp))?;
-        Ok(self.with(since))
+        Ok(self.with_scan(since))
     }
 
     /// Like `since`, for a query's filter: offsets that were deleted after the scan was created stay in its ranges if
@@ -570,7 +573,7 @@ impl NativeScan {
     fn filtered_since(&self, py: Python<'_>, timestamp: &Bound<'_, PyAny>) -> PyResult<NativeScan> {
         let scan = self.readable()?.clone();
         let timestamp = convert::timestamp(timestamp)?;
-        Ok(self.with(work::run(py, move || scan.since_keeping_gaps(timestamp))?))
+        Ok(self.with_scan(work::run(py, move || scan.since_keeping_gaps(timestamp))?))
     }
 
     /// Return the batches one by one, so that only one of them is in memory; with `views`, binary columns have view
@@ -603,9 +606,9 @@ impl NativeScan {
     ) -> PyResult<(Option<NativeScan>, Option<Vec<NativeBatch>>)> {
         Ok(match reader.widen(py, self.readable()?.clone(), &read)? {
             Widening::Complete(scan, batches) => {
-                (Some(self.with(scan)), Some(batches.into_iter().map(NativeBatch::new).collect()))
+                (Some(self.with_scan(scan)), Some(batches.into_iter().map(NativeBatch::new).collect()))
             }
-            Widening::TypesOnly(scan) => (Some(self.with(scan)), None),
+            Widening::TypesOnly(scan) => (Some(self.with_scan(scan)), None),
             Widening::Inconclusive => (None, None),
         })
     }
@@ -615,7 +618,7 @@ impl NativeScan {
         let parts = self.scan.get()?.splits(count).map_err(errors::scan)?;
         let delegate = |part: TopicScan| {
             let tracker = self.tracker.as_ref().map(|tracker| tracker.delegate(&part));
-            NativeScan { tracker, ..self.with(part) }
+            NativeScan { tracker, ..self.with_scan(part) }
         };
         Ok(parts.into_iter().map(delegate).collect())
     }
@@ -623,8 +626,8 @@ impl NativeScan {
     /// Return everything that another process needs for the same scan, as plain values.
     fn state<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         // This takes no locks, so it also works in a forked child.
-        let state = pickling::write(py, &self.place, self.scan.anywhere(), self.auto)?;
-        state.set_item("least", &self.least)?;
+        let state = pickling::write(py, &self.location, self.scan.anywhere(), self.is_auto_binary)?;
+        state.set_item("least", &self.min_positions)?;
         if let Some(group) = &self.group {
             group.anywhere().save(&state)?;
         }
@@ -634,16 +637,16 @@ impl NativeScan {
     /// Restore a scan from the result of `state`.
     #[staticmethod]
     fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
-        let RestoredScan { scan, place, auto, cluster } = pickling::read(py, state)?;
+        let RestoredScan { scan, location: place, is_auto_binary: auto, cluster } = pickling::read(py, state)?;
         let group = cluster.map(|cluster| GroupRun::restore(state, cluster)).transpose()?.flatten();
         Ok(NativeScan {
             tracker: group.is_some().then(|| ReadTracker::new(&scan)),
             scan: ProcessLocal::new("scan", scan),
-            auto,
-            place,
+            is_auto_binary: auto,
+            location: place,
             group: group.map(|group| Arc::new(ProcessLocal::new("scan", group))),
-            least: pickling::optional(state, "least")?.unwrap_or_default(),
-            unnamed: None,
+            min_positions: pickling::optional(state, "least")?.unwrap_or_default(),
+            omitted_formats: None,
             range_check: RangeCheck::restore(state)?,
             failure: FailureCheck::default(),
         })

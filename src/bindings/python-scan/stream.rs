@@ -44,12 +44,12 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 type Next = Result<Option<RecordBatch>, ScanError>;
 
 struct Inner {
-    follow: Arc<tokio::sync::Mutex<TopicTailReader>>,
+    reader: Arc<tokio::sync::Mutex<TopicTailReader>>,
     on_revoke: Option<Py<PyAny>>,
     /// The partitions that have been reported to the callbacks as assigned.
-    announced: Mutex<BTreeSet<TopicPartition>>,
+    announced_partitions: Mutex<BTreeSet<TopicPartition>>,
     /// The thread that received the most recent batch.
-    taker: MessageRecipient,
+    recipient: MessageRecipient,
     /// Set at shutdown if the most recent batch was not fully processed. Nothing is committed in that case.
     is_unfinished: AtomicBool,
     /// Set when shutdown starts. No more rows are returned after that, but `on_revoke` can still commit.
@@ -63,15 +63,15 @@ struct Inner {
     is_at_end: AtomicBool,
     closed: AtomicBool,
     /// Whether the application closed the stream itself, rather than by closing the cluster.
-    left: AtomicBool,
+    is_closed_by_user: AtomicBool,
     closing: Notify,
     failure: FailureCheck,
     /// The fields without a column, and the other decode warnings, that have already been reported.
-    warned: Mutex<BTreeSet<String>>,
+    reported_warnings: Mutex<BTreeSet<String>>,
     /// The requested columns, if the topic had no fields to infer when the stream started.
-    named: Option<Vec<(String, String)>>,
+    requested_columns: Option<Vec<(String, String)>>,
     /// The columns that have already been reported as falling back to strings.
-    as_text: Mutex<BTreeSet<String>>,
+    reported_text_columns: Mutex<BTreeSet<String>>,
 }
 
 impl Inner {
@@ -84,35 +84,35 @@ impl Inner {
     ) -> Inner {
         Inner {
             positions: Mutex::new(follow.positions().clone()),
-            follow: Arc::new(tokio::sync::Mutex::new(follow)),
+            reader: Arc::new(tokio::sync::Mutex::new(follow)),
             on_revoke,
-            announced: Mutex::default(),
-            taker: MessageRecipient::default(),
+            announced_partitions: Mutex::default(),
+            recipient: MessageRecipient::default(),
             is_unfinished: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
             is_revoking: watch::Sender::new(false),
             scan_schema: Mutex::new(scan_schema),
             is_at_end: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            left: AtomicBool::new(false),
+            is_closed_by_user: AtomicBool::new(false),
             closing: Notify::new(),
             failure: source.failure().clone(),
-            warned: Mutex::default(),
-            named,
-            as_text: Mutex::default(),
+            reported_warnings: Mutex::default(),
+            requested_columns: named,
+            reported_text_columns: Mutex::default(),
         }
     }
 
-    fn follow(&self, py: Python<'_>) -> PyResult<OwnedMutexGuard<TopicTailReader>> {
+    fn lock_reader(&self, py: Python<'_>) -> PyResult<OwnedMutexGuard<TopicTailReader>> {
         self.check_open()?;
         handlers::end_interrupted_waits(py);
-        self.follow.clone().try_lock_owned().map_err(|_| {
+        self.reader.clone().try_lock_owned().map_err(|_| {
             errors::invalid("another thread is reading this stream: only one thread can read a stream at a time")
         })
     }
 
     /// Returns the result of [`TopicTailReader::next`], or `None` if the stream is closed while waiting.
-    async fn next(&self, follow: &mut TopicTailReader, timeout: Option<Duration>) -> Option<Next> {
+    async fn next_batch(&self, follow: &mut TopicTailReader, timeout: Option<Duration>) -> Option<Next> {
         let closing = self.closing.notified();
         if self.is_ending.load(Ordering::Acquire) {
             return None;
@@ -124,7 +124,7 @@ impl Inner {
     }
 
     /// Saves the schema and positions after a batch, and emits any new decode warnings.
-    fn note(
+    fn note_batch(
         &self,
         py: Python<'_>,
         topic: &str,
@@ -135,7 +135,7 @@ impl Inner {
         self.positions.lock().clone_from(follow.positions());
         self.is_at_end.store(follow.is_at_end(), Ordering::Release);
 
-        let mut warned = self.warned.lock();
+        let mut warned = self.reported_warnings.lock();
         let new_fields = follow.notices().left_out.iter().filter(|(field, _)| !warned.contains(*field));
         let new_fields: BTreeMap<String, u64> = new_fields.map(|(field, count)| (field.clone(), *count)).collect();
         warned.extend(new_fields.keys().cloned());
@@ -160,11 +160,11 @@ impl Inner {
         let Some(json) = &scan_schema.json else { return Vec::new() };
         let mut fields =
             scan_schema.columns.iter().filter_map(|(_, column)| json.fields().get(scan_schema.field_of(*column)?));
-        if self.named.is_some() && fields.all(|field| field.data_type().is_null()) {
-            follow.infer_from_first_rows(self.named.clone());
+        if self.requested_columns.is_some() && fields.all(|field| field.data_type().is_null()) {
+            follow.infer_from_first_rows(self.requested_columns.clone());
             return Vec::new();
         }
-        let mut known = self.as_text.lock();
+        let mut known = self.reported_text_columns.lock();
         scan_schema.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
     }
 
@@ -181,7 +181,7 @@ impl Inner {
         call: impl Fn(OwnedMutexGuard<TopicTailReader>) -> BoxFuture<'static, T>,
     ) -> PyResult<T> {
         loop {
-            if let Some(output) = handlers::wait_or_yield(py, call(self.follow(py)?))? {
+            if let Some(output) = handlers::wait_or_yield(py, call(self.lock_reader(py)?))? {
                 return Ok(output);
             }
         }
@@ -194,7 +194,7 @@ impl Inner {
 
 impl Close for Inner {
     fn begin_close(self: Arc<Self>, py: Python<'_>, ending: CloseCause) -> PyResult<Option<LastCallback>> {
-        let partitions: Vec<_> = std::mem::take(&mut *self.announced.lock()).into_iter().collect();
+        let partitions: Vec<_> = std::mem::take(&mut *self.announced_partitions.lock()).into_iter().collect();
         let is_due = !partitions.is_empty() && !self.is_ending.load(Ordering::Acquire);
         let Some(on_revoke) = self.on_revoke.as_ref().filter(|_| is_due) else { return Ok(None) };
 
@@ -206,9 +206,9 @@ impl Close for Inner {
         });
 
         self.stop_reading();
-        self.is_unfinished.store(!self.taker.has_finished(py, ending)?, Ordering::Release);
+        self.is_unfinished.store(!self.recipient.has_finished(py, ending)?, Ordering::Release);
         // The callback may use the stream, so a thread that waits for rows must have released it.
-        runtime::wait(py, async { drop(self.follow.lock().await) })?;
+        runtime::wait(py, async { drop(self.reader.lock().await) })?;
         Ok(Some(callback))
     }
 
@@ -217,7 +217,7 @@ impl Close for Inner {
         let closing = async move {
             let _ = self.is_revoking.subscribe().wait_for(|is_revoking| !is_revoking).await;
             self.closed.store(true, Ordering::Release);
-            self.follow.lock().await.close(within).await;
+            self.reader.lock().await.close(within).await;
         };
         Box::pin(async move { tokio::time::timeout(within, closing).await.unwrap_or_default() })
     }
@@ -265,8 +265,16 @@ pub fn make<'py>(
         })?,
     };
 
-    let ResolvedScan { scan, auto, lacks_fields, columns, least, member_offsets, start_group, .. } =
-        scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
+    let ResolvedScan {
+        scan,
+        is_auto_binary: auto,
+        lacks_fields,
+        columns,
+        min_positions: least,
+        member_offsets,
+        start_group,
+        ..
+    } = scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
         range.start = least.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
@@ -363,7 +371,7 @@ pub fn offsets_to_send(
     given: &Bound<'_, PyAny>,
 ) -> PyResult<Option<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>)>> {
     let Some(Ok(native)) = given.getattr_opt("_native")?.map(Bound::cast_into::<NativeStream>) else { return Ok(None) };
-    native.get().inner.get()?.follow(given.py())?.offsets_to_send().map(Some).map_err(errors::client)
+    native.get().inner.get()?.lock_reader(given.py())?.offsets_to_send().map(Some).map_err(errors::client)
 }
 
 /// A followed topic; the native part of `strandline.Stream`.
@@ -416,13 +424,13 @@ impl NativeStream {
     /// Return the assigned partitions; `None` while another thread reads the stream.
     fn assignment<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyList>>> {
         let inner = self.inner.get()?;
-        let Ok(follow) = inner.follow.try_lock() else { return Ok(None) };
+        let Ok(follow) = inner.reader.try_lock() else { return Ok(None) };
         types::partitions(py, &follow.assignment()).map(Some)
     }
 
     /// Return the iterator for one loop over `batches`.
     fn watch(&self, batches: Py<PyIterator>) -> PyResult<Loop> {
-        Ok(self.inner.get()?.taker.watch.watch(batches))
+        Ok(self.inner.get()?.recipient.watch.watch(batches))
     }
 
     /// Return the index of the first stream that has rows or a rebalance, and its rows. Waits without limit or up to
@@ -437,10 +445,10 @@ impl NativeStream {
         }
 
         let read = |inner: &Arc<Inner>| -> PyResult<_> {
-            inner.taker.note_thread();
-            let mut follow = inner.follow(py)?;
+            inner.recipient.note_thread();
+            let mut follow = inner.lock_reader(py)?;
             let inner = inner.clone();
-            Ok(Box::pin(async move { (inner.next(&mut follow, timeout).await, follow) }))
+            Ok(Box::pin(async move { (inner.next_batch(&mut follow, timeout).await, follow) }))
         };
         let ((next, follow), index) = loop {
             let reads = select_all(inners.iter().copied().map(read).collect::<PyResult<Vec<_>>>()?);
@@ -450,14 +458,14 @@ impl NativeStream {
         };
 
         let next = next.ok_or_else(|| inners[index].failure.closed_error("stream"))?.map_err(errors::scan)?;
-        inners[index].note(py, &streams[index].get().topic, follow, next.as_ref())?;
+        inners[index].note_batch(py, &streams[index].get().topic, follow, next.as_ref())?;
         Ok((index, next.map(NativeBatch::new)))
     }
 
     /// Take the oldest rebalance: 0 for assigned, 1 for revoked or 2 for lost, and the partitions.
     fn next_rebalance<'py>(&self, py: Python<'py>) -> PyResult<Option<(usize, Bound<'py, PyList>)>> {
         let inner = self.inner.get()?;
-        let rebalance = inner.follow(py)?.next_rebalance();
+        let rebalance = inner.lock_reader(py)?.next_rebalance();
         let (kind, partitions) = match rebalance {
             None => return Ok(None),
             Some(RebalanceEvent::Assigned(partitions)) => (0, partitions),
@@ -465,7 +473,7 @@ impl NativeStream {
             Some(RebalanceEvent::Lost(partitions)) => (2, partitions),
         };
         for name in &partitions {
-            let mut announced = inner.announced.lock();
+            let mut announced = inner.announced_partitions.lock();
             let _ = if kind == 0 { announced.insert(name.clone()) } else { announced.remove(name) };
         }
         Ok(Some((kind, types::partitions(py, &partitions)?)))
@@ -474,7 +482,7 @@ impl NativeStream {
     /// Continue these partitions at these offsets.
     fn seek(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
         let inner = self.inner.get()?;
-        let mut follow = inner.follow(py)?;
+        let mut follow = inner.lock_reader(py)?;
         let moved = runtime::wait(py, async { follow.seek(&offsets) })?;
         inner.positions.lock().clone_from(follow.positions());
         moved.map_err(errors::client)
@@ -482,14 +490,14 @@ impl NativeStream {
 
     /// Pause or resume these partitions.
     fn set_paused(&self, py: Python<'_>, partitions: Vec<i32>, paused: bool) -> PyResult<()> {
-        let mut follow = self.inner.get()?.follow(py)?;
+        let mut follow = self.inner.get()?.lock_reader(py)?;
         let setting = async { if paused { follow.pause(&partitions) } else { follow.resume(&partitions) } };
         runtime::wait(py, setting)?.map_err(errors::client)
     }
 
     /// Return the paused partitions.
     fn paused(&self, py: Python<'_>) -> PyResult<Vec<i32>> {
-        Ok(self.inner.get()?.follow(py)?.paused())
+        Ok(self.inner.get()?.lock_reader(py)?.paused())
     }
 
     /// Return the offset after the last readable record of each partition.
@@ -512,7 +520,7 @@ impl NativeStream {
     /// Leave the group and close all connections; a second call does nothing.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let inner = self.inner.get()?;
-        inner.left.store(true, Ordering::Release);
+        inner.is_closed_by_user.store(true, Ordering::Release);
         let callback = inner.clone().begin_close(py, CloseCause::Call)?;
         Call::raw(inner.clone().close(CLOSE_TIMEOUT), nothing).after(callback).wait(py).map(drop)
     }
@@ -521,7 +529,7 @@ impl NativeStream {
     #[getter]
     fn closed(&self) -> PyResult<(bool, bool)> {
         let inner = self.inner.get()?;
-        Ok((inner.left.load(Ordering::Acquire), inner.closed.load(Ordering::Acquire)))
+        Ok((inner.is_closed_by_user.load(Ordering::Acquire), inner.closed.load(Ordering::Acquire)))
     }
 }
 

@@ -21,7 +21,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct ConsoleServer {
     url: String,
     clock: SharedClock,
-    end: Option<oneshot::Sender<()>>,
+    stop_sender: Option<oneshot::Sender<()>>,
     task: JoinHandle<io::Result<()>>,
 }
 
@@ -45,7 +45,7 @@ pub async fn serve(admin: Admin, options: Options, host: &str, port: u16) -> io:
         let _ = stop_signal.await;
     });
     let task = connector.runtime.spawn(serving);
-    Ok(ConsoleServer { url, clock: connector.clock, end: Some(end), task })
+    Ok(ConsoleServer { url, clock: connector.clock, stop_sender: Some(end), task })
 }
 
 impl ConsoleServer {
@@ -56,7 +56,7 @@ impl ConsoleServer {
 
     /// Stops the server, aborting requests that do not finish within the shutdown timeout.
     pub async fn close(mut self) {
-        self.end.take();
+        self.stop_sender.take();
         tokio::select! {
             _ = &mut self.task => {}
             () = self.clock.sleep(SHUTDOWN_TIMEOUT) => self.task.abort(),

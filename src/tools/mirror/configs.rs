@@ -46,7 +46,7 @@ pub(super) type Edits = BTreeMap<String, Option<String>>;
 pub(super) struct Configs {
     effective: BTreeMap<String, String>,
     /// The names of the configs that the topic overrides.
-    set: BTreeSet<String>,
+    overridden: BTreeSet<String>,
 }
 
 impl Configs {
@@ -72,8 +72,8 @@ impl Configs {
     }
 
     /// Returns the value of a config if the topic overrides it.
-    fn own(&self, name: &str) -> Option<&str> {
-        self.get(name).filter(|_| self.set.contains(name))
+    fn override_value(&self, name: &str) -> Option<&str> {
+        self.get(name).filter(|_| self.overridden.contains(name))
     }
 }
 
@@ -104,14 +104,14 @@ impl Plan {
         keeps_overrides: bool,
     ) -> Plan {
         let previously_copied: BTreeSet<&str> =
-            copy.own(key::MIRROR_CONFIGS.name()).unwrap_or("").split_terminator(',').collect();
+            copy.override_value(key::MIRROR_CONFIGS.name()).unwrap_or("").split_terminator(',').collect();
         let mut plan = Plan::default();
         let mut copied = Vec::new();
 
         for (name, value) in &original.effective {
             let is_followed = FOLLOWED.contains(&name.as_str());
             let is_mirror_key = mirror::is_own_key(name) || name == key::REMOTE_LOG_RESTORE_FROM.name();
-            if is_mirror_key || overrides.contains_key(name) || !(is_followed || original.set.contains(name)) {
+            if is_mirror_key || overrides.contains_key(name) || !(is_followed || original.overridden.contains(name)) {
                 continue;
             }
 
@@ -126,7 +126,7 @@ impl Plan {
             };
 
             let may_be_override = keeps_overrides && !previously_copied.contains(name.as_str());
-            if let Some(target_value) = copy.own(name).filter(|_| may_be_override) {
+            if let Some(target_value) = copy.override_value(name).filter(|_| may_be_override) {
                 if target_value != value {
                     let reason = format!("it is {target_value} on the target");
                     plan.left_out.push(LeftOut { config: format!("{name}={value}"), reason });
@@ -172,7 +172,7 @@ impl Plan {
     }
 
     fn set(&mut self, copy: &Configs, name: &str, value: &str) {
-        if copy.own(name) != Some(value) {
+        if copy.override_value(name) != Some(value) {
             self.edits.insert(name.to_owned(), Some(value.to_owned()));
         }
     }
@@ -215,7 +215,7 @@ pub(super) async fn describe(
             let Some(value) = &config.value else { continue };
             configs.effective.insert(config.name.to_string(), value.to_string());
             if config.config_source == TOPIC_CONFIG_SOURCE {
-                configs.set.insert(config.name.to_string());
+                configs.overridden.insert(config.name.to_string());
             }
         }
 
@@ -272,7 +272,7 @@ mod tests {
     fn set(pairs: &[(&str, &str)]) -> Configs {
         let effective: BTreeMap<_, _> =
             pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-        Configs { set: effective.keys().cloned().collect(), effective }
+        Configs { overridden: effective.keys().cloned().collect(), effective }
     }
 
     #[test]

@@ -73,7 +73,7 @@ impl Run {
             let mut rotation = 0usize;
 
             loop {
-                let due = self.due(&busy, is_dry);
+                let due = self.due_requests(&busy, is_dry);
                 // The closure is only `Send` if it borrows the futures mutably.
                 let requests = &mut in_flight;
                 let busy_slots = &mut busy;
@@ -114,7 +114,7 @@ impl Run {
         })
     }
 
-    fn due(&self, busy: &HashSet<Slot>, is_dry: bool) -> Due {
+    fn due_requests(&self, busy: &HashSet<Slot>, is_dry: bool) -> Due {
         let source = self.mirror.source.network().view();
         let target = self.mirror.target.network().view();
         let now = self.mirror.clock().monotonic();
@@ -130,8 +130,8 @@ impl Run {
         // Copy the schemas that existed at the start of the run before any other record.
         let schemas =
             progress.partition_copies.get(&TopicPartition::new(SCHEMAS, 0)).filter(|copy| copy.failure.is_none());
-        progress.has_schemas |=
-            is_dry || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.stable)));
+        progress.has_schemas |= is_dry
+            || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.last_stable_offset)));
 
         let failed_topics: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
         let ready_copies = progress
@@ -144,7 +144,7 @@ impl Run {
                 topic_id,
                 generation: copy.generation,
                 leader_epoch,
-                offset: copy.next().unwrap_or(-1),
+                offset: copy.fetch_offset().unwrap_or(-1),
             };
 
             let Some(target_leader) = target.leader(&id.topic, id.partition) else {
@@ -170,7 +170,8 @@ impl Run {
             }
 
             let has_buffer_space = !is_full && copy.buffered() < PARTITION_BYTES as usize;
-            let may_fetch = copy.next().is_some() && has_buffer_space && (progress.has_schemas || id.topic == SCHEMAS);
+            let may_fetch =
+                copy.fetch_offset().is_some() && has_buffer_space && (progress.has_schemas || id.topic == SCHEMAS);
             match copy.epoch_to_verify(source_leader) {
                 Some(epoch) => {
                     let (tickets, epochs) = due.epochs.entry(source_leader.0).or_default();
@@ -222,8 +223,9 @@ impl Run {
         let mut has_errors = false;
         for ticket in tickets {
             let response = responses.next().flatten();
-            let Some(copy) =
-                progress.copy_for(ticket).filter(|copy| side == Side::Target || copy.next() == Some(ticket.offset))
+            let Some(copy) = progress
+                .copy_for(ticket)
+                .filter(|copy| side == Side::Target || copy.fetch_offset() == Some(ticket.offset))
             else {
                 continue;
             };
@@ -290,7 +292,7 @@ impl Run {
             };
             match response.error_code {
                 ErrorCode::NONE => {
-                    copy.appended(start, end);
+                    copy.on_appended(start, end);
                     copied += counts.get(&ticket.id).copied().unwrap_or(0);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(start, end, response.mirror_epoch, now),
@@ -306,7 +308,7 @@ impl Run {
             Ok(())
         });
 
-        self.progress.lock().copied += copied;
+        self.progress.lock().copied_records += copied;
         if let Some(rejection) = rejection {
             self.warn_once(format!("{rejection}; trying again"));
         }
@@ -316,7 +318,7 @@ impl Run {
         let responses = requests::epoch_ends(self.mirror.source.network(), leader, &tickets, epochs).await;
         self.handle_responses(Side::Source, &tickets, responses, |copy, ticket, response| match response.error_code {
             ErrorCode::NONE => {
-                copy.verified(&ticket.id, ticket.leader_epoch, response.leader_epoch, response.end_offset);
+                copy.on_epoch_verified(&ticket.id, ticket.leader_epoch, response.leader_epoch, response.end_offset);
                 Ok(())
             }
             code => Err(code),
@@ -343,7 +345,7 @@ impl Run {
                     if is_response_empty && is_compacted && ticket.offset < data.last_stable_offset {
                         at_gap.push(ticket.clone());
                     }
-                    copy.fetched(&ticket.id, data, sent_at);
+                    copy.on_fetched(&ticket.id, data, sent_at);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => out_of_range.push(ticket.clone()),
                 // Copy the buffered intact batches before reporting the corruption.
@@ -369,7 +371,7 @@ impl Run {
             let ranges = requests::ranges(source, &out_of_range).await;
             self.handle_responses(Side::Source, &out_of_range, ranges, |copy, ticket, (start, end)| {
                 copy.out_of_range(&ticket.id, start, end, clock.now());
-                if copy.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
+                if copy.fetch_offset() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }
 

@@ -100,7 +100,7 @@ fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, Mirr
 
     let chosen = match named {
         Some(named) => named.iter().cloned().collect(),
-        None => copies.read_only().cloned().collect(),
+        None => copies.read_only_topics().cloned().collect(),
     };
     let names_schemas = named.into_iter().flatten().any(|name| name == SCHEMAS);
     Ok(writable::with_schemas(copies, chosen, names_schemas, &BTreeSet::new()))

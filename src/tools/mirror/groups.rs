@@ -119,7 +119,7 @@ impl Mirror {
 
 impl Run {
     /// Runs one round. `previous` holds the previous round's groups, and is updated to this round's.
-    pub(super) async fn round(&self, previous: &mut Groups) -> Result<(), MirrorError> {
+    pub(super) async fn sync_round(&self, previous: &mut Groups) -> Result<(), MirrorError> {
         let started_at = self.mirror.clock().now();
         self.mirror.copy_access(&mut *self.access.lock().await).await?;
         self.progress.lock().refused_groups.clear();
@@ -232,9 +232,10 @@ impl Run {
             match progress.partition_copies.get(id) {
                 None => Some((id, None)),
                 Some(copy) if copy.has_reached(*mark) => None,
-                Some(copy) => {
-                    Some((id, copy.source.map(|ends| ends.stable).filter(|stable| copy.has_reached(*stable))))
-                }
+                Some(copy) => Some((
+                    id,
+                    copy.source.map(|ends| ends.last_stable_offset).filter(|stable| copy.has_reached(*stable)),
+                )),
             }
         });
 
@@ -249,7 +250,7 @@ impl Run {
             let progress = self.progress.lock();
             let partition_copies = progress.partition_copies.iter().filter(|(id, copy)| {
                 let is_old =
-                    copy.spec.tombstones_ms.is_some_and(|retention_ms| time - copy.spec.synced > retention_ms / 10);
+                    copy.spec.tombstones_ms.is_some_and(|retention_ms| time - copy.spec.synced_at > retention_ms / 10);
                 is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
             });
             let synced = configs::setting([(key::MIRROR_SYNCED_MS.name(), &time.to_string())]);

@@ -33,14 +33,14 @@ pub(super) struct TopicSpec {
     /// The source topic's `delete.retention.ms`, if the topic is compacted.
     pub(super) tombstones_ms: Option<i64>,
     /// The mirror topic's `mirror.synced.ms`.
-    pub(super) synced: Timestamp,
+    pub(super) synced_at: Timestamp,
 }
 
 /// A source partition's high watermark and last stable offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SourceEnds {
     pub(super) high_watermark: Offset,
-    pub(super) stable: Offset,
+    pub(super) last_stable_offset: Offset,
 }
 
 /// An append request for one partition.
@@ -57,20 +57,19 @@ pub(super) struct Append {
 #[derive(Debug)]
 struct Position {
     /// The target's end offset after all acknowledged appends.
-    end: Offset,
-    /// The offset of the next fetch.
-    next: Offset,
-    /// The source leader epoch of the batch before `next`, or -1 if unknown.
+    target_end: Offset,
+    fetch_offset: Offset,
+    /// The source leader epoch of the batch before `fetch_offset`, or -1 if unknown.
     last_epoch: LeaderEpoch,
     /// The source leader epoch during which that batch was last verified to still exist.
-    verified_in: Option<LeaderEpoch>,
+    verified_in_epoch: Option<LeaderEpoch>,
     /// The fetched batches that have not been sent to the target yet. `records` is their record count.
     batches: Vec<u8>,
     records: u64,
     /// An offset that the target must skip ahead to, because the copy starts there on the source.
-    jump: Option<Offset>,
+    jump_offset: Option<Offset>,
     /// The target's log start offset.
-    start: Offset,
+    target_start: Offset,
     /// Whether all of the target's in-sync replicas are known to have reached `end`.
     is_replicated: bool,
 }
@@ -89,7 +88,7 @@ pub(super) struct PartitionCopy {
     pub(super) generation: u64,
     not_before: Duration,
     /// When the copy last contained all of the source's committed records, or was empty.
-    synced: Timestamp,
+    synced_at: Timestamp,
     /// The end offset that all of the target's in-sync replicas had reached at the last append.
     pub(super) copied_to: Option<Offset>,
     pub(super) source: Option<SourceEnds>,
@@ -107,7 +106,7 @@ impl PartitionCopy {
             is_appending: false,
             generation,
             not_before: Duration::ZERO,
-            synced: spec.synced,
+            synced_at: spec.synced_at,
             copied_to: None,
             source: None,
             failure: None,
@@ -139,14 +138,15 @@ impl PartitionCopy {
 
     /// Returns how many offsets the copy is behind the source's high watermark.
     pub(super) fn lag(&self) -> Offset {
-        let end = self.position.as_ref().map(|position| position.end).or(self.copied_to).unwrap_or(0);
+        let end = self.position.as_ref().map(|position| position.target_end).or(self.copied_to).unwrap_or(0);
         self.source.map_or(0, |source| (source.high_watermark - end.max(self.wanted_start)).max(0))
     }
 
     /// Returns whether all in-sync replicas of the target have every offset before `end`, and the target's log start
     /// has caught up with the source's.
     pub(super) fn has_reached(&self, end: Offset) -> bool {
-        let is_settled = |position: &Position| position.verified_in.is_some() && position.start >= self.wanted_start;
+        let is_settled =
+            |position: &Position| position.verified_in_epoch.is_some() && position.target_start >= self.wanted_start;
         self.source.is_some() && self.copied_to >= Some(end) && self.position.as_ref().is_some_and(is_settled)
     }
 
@@ -164,15 +164,15 @@ impl PartitionCopy {
             _ if self.is_appending => return None,
             None => Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 },
             // Do not append until the source is verified, because the logs may have diverged.
-            Some(position) if is_dry || position.verified_in.is_none() => return None,
+            Some(position) if is_dry || position.verified_in_epoch.is_none() => return None,
             Some(position) => {
-                let log_start = position.jump.take().unwrap_or(self.wanted_start.min(position.end));
-                if position.batches.is_empty() && position.is_replicated && log_start <= position.start {
+                let log_start = position.jump_offset.take().unwrap_or(self.wanted_start.min(position.target_end));
+                if position.batches.is_empty() && position.is_replicated && log_start <= position.target_start {
                     return None;
                 }
                 let batches = std::mem::take(&mut position.batches);
                 let records = std::mem::take(&mut position.records);
-                Append { expected_end: position.end, log_start, batches: batches.into(), records }
+                Append { expected_end: position.target_end, log_start, batches: batches.into(), records }
             }
         };
 
@@ -182,10 +182,10 @@ impl PartitionCopy {
     }
 
     /// Records a successful append, after which the target holds the offsets `start..end`.
-    pub(super) fn appended(&mut self, start: Offset, end: Offset) {
+    pub(super) fn on_appended(&mut self, start: Offset, end: Offset) {
         if let Some(position) = &mut self.position {
-            position.start = start;
-            position.end = end;
+            position.target_start = start;
+            position.target_end = end;
             position.is_replicated = true;
         }
         self.is_appending = false;
@@ -198,18 +198,18 @@ impl PartitionCopy {
         self.generation += 1;
         self.copied_to = self.copied_to.min(Some(end));
         if start == end {
-            self.synced = now;
+            self.synced_at = now;
         }
 
         self.position = Some(Position {
-            start,
-            end,
-            next: end,
+            target_start: start,
+            target_end: end,
+            fetch_offset: end,
             last_epoch,
-            verified_in: None,
+            verified_in_epoch: None,
             batches: Vec::new(),
             records: 0,
-            jump: None,
+            jump_offset: None,
             is_replicated: false,
         });
 
@@ -221,8 +221,8 @@ impl PartitionCopy {
     fn jump_to(&mut self, start: Offset) {
         self.wanted_start = start;
         if let Some(position) = &mut self.position {
-            position.next = start;
-            position.jump = Some(start);
+            position.fetch_offset = start;
+            position.jump_offset = Some(start);
             position.last_epoch = -1;
             position.batches = Vec::new();
             position.records = 0;
@@ -230,34 +230,40 @@ impl PartitionCopy {
     }
 
     /// Returns the offset of the next fetch.
-    pub(super) fn next(&self) -> Option<Offset> {
-        self.position.as_ref().map(|position| position.next)
+    pub(super) fn fetch_offset(&self) -> Option<Offset> {
+        self.position.as_ref().map(|position| position.fetch_offset)
     }
 
     /// Returns the epoch whose end offset must be checked with this source leader before fetching, if any.
     pub(super) fn epoch_to_verify(&mut self, leader: Leader) -> Option<LeaderEpoch> {
         let (_, epoch) = leader;
-        let position = self.position.as_mut().filter(|position| position.verified_in != Some(epoch))?;
-        position.verified_in = (position.last_epoch < 0).then_some(epoch);
+        let position = self.position.as_mut().filter(|position| position.verified_in_epoch != Some(epoch))?;
+        position.verified_in_epoch = (position.last_epoch < 0).then_some(epoch);
         (position.last_epoch >= 0).then_some(position.last_epoch)
     }
 
     /// Handles the OffsetForLeaderEpoch response from the source leader in epoch `current`. `epoch` is the leader's
     /// largest epoch not above the requested one, and `end` is its end offset.
-    pub(super) fn verified(&mut self, id: &TopicPartition, current: LeaderEpoch, epoch: LeaderEpoch, end: Offset) {
+    pub(super) fn on_epoch_verified(
+        &mut self,
+        id: &TopicPartition,
+        current: LeaderEpoch,
+        epoch: LeaderEpoch,
+        end: Offset,
+    ) {
         let Some(position) = &mut self.position else { return };
-        if epoch >= position.last_epoch && end >= position.next {
-            position.verified_in = Some(current);
-        } else if position.next > position.end {
+        if epoch >= position.last_epoch && end >= position.fetch_offset {
+            position.verified_in_epoch = Some(current);
+        } else if position.fetch_offset > position.target_end {
             // The source may have lost only records that were fetched but not appended.
             self.restart();
         } else {
-            let from = end.clamp(position.start, (position.next - 1).max(position.start));
-            self.lost(id, from);
+            let from = end.clamp(position.target_start, (position.fetch_offset - 1).max(position.target_start));
+            self.on_records_lost(id, from);
         }
     }
 
-    fn lost(&mut self, id: &TopicPartition, from: Offset) {
+    fn on_records_lost(&mut self, id: &TopicPartition, from: Offset) {
         let problem =
             format!("the source has lost the records of {id} from offset {from} onward, which were already copied");
         self.failure = Some(format!("{problem}: {COPY_AGAIN}"));
@@ -266,29 +272,29 @@ impl PartitionCopy {
     /// Handles OFFSET_OUT_OF_RANGE from a fetch, given the source's log start and end offsets.
     pub(super) fn out_of_range(&mut self, id: &TopicPartition, start: Offset, end: Offset, now: Timestamp) {
         let Some(position) = &self.position else { return };
-        let next = position.next;
-        let has_records = position.start < position.next && position.jump.is_none();
+        let next = position.fetch_offset;
+        let has_records = position.target_start < position.fetch_offset && position.jump_offset.is_none();
 
-        if end < next && next > position.end {
+        if end < next && next > position.target_end {
             // Either the user-requested start offset does not exist, or the source lost records that were only fetched.
             self.wanted_start = self.wanted_start.min(end);
             self.restart();
         } else if end < next {
-            self.lost(id, end);
+            self.on_records_lost(id, end);
         } else if start > next {
             if has_records {
                 tracing::warn!("the source has deleted {id} from offset {next} to {start} before it was copied");
             }
-            self.synced = now;
+            self.synced_at = now;
             self.jump_to(start);
         }
     }
 
     /// Handles the response to a fetch that was sent at time `sent`.
-    pub(super) fn fetched(&mut self, id: &TopicPartition, data: PartitionData, sent: Timestamp) {
-        let Some(from) = self.next() else { return };
+    pub(super) fn on_fetched(&mut self, id: &TopicPartition, data: PartitionData, sent: Timestamp) {
+        let Some(from) = self.fetch_offset() else { return };
         let stable = data.last_stable_offset;
-        self.source = Some(SourceEnds { high_watermark: data.high_watermark, stable });
+        self.source = Some(SourceEnds { high_watermark: data.high_watermark, last_stable_offset: stable });
         self.wanted_start = self.wanted_start.max(data.log_start_offset.min(from));
 
         let aborted = data.aborted_transactions.iter().flatten().map(|txn| (txn.producer_id, txn.first_offset));
@@ -305,14 +311,14 @@ impl PartitionCopy {
     /// Skips ahead to `end`, because compaction has removed all records up to there.
     pub(super) fn skip_to(&mut self, id: &TopicPartition, end: Offset, sent: Timestamp) {
         let mut gap = Plain { next: end, epoch: Some(-1), has_holes: true, ..Plain::default() };
-        if self.next() < Some(end) && plain::write_gap(end, -1, &mut gap.batches).is_ok() {
+        if self.fetch_offset() < Some(end) && plain::write_gap(end, -1, &mut gap.batches).is_ok() {
             self.add(id, gap, sent);
         }
     }
 
     fn add(&mut self, id: &TopicPartition, plain: Plain, sent: Timestamp) {
         let Some(position) = &mut self.position else { return };
-        let synced = self.synced.max(self.spec.synced);
+        let synced = self.synced_at.max(self.spec.synced_at);
         if plain.has_holes
             && self.spec.tombstones_ms.is_some_and(|retention_ms| sent.saturating_sub(synced) > retention_ms)
         {
@@ -331,13 +337,13 @@ impl PartitionCopy {
             position.batches.extend_from_slice(&plain.batches);
         }
         position.records += plain.records;
-        position.next = plain.next;
+        position.fetch_offset = plain.next;
         position.last_epoch = plain.epoch.unwrap_or(position.last_epoch);
 
-        // Use `end`, not `next`: fetched records may never be appended.
-        let has_all = self.source.is_some_and(|source| position.end >= source.stable);
-        if has_all || position.start == position.end {
-            self.synced = sent;
+        // Use `target_end`, not `fetch_offset`: fetched records may never be appended.
+        let has_all = self.source.is_some_and(|source| position.target_end >= source.last_stable_offset);
+        if has_all || position.target_start == position.target_end {
+            self.synced_at = sent;
         }
     }
 }

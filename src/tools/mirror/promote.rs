@@ -49,7 +49,7 @@ impl Mirror {
             let ends = tokio::select! {
                 never = run.copy(false) => match never {},
                 never = run.keep_surveying() => match never {},
-                ends = run.settle(&mut groups, &problems) => ends?,
+                ends = run.wait_until_quiet(&mut groups, &problems) => ends?,
                 () = self.clock().sleep(deadline.saturating_sub(self.clock().monotonic())) => {
                     let message = format!("nothing was promoted because the timeout of {timeout:?} was too short: the \
                                         source's end offsets must be stable for {QUIET_PERIOD:?} before the groups are \
@@ -62,7 +62,8 @@ impl Mirror {
             let topics: BTreeSet<String> = ends.keys().map(|id| id.topic.clone()).collect();
             let names_schemas = self.options.topics.iter().flatten().any(|name| name == SCHEMAS);
             let copies = Copies::read(&self.target, |_| true).await?;
-            let promoted = writable::with_schemas(&copies, topics, names_schemas, &run.failed_by(Cause::Deleted));
+            let promoted =
+                writable::with_schemas(&copies, topics, names_schemas, &run.topics_failed_by(Cause::Deleted));
             writable::stop(&self.target, &promoted).await?;
             writable::until_writable(&self.target, &promoted).await?;
 
@@ -89,7 +90,7 @@ impl Mirror {
             // Build the summary last, so that clients need not wait for its requests. No survey has run since the
             // topics were stopped.
             let mut summary = run.summary().await;
-            for name in run.failed_by(Cause::Deleted) {
+            for name in run.topics_failed_by(Cause::Deleted) {
                 summary.left_out.push(format!(
                     "the promotion of topic {name:?}, which was deleted on the source: delete it on the target, or \
                      fail it over"
@@ -118,7 +119,7 @@ impl Mirror {
 impl Run {
     /// Waits until the target has matched the source's end offsets for [`QUIET_PERIOD`] and a round has completed after
     /// that, and returns those offsets. In the meantime, `problems` holds the current blockers.
-    async fn settle(
+    async fn wait_until_quiet(
         &self,
         groups: &mut Groups,
         problems: &Mutex<Result<(), MirrorError>>,
@@ -152,7 +153,7 @@ impl Run {
 
             has_round = false;
             if is_quiet {
-                let round = self.round(groups).await;
+                let round = self.sync_round(groups).await;
                 has_round = round.is_ok();
                 *problems.lock() = round;
             } else {
@@ -167,7 +168,7 @@ impl Run {
         let mut status = self.status();
         let has_others = status.topics.iter().any(|(name, (state, _))| name != SCHEMAS && state.is_copied());
         if has_others && self.mirror.options.topics.is_none() {
-            let deleted = self.failed_by(Cause::Deleted);
+            let deleted = self.topics_failed_by(Cause::Deleted);
             status.topics.retain(|name, _| !deleted.contains(name));
         }
         status.check()
@@ -187,10 +188,11 @@ impl Run {
                 let Some(end) = ends.get(&**id).filter(|_| id.topic == *name) else { break };
                 if !copy.has_reached(*end) {
                     *lag.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
-                    let blocked = copy
-                        .source
-                        .filter(|source| source.stable < source.high_watermark && copy.has_reached(source.stable));
-                    open_transaction = open_transaction.or(blocked.map(|source| (source.stable, id.partition)));
+                    let blocked = copy.source.filter(|source| {
+                        source.last_stable_offset < source.high_watermark && copy.has_reached(source.last_stable_offset)
+                    });
+                    open_transaction =
+                        open_transaction.or(blocked.map(|source| (source.last_stable_offset, id.partition)));
                 }
             }
 

@@ -34,10 +34,10 @@ pub(super) struct Progress {
     pub(super) topics: BTreeMap<String, Surveyed>,
     pub(super) partition_copies: BTreeMap<Arc<TopicPartition>, PartitionCopy>,
     /// The user-requested start offsets of partitions whose copy has not been created yet.
-    starts: HashMap<TopicPartition, Offset>,
+    requested_starts: HashMap<TopicPartition, Offset>,
     /// The number of surveys so far.
-    surveys: u64,
-    pub(super) copied: u64,
+    survey_count: u64,
+    pub(super) copied_records: u64,
     last_round: Timestamp,
     pub(super) last_transfer: Duration,
     /// Whether `_schemas` has been copied up to its end offset at the start of the run.
@@ -59,7 +59,7 @@ impl Progress {
     /// Applies a survey: creates a copy for each partition of a mirroring topic, and removes the copies of other
     /// topics.
     fn apply_survey(&mut self, topics: BTreeMap<String, Surveyed>) {
-        self.surveys += 1;
+        self.survey_count += 1;
         self.partition_copies.retain(|id, copy| match topics.get(&id.topic) {
             Some(Surveyed { spec: Some(spec), .. }) => {
                 let is_same = (spec.source_id, spec.target_id) == (copy.spec.source_id, copy.spec.target_id);
@@ -72,11 +72,11 @@ impl Progress {
         for (name, topic) in &topics {
             let Some(spec) = topic.spec else { continue };
             for id in partitions_of(name, topic.partitions) {
-                let start = self.starts.remove(&id).unwrap_or(0);
+                let start = self.requested_starts.remove(&id).unwrap_or(0);
                 // Start from a unique generation, so that a response to an earlier copy of this partition is ignored.
                 self.partition_copies
                     .entry(Arc::new(id))
-                    .or_insert_with(|| PartitionCopy::new(spec, start, self.surveys << 32));
+                    .or_insert_with(|| PartitionCopy::new(spec, start, self.survey_count << 32));
             }
         }
 
@@ -91,7 +91,7 @@ pub struct Run {
     changes: Changes,
     pub(super) progress: Mutex<Progress>,
     /// Serializes surveys, so that an older result cannot overwrite a newer one.
-    surveying: tokio::sync::Mutex<()>,
+    survey_lock: tokio::sync::Mutex<()>,
     /// The source's ACLs and quotas when they were last copied.
     pub(super) access: tokio::sync::Mutex<Access>,
 }
@@ -135,10 +135,10 @@ impl Mirror {
 
         let access = tokio::sync::Mutex::new(access);
         let run =
-            Run { mirror: self.clone(), changes, progress: Mutex::default(), surveying: Default::default(), access };
+            Run { mirror: self.clone(), changes, progress: Mutex::default(), survey_lock: Default::default(), access };
         let (topics, created) = self.survey(&self.copies().await?, changes).await?;
-        let starts = self.starts(&created).await?;
-        run.progress.lock().starts = starts;
+        let starts = self.requested_starts(&created).await?;
+        run.progress.lock().requested_starts = starts;
         run.progress.lock().apply_survey(topics);
 
         if changes > Changes::None {
@@ -206,7 +206,7 @@ impl Run {
             }
         }
 
-        Status { topics, copied: progress.copied, last_round: progress.last_round, ..Status::default() }
+        Status { topics, copied: progress.copied_records, last_round: progress.last_round, ..Status::default() }
     }
 
     /// Returns when a slow fetch or append last advanced, on the monotonic clock; zero if none has.
@@ -215,7 +215,7 @@ impl Run {
     }
 
     /// Returns the topics that have failed for this cause.
-    pub(super) fn failed_by(&self, cause: Cause) -> BTreeSet<String> {
+    pub(super) fn topics_failed_by(&self, cause: Cause) -> BTreeSet<String> {
         let progress = self.progress.lock();
         let failed = progress.topics.iter().filter(|(_, topic)| topic.cause == Some(cause));
         failed.map(|(name, _)| name.clone()).collect()
@@ -226,7 +226,7 @@ impl Run {
     fn check_name_conflicts(&self) -> Result<(), MirrorError> {
         let status = self.status();
         let is_idle = status.topics.iter().all(|(name, (state, _))| name == SCHEMAS || !state.is_copied());
-        if is_idle && !self.failed_by(Cause::Taken).is_empty() { status.check() } else { Ok(()) }
+        if is_idle && !self.topics_failed_by(Cause::Taken).is_empty() { status.check() } else { Ok(()) }
     }
 
     /// Returns whether the target rejected a topic's history configs in the last survey.
@@ -252,7 +252,7 @@ impl Run {
             let rounds = async {
                 let mut groups = Groups::new();
                 loop {
-                    match self.round(&mut groups).await {
+                    match self.sync_round(&mut groups).await {
                         Ok(()) if is_once => return self.status().check(),
                         Ok(()) => {
                             self.progress.lock().last_round = self.mirror.clock().now();
@@ -260,7 +260,7 @@ impl Run {
                         }
                         // A cluster rejected the ACLs, and retrying would not help.
                         Err(error @ MirrorError::Clusters(_)) if is_once => return Err(error),
-                        Err(error) => self.wait_after(&error).await,
+                        Err(error) => self.back_off_after(&error).await,
                     }
                 }
             };
@@ -273,7 +273,7 @@ impl Run {
         })
     }
 
-    async fn wait_after(&self, error: &MirrorError) {
+    async fn back_off_after(&self, error: &MirrorError) {
         self.warn_once(format!("{error}; trying again"));
         self.mirror.clock().sleep(SURVEY_INTERVAL / 4).await;
     }
@@ -307,7 +307,7 @@ impl Run {
 
     /// Surveys the topics, repeating until a survey creates no new topic.
     pub(super) async fn survey(&self) -> Result<(), MirrorError> {
-        let _survey_guard = self.surveying.lock().await;
+        let _survey_guard = self.survey_lock.lock().await;
         loop {
             let copies = self.mirror.copies().await?;
             {
@@ -315,7 +315,7 @@ impl Run {
                 let mut progress = self.progress.lock();
                 let mut topics = progress.topics.clone();
                 for (name, topic) in topics.iter_mut().filter(|(_, topic)| topic.cause != Some(Cause::Taken)) {
-                    if let Some(state) = copies.ended(name) {
+                    if let Some(state) = copies.ended_state(name) {
                         *topic = state.into();
                     }
                 }

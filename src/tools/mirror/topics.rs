@@ -87,12 +87,12 @@ impl Copies {
     }
 
     /// Returns the mirror topics that still reject producers.
-    pub(super) fn read_only(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn read_only_topics(&self) -> impl Iterator<Item = &String> {
         self.configs.keys().filter(|name| matches!(self.state(name), Some(MIRRORING | STOPPING)))
     }
 
     /// Returns a topic's state if it no longer accepts records from a mirror.
-    pub(super) fn ended(&self, topic: &str) -> Option<State> {
+    pub(super) fn ended_state(&self, topic: &str) -> Option<State> {
         match self.state(topic)? {
             STOPPING => Some(State::Stopping),
             STOPPED => Some(State::Stopped),
@@ -193,13 +193,13 @@ impl Mirror {
         names.extend(mirror_topics.map(|(name, _)| name).chain(self.options.topics.iter().flatten()).cloned());
 
         // Describing topics by name also reveals those that the source's user is not authorized to see.
-        let to_describe = names.iter().filter(|name| copies.ended(name).is_none()).cloned().collect();
+        let to_describe = names.iter().filter(|name| copies.ended_state(name).is_none()).cloned().collect();
         let mut originals = configs::describe(&self.source, to_describe).await.map_err(MirrorError::Source)?;
 
         let mut surveys = BTreeMap::new();
         let mut missing = MissingOnTarget::default();
         for name in names {
-            if let Some((state, copy)) = copies.ended(&name).zip(copies.configs_for(&name)) {
+            if let Some((state, copy)) = copies.ended_state(&name).zip(copies.configs_for(&name)) {
                 let surveyed = ended(&name, state, copy, &view);
                 surveys.insert(name, surveyed);
                 continue;
@@ -226,7 +226,7 @@ impl Mirror {
         }
 
         // Once both registries assign ids, a schema id from the source may refer to a different schema on the target.
-        if self.options.has_schemas && copies.ended(SCHEMAS).is_some() {
+        if self.options.has_schemas && copies.ended_state(SCHEMAS).is_some() {
             for topic in std::mem::take(&mut missing.topics) {
                 let message = format!(
                     "topic {:?} is not copied, because {SCHEMAS:?} is writable on the target, so the ids in its \
@@ -292,7 +292,7 @@ impl Mirror {
         let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
         let tombstones_ms = configs.number(key::DELETE_RETENTION_MS.name()).filter(|_| is_compacted);
         let synced = target_configs.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
-        let spec = TopicSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced };
+        let spec = TopicSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced_at: synced };
         Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
     }
 
@@ -393,7 +393,10 @@ impl Mirror {
     }
 
     /// Returns the user-requested start offset of each partition of these topics.
-    pub(super) async fn starts(&self, topics: &[String]) -> Result<HashMap<TopicPartition, Offset>, MirrorError> {
+    pub(super) async fn requested_starts(
+        &self,
+        topics: &[String],
+    ) -> Result<HashMap<TopicPartition, Offset>, MirrorError> {
         let view = self.source.network().view();
         // Always copy `_schemas` from the start, because a record may reference a schema of any age.
         let topics = topics.iter().filter(|name| *name != SCHEMAS).filter_map(|name| view.topics.get(name.as_str()));

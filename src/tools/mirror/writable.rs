@@ -39,7 +39,7 @@ pub(super) fn with_schemas(
 ) -> Vec<String> {
     chosen.remove(SCHEMAS);
     let left: Vec<&String> =
-        copies.read_only().filter(|name| !chosen.contains(*name) && !deleted.contains(*name)).collect();
+        copies.read_only_topics().filter(|name| !chosen.contains(*name) && !deleted.contains(*name)).collect();
     if left.iter().any(|name| *name == SCHEMAS) && (names_schemas || left.len() == 1) {
         chosen.insert(SCHEMAS.to_owned());
     }

@@ -20,13 +20,13 @@ const BUFFER: usize = 1 << 20;
 /// Adapts a [`File`] for sequential reads or writes.
 struct Stream {
     file: Arc<dyn File>,
-    at: u64,
+    position: u64,
 }
 
 impl Write for Stream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(self.at, &mut [IoSlice::new(bytes)])?;
-        self.at += bytes.len() as u64;
+        self.file.write_at(self.position, &mut [IoSlice::new(bytes)])?;
+        self.position += bytes.len() as u64;
         Ok(bytes.len())
     }
 
@@ -37,8 +37,8 @@ impl Write for Stream {
 
 impl Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(self.at, buffer)?;
-        self.at += read as u64;
+        let read = self.file.read_at(self.position, buffer)?;
+        self.position += read as u64;
         Ok(read)
     }
 }
@@ -59,7 +59,7 @@ pub(super) fn pack(fs: &dyn FileSystem, root: &Path, to: &Path) -> Result<(), Co
 
 fn write_archive(fs: &dyn FileSystem, root: &Path, names: &[String], to: &Path) -> io::Result<()> {
     let file = fs.open(to, OpenMode::Fresh)?;
-    let out = io::BufWriter::with_capacity(BUFFER, Stream { file: file.clone(), at: 0 });
+    let out = io::BufWriter::with_capacity(BUFFER, Stream { file: file.clone(), position: 0 });
     let mut zstd = zstd::stream::write::Encoder::new(out, LEVEL)?;
     zstd.include_checksum(true)?;
     let mut tar = tar::Builder::new(zstd);
@@ -69,7 +69,7 @@ fn write_archive(fs: &dyn FileSystem, root: &Path, names: &[String], to: &Path) 
         let mut header = tar::Header::new_gnu();
         header.set_size(file.len()?);
         header.set_mode(0o644);
-        tar.append_data(&mut header, name, io::BufReader::with_capacity(BUFFER, Stream { file, at: 0 }))?;
+        tar.append_data(&mut header, name, io::BufReader::with_capacity(BUFFER, Stream { file, position: 0 }))?;
     }
 
     tar.into_inner()?.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
@@ -98,7 +98,7 @@ pub(super) fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<(), CopyErr
 
 /// Returns whether the archive at `path` contains a valid manifest.
 fn is_snapshot(fs: &dyn FileSystem, path: &Path) -> io::Result<bool> {
-    let zstd = zstd::stream::read::Decoder::new(Stream { file: fs.open(path, OpenMode::Read)?, at: 0 })?;
+    let zstd = zstd::stream::read::Decoder::new(Stream { file: fs.open(path, OpenMode::Read)?, position: 0 })?;
     for entry in tar::Archive::new(zstd).entries()? {
         let entry = entry?;
         if name_inside(&entry.path()?).is_some_and(|name| name == Path::new(MANIFEST)) {
@@ -129,7 +129,7 @@ pub fn unpack(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<(), CopyErr
 
 /// Extracts an archive's files, and keeps the name of the file that it reached in `last_name`.
 fn extract(fs: &dyn FileSystem, file: Arc<dyn File>, to: &Path, last_name: &mut String) -> io::Result<()> {
-    let zstd = zstd::stream::read::Decoder::new(Stream { file, at: 0 })?;
+    let zstd = zstd::stream::read::Decoder::new(Stream { file, position: 0 })?;
     let mut tar = tar::Archive::new(zstd);
     let mut current_dir = to.to_owned();
     fs.create_dir_all(to)?;
@@ -155,7 +155,8 @@ fn extract(fs: &dyn FileSystem, file: Arc<dyn File>, to: &Path, last_name: &mut 
             current_dir = dir.to_owned();
         }
 
-        let mut out = io::BufWriter::with_capacity(BUFFER, Stream { file: fs.open(&path, OpenMode::Fresh)?, at: 0 });
+        let mut out =
+            io::BufWriter::with_capacity(BUFFER, Stream { file: fs.open(&path, OpenMode::Fresh)?, position: 0 });
         io::copy(&mut entry, &mut out)?;
         out.flush()?;
     }

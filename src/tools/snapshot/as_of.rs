@@ -123,14 +123,14 @@ impl AssembledLogDir {
 
         // Process the internal topics first, because truncating the other logs requires the groups' offsets.
         let (internal, others): (Vec<_>, Vec<_>) =
-            self.unchecked.iter().cloned().partition(|id| id.topic.starts_with("__"));
+            self.unchecked_partitions.iter().cloned().partition(|id| id.topic.starts_with("__"));
         for id in internal.into_iter().chain(others) {
             let dir = self.root.join(id.to_string());
             let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
             let mut log = open_log(fs, &self.root, &id, true, now)?;
 
             let reader = log.reader();
-            let start = self.starts.get(&id).copied().unwrap_or(0);
+            let start = self.start_offsets.get(&id).copied().unwrap_or(0);
             let cut = reader.end_at(moment).map_err(fail)?;
             let log_start = reader.log_start_offset();
             if remote.contains_key(&id) && (cut == Some(log_start) || log_start == reader.log_end_offset()) {
@@ -145,7 +145,7 @@ impl AssembledLogDir {
                 as_of.unknown.insert(id.clone(), last_record_end);
             }
 
-            if let Some(cause) = self.loss(&id, &reader, start, cut_offset).map_err(fail)? {
+            if let Some(cause) = self.data_loss_reason(&id, &reader, start, cut_offset).map_err(fail)? {
                 if is_internal {
                     as_of.lossy.insert(id.clone());
                 } else {
@@ -165,8 +165,8 @@ impl AssembledLogDir {
 
             log.close_unsynced(now)?;
             let end = log.log_end_offset();
-            self.cleaned.entry(id.clone()).and_modify(|to| *to = end.min(*to));
-            self.ends.insert(id, end);
+            self.cleaned_offsets.entry(id.clone()).and_modify(|to| *to = end.min(*to));
+            self.end_offsets.insert(id, end);
         }
 
         for (cause, topics) in lost {
@@ -191,7 +191,7 @@ impl AssembledLogDir {
         let dir = self.root.join(id.to_string());
         let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
         let moment = as_of.moment;
-        let start = self.starts.get(id).copied().unwrap_or(0);
+        let start = self.start_offsets.get(id).copied().unwrap_or(0);
         let is_internal = id.topic.starts_with("__");
 
         let mut schemas = Vec::new();
@@ -203,7 +203,7 @@ impl AssembledLogDir {
             walk_records(reader, cut.max(start), note_older).map_err(fail)?;
         }
 
-        let read_to = self.read_by_pipelines(as_of, id).min(reader.log_end_offset());
+        let read_to = self.max_pipeline_position(as_of, id).min(reader.log_end_offset());
         let note_outcome = |batch: &Batch<'_>| {
             if let Some(committed) = outcome(batch) {
                 let key = (id.clone(), batch.producer_id());
@@ -229,7 +229,7 @@ impl AssembledLogDir {
 
     /// Returns the highest offset that any pipeline has read in a partition. A pipeline stores its positions in the
     /// topic `NAME-state`, where they cannot be clamped to the log end, and also commits them as the group `NAME`.
-    fn read_by_pipelines(&self, as_of: &PointInTimeRestore, id: &TopicPartition) -> Offset {
+    fn max_pipeline_position(&self, as_of: &PointInTimeRestore, id: &TopicPartition) -> Offset {
         let is_pipeline = |group: &str| self.image.topic(&job_names::state_topic(group)).is_some();
         let read = as_of.highest.iter().filter(|((group, read), _)| read == id && is_pipeline(group));
         read.map(|(_, offset)| *offset).max().unwrap_or(0)
@@ -237,7 +237,7 @@ impl AssembledLogDir {
 
     /// Returns the reason that a partition truncated at `cut` may be missing records that it contained at the restore
     /// point.
-    fn loss(
+    fn data_loss_reason(
         &self,
         id: &TopicPartition,
         reader: &LogReader,
@@ -246,7 +246,8 @@ impl AssembledLogDir {
     ) -> Result<Option<&'static str>, TruncateToTimeError> {
         // A snapshot taken over the Kafka protocol does not know how far compaction had progressed. The cleanup policy
         // may have changed since, so offset gaps are the only evidence.
-        let has_passed = self.cleaned.get(id).map_or(cut < reader.log_end_offset(), |to| *to > cut && *to > start);
+        let has_passed =
+            self.cleaned_offsets.get(id).map_or(cut < reader.log_end_offset(), |to| *to > cut && *to > start);
         if has_passed && has_gaps(reader, start, cut)? {
             return Ok(Some("compaction has removed the values of keys that were overwritten later"));
         }

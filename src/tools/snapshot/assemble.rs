@@ -112,13 +112,13 @@ pub struct AssembledLogDir {
     /// The replicas of each partition in the original cluster, by topic.
     pub replicas: BTreeMap<String, Vec<Vec<NodeId>>>,
     pub(super) root: PathBuf,
-    pub(super) ends: CheckpointOffsets,
-    pub(super) starts: CheckpointOffsets,
+    pub(super) end_offsets: CheckpointOffsets,
+    pub(super) start_offsets: CheckpointOffsets,
     /// The offset up to which each log has been compacted.
-    pub(super) cleaned: CheckpointOffsets,
+    pub(super) cleaned_offsets: CheckpointOffsets,
     /// The partitions that may contain an open transaction, or producer ids and leader epochs that are missing from the
     /// metadata.
-    pub(super) unchecked: Vec<TopicPartition>,
+    pub(super) unchecked_partitions: Vec<TopicPartition>,
     /// A message for each way in which the copy differs from the original.
     pub(super) notes: Vec<String>,
     /// The original brokers' static properties that affect record retention.
@@ -256,7 +256,14 @@ pub fn assemble(
         (topic.name.clone(), topic.partitions.iter().map(|partition| partition.replicas.clone()).collect())
     });
     let replicas = replicas.collect();
-    Ok(AssembledLogDir { replicas, ends, starts, cleaned, unchecked, ..AssembledLogDir::new(copy, root) })
+    Ok(AssembledLogDir {
+        replicas,
+        end_offsets: ends,
+        start_offsets: starts,
+        cleaned_offsets: cleaned,
+        unchecked_partitions: unchecked,
+        ..AssembledLogDir::new(copy, root)
+    })
 }
 
 impl AssembledLogDir {
@@ -264,7 +271,17 @@ impl AssembledLogDir {
     pub(super) fn new(image: MetadataImage, root: &Path) -> AssembledLogDir {
         let (ends, starts, cleaned) = Default::default();
         let (replicas, unchecked, notes, defaults) = Default::default();
-        AssembledLogDir { image, replicas, root: root.to_owned(), ends, starts, cleaned, unchecked, notes, defaults }
+        AssembledLogDir {
+            image,
+            replicas,
+            root: root.to_owned(),
+            end_offsets: ends,
+            start_offsets: starts,
+            cleaned_offsets: cleaned,
+            unchecked_partitions: unchecked,
+            notes,
+            defaults,
+        }
     }
 
     /// Returns whether a broker has a replica of the partition.
@@ -290,10 +307,10 @@ impl AssembledLogDir {
             replace_file(fs, &path, text.as_bytes(), durability).map_err(CopyError::file(&path))
         };
         let checkpoints = [
-            (checkpoint::RECOVERY_POINT, &self.ends),
-            (checkpoint::HIGH_WATERMARK, &self.ends),
-            (checkpoint::LOG_START, &self.starts),
-            (checkpoint::CLEANER, &self.cleaned),
+            (checkpoint::RECOVERY_POINT, &self.end_offsets),
+            (checkpoint::HIGH_WATERMARK, &self.end_offsets),
+            (checkpoint::LOG_START, &self.start_offsets),
+            (checkpoint::CLEANER, &self.cleaned_offsets),
         ];
 
         for (name, offsets) in checkpoints {

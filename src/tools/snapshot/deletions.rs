@@ -18,15 +18,19 @@ pub(super) struct Watch {
     /// The id of each topic, which is zero before Kafka 2.8.
     ids: Arc<HashMap<String, Uuid>>,
     deleted: Shutdown,
-    _ends: ShutdownOnDrop,
+    _stop_on_drop: ShutdownOnDrop,
 }
 
 impl Watch {
     /// Starts watching these topics, which must be in `network`'s cached metadata.
     pub(super) fn begin(network: &Arc<NetworkClient>, topics: impl Iterator<Item = (String, Uuid)>) -> Watch {
         let (ended, _ends) = Shutdown::scoped();
-        let watch =
-            Watch { network: network.clone(), ids: Arc::new(topics.collect()), deleted: Shutdown::new(), _ends };
+        let watch = Watch {
+            network: network.clone(),
+            ids: Arc::new(topics.collect()),
+            deleted: Shutdown::new(),
+            _stop_on_drop: _ends,
+        };
 
         let network = network.clone();
         let ids = watch.ids.clone();

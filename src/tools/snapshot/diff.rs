@@ -101,7 +101,7 @@ struct Topic {
     /// The topic-level config overrides.
     configs: BTreeMap<String, String>,
     /// The effective values of the configs that a mirror topic copies from its source.
-    followed: BTreeMap<String, String>,
+    mirrored_configs: BTreeMap<String, String>,
 }
 
 /// Returns up to `options.limit` differences between two clusters. This blocks on requests, so call it from a thread
@@ -179,7 +179,7 @@ fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
     }
 
     let is_mirror = ours.is_mirror || theirs.is_mirror;
-    let [ours, theirs] = [ours, theirs].map(|topic| if is_mirror { &topic.followed } else { &topic.configs });
+    let [ours, theirs] = [ours, theirs].map(|topic| if is_mirror { &topic.mirrored_configs } else { &topic.configs });
     let configs = pairs(ours, theirs).filter(|(_, (our, their))| our != their);
     differences.extend(configs.map(|(name, (our, their))| Difference {
         what: "config",
@@ -223,7 +223,7 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
             let overrides = overrides.filter(|config| !mirror::is_own_key(&config.name));
             let configs = overrides.map(|config| (config.name, config.value.unwrap_or_default())).collect();
             let leaders = topic.partitions.iter().map(|partition| partition.leader).collect();
-            topics.insert(topic.name.to_string(), Topic { leaders, is_mirror, configs, followed });
+            topics.insert(topic.name.to_string(), Topic { leaders, is_mirror, configs, mirrored_configs: followed });
         }
 
         let mut offsets = BTreeMap::new();

@@ -32,7 +32,7 @@ impl AssembledLogDir {
     ) -> Result<(), CopyError> {
         let values = Arc::new(plan::broker_values(&self.image, broker, -1).0);
         let mut expired = BTreeMap::new();
-        for id in &self.unchecked {
+        for id in &self.unchecked_partitions {
             let (topic, _) = plan::topic_values(&self.image, &values, &id.topic);
             let limit = topic.get(key::RETENTION_MS);
             let has_delete_policy = topic.get(key::CLEANUP_POLICY).iter().any(|policy| policy == "delete");
@@ -41,7 +41,7 @@ impl AssembledLogDir {
             }
 
             let mut log = open_log(fs, &self.root, id, true, now)?;
-            let start = self.starts.get(id).copied().unwrap_or(0);
+            let start = self.start_offsets.get(id).copied().unwrap_or(0);
             let oldest = log.segment_infos(now)?.into_iter().find(|segment| segment.end > start);
             log.close_unsynced(now)?;
             if oldest.is_some_and(|oldest| now.saturating_sub(oldest.max_timestamp) > limit) {

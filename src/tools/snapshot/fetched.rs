@@ -158,34 +158,33 @@ struct PartitionSource {
     id: TopicPartition,
     /// The topic's id in the copy.
     topic_id: Uuid,
-    /// The partition's high watermark before the round.
-    recent: Offset,
+    watermark_before_round: Offset,
 }
 
 /// What one round observed in a partition.
 #[derive(Debug, Default)]
 struct PartitionObservations {
     /// The offset after the last batch.
-    next: Offset,
+    next_offset: Offset,
     /// Whether compaction has removed any record.
     has_gaps: bool,
     /// The producers whose transaction marker was written after the round started.
-    ended: BTreeSet<ProducerId>,
+    ended_producers: BTreeSet<ProducerId>,
     /// The producers whose transaction is open at the end.
-    open: BTreeSet<ProducerId>,
+    open_producers: BTreeSet<ProducerId>,
 }
 
 impl PartitionObservations {
     /// Records the next batch. Batches at or after offset `recent` were written after the round started.
     fn add(&mut self, batch: &Batch<'_>, recent: Offset) {
-        self.has_gaps |= batch.base_offset() > self.next || batch.record_count() <= batch.last_offset_delta();
-        self.next = batch.next_offset();
-        self.ended.extend((batch.is_control() && batch.base_offset() >= recent).then(|| batch.producer_id()));
+        self.has_gaps |= batch.base_offset() > self.next_offset || batch.record_count() <= batch.last_offset_delta();
+        self.next_offset = batch.next_offset();
+        self.ended_producers.extend((batch.is_control() && batch.base_offset() >= recent).then(|| batch.producer_id()));
     }
 }
 
 impl SnapshotWriter<'_> {
-    fn wait<T>(&self, request: impl Future<Output = T>) -> T {
+    fn block_on<T>(&self, request: impl Future<Output = T>) -> T {
         self.admin.network().connector().runtime.block_on(request)
     }
 
@@ -201,12 +200,12 @@ impl SnapshotWriter<'_> {
         let mut round = 0;
         let mut is_first = true;
         let groups = loop {
-            let views = self.views(topics, std::mem::take(&mut is_first))?;
+            let views = self.topic_metadata(topics, std::mem::take(&mut is_first))?;
             self.remove_deleted_topics(&views)?;
             let watch =
                 Watch::begin(self.admin.network(), views.iter().map(|topic| (topic.name.to_string(), topic.id)));
-            let (groups, note, overtaken) = match self.round(&views, &watch, topics.is_none(), mask) {
-                Err(_) if self.wait(watch.has_deletions()) => continue,
+            let (groups, note, overtaken) = match self.copy_round(&views, &watch, topics.is_none(), mask) {
+                Err(_) if self.block_on(watch.has_deletions()) => continue,
                 ended => ended?,
             };
 
@@ -222,14 +221,14 @@ impl SnapshotWriter<'_> {
             mask.check().map_err(FetchedError::Mask)?;
         }
 
-        let access = self.wait(Access::read(self.admin, &self.copy.image, topics.is_none()))?;
+        let access = self.block_on(Access::read(self.admin, &self.copy.image, topics.is_none()))?;
         let copy = &mut self.copy;
         access.records.iter().try_for_each(|record| copy.image.apply(record))?;
-        groups.configure(&mut copy.image)?;
-        copy.unchecked = copy.ends.keys().cloned().collect();
+        groups.apply_configs(&mut copy.image)?;
+        copy.unchecked_partitions = copy.end_offsets.keys().cloned().collect();
         let written =
             write_positions(self.fs, &copy.root, &mut copy.image, self.node, &groups.positions, values, self.now);
-        copy.ends.extend(written.map_err(CopyError::from)?);
+        copy.end_offsets.extend(written.map_err(CopyError::from)?);
         copy.notes.extend(groups.notes.into_iter().chain(access.notes));
 
         let elapsed_ms = clock.monotonic().saturating_sub(started_at).as_millis();
@@ -246,7 +245,7 @@ impl SnapshotWriter<'_> {
 
     /// Copies the new records. Returns the groups, a note about unfinished commits, and a message for each possible
     /// inconsistency.
-    fn round(
+    fn copy_round(
         &mut self,
         views: &[Arc<CachedTopicMetadata>],
         watch: &Watch,
@@ -254,10 +253,10 @@ impl SnapshotWriter<'_> {
         mask: &mut Option<Mask>,
     ) -> Result<(Groups, Option<String>, Vec<String>), FetchedError> {
         views.iter().try_for_each(|topic| self.add_topic(topic))?;
-        let before = self.wait(offsets(self.admin, partitions(views), LATEST))?;
-        let note = self.wait(wait_for_commits(self.admin))?;
+        let before = self.block_on(offsets(self.admin, partitions(views), LATEST))?;
+        let note = self.block_on(wait_for_commits(self.admin))?;
         let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
-        let groups = self.wait(Groups::read(self.admin, is_copied, is_whole))?;
+        let groups = self.block_on(Groups::read(self.admin, is_copied, is_whole))?;
         let found = self.add_new_records(views, &before, watch.deleted(), mask)?;
         Ok((groups, note, self.inconsistencies(&found)?))
     }
@@ -276,8 +275,8 @@ impl SnapshotWriter<'_> {
             }
 
             copy.image.apply(&MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id: topic.copy_id }))?;
-            copy.ends.retain(|id, _| id.topic != name);
-            copy.starts.retain(|id, _| id.topic != name);
+            copy.end_offsets.retain(|id, _| id.topic != name);
+            copy.start_offsets.retain(|id, _| id.topic != name);
             copy.replicas.remove(&name);
 
             let suffix = if current.contains_key(name.as_str()) {
@@ -292,11 +291,15 @@ impl SnapshotWriter<'_> {
 
     /// Returns the metadata of `topics` (or of all topics), sorted by name. A missing topic is an error only in the
     /// first round.
-    fn views(&self, topics: Option<&[String]>, is_first: bool) -> Result<Vec<Arc<CachedTopicMetadata>>, ClientError> {
+    fn topic_metadata(
+        &self,
+        topics: Option<&[String]>,
+        is_first: bool,
+    ) -> Result<Vec<Arc<CachedTopicMetadata>>, ClientError> {
         let mut topics = match topics {
-            None => self.wait(self.admin.list_topics(false))?,
+            None => self.block_on(self.admin.list_topics(false))?,
             Some(names) => {
-                let described = self.wait(self.admin.describe_topics(names))?;
+                let described = self.block_on(self.admin.describe_topics(names))?;
                 let is_wanted =
                     |topic: &Result<_, _>| is_first || !topic.as_ref().is_err_and(ClientError::is_missing_topic);
                 described.into_iter().map(|(_, topic)| topic).filter(is_wanted).collect::<Result<Vec<_>, _>>()?
@@ -338,7 +341,7 @@ impl SnapshotWriter<'_> {
     /// Adds a new topic with its configs to the metadata, and returns its id.
     fn add_configs(&mut self, topic: &CachedTopicMetadata) -> Result<Uuid, FetchedError> {
         let described =
-            self.wait(self.admin.describe_configs(&[ConfigResource::Topic(topic.name.to_string())], false))?;
+            self.block_on(self.admin.describe_configs(&[ConfigResource::Topic(topic.name.to_string())], false))?;
         let id = if topic.id.is_zero() { Uuid::random() } else { topic.id };
         self.copy.image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
         let added = FetchedTopic { source_id: topic.id, copy_id: id, tombstone_ms: u128::MAX, has_gaps: false };
@@ -386,8 +389,8 @@ impl SnapshotWriter<'_> {
         stop: &Shutdown,
         mask: &mut Option<Mask>,
     ) -> Result<BTreeMap<TopicPartition, PartitionObservations>, FetchedError> {
-        let ends = self.wait(offsets(self.admin, partitions(topics), LATEST))?;
-        let starts = self.wait(offsets(self.admin, partitions(topics), EARLIEST))?;
+        let ends = self.block_on(offsets(self.admin, partitions(topics), LATEST))?;
+        let starts = self.block_on(offsets(self.admin, partitions(topics), EARLIEST))?;
 
         let mut observations = BTreeMap::new();
         for ((id, end), start) in ends.into_iter().zip(starts.into_values()) {
@@ -395,8 +398,12 @@ impl SnapshotWriter<'_> {
             let source =
                 KafkaFetchSource::new(self.admin.network().clone(), &id.topic, self.admin.timeout()).with_id(source_id);
             let source = source.until(stop);
-            let part =
-                PartitionSource { source, topic_id: copy_id, recent: before.get(&id).copied().unwrap_or(end), id };
+            let part = PartitionSource {
+                source,
+                topic_id: copy_id,
+                watermark_before_round: before.get(&id).copied().unwrap_or(end),
+                id,
+            };
 
             let observed = self.add_partition(&part, start.min(end)..end, mask)?;
             self.topics.entry(part.id.topic.clone()).and_modify(|topic| topic.has_gaps |= observed.has_gaps);
@@ -411,12 +418,16 @@ impl SnapshotWriter<'_> {
         observations: &BTreeMap<TopicPartition, PartitionObservations>,
     ) -> Result<Vec<String>, ClientError> {
         let compacted = observations.iter().filter(|(_, observations)| observations.has_gaps).map(|(id, _)| id.clone());
-        let ends = self.wait(offsets(self.admin, compacted.collect(), LATEST))?;
-        let grown = ends.iter().filter(|(id, end)| self.copy.ends.get(*id) < Some(*end)).map(|(id, _)| id);
+        let ends = self.block_on(offsets(self.admin, compacted.collect(), LATEST))?;
+        let grown = ends.iter().filter(|(id, end)| self.copy.end_offsets.get(*id) < Some(*end)).map(|(id, _)| id);
 
-        let ended: BTreeSet<&ProducerId> = observations.values().flat_map(|observations| &observations.ended).collect();
+        let ended: BTreeSet<&ProducerId> =
+            observations.values().flat_map(|observations| &observations.ended_producers).collect();
         let is_torn = |observations: &PartitionObservations| {
-            observations.open.difference(&observations.ended).any(|producer| ended.contains(producer))
+            observations
+                .open_producers
+                .difference(&observations.ended_producers)
+                .any(|producer| ended.contains(producer))
         };
         let torn = observations.iter().filter(|(_, observations)| is_torn(observations)).map(|(id, _)| id);
 
@@ -433,7 +444,7 @@ impl SnapshotWriter<'_> {
     /// Copies the schemas registered during the snapshot, so that the copy contains every record's schema. Adds a note
     /// instead if `_schemas` is not among the selected topics.
     fn add_schemas(&mut self, is_whole: bool, mask: &mut Option<Mask>) -> Result<(), FetchedError> {
-        let described = self.wait(self.admin.describe_topics(&[SCHEMAS_TOPIC.to_owned()]))?;
+        let described = self.block_on(self.admin.describe_topics(&[SCHEMAS_TOPIC.to_owned()]))?;
         let Some((_, Ok(topic))) = described.into_iter().next() else { return Ok(()) };
         if !is_whole && !self.topics.contains_key(SCHEMAS_TOPIC) {
             self.copy.notes.push(format!(
@@ -457,8 +468,8 @@ impl SnapshotWriter<'_> {
     ) -> Result<PartitionObservations, FetchedError> {
         let id = &part.id;
         let dir = self.copy.root.join(part.id.to_string());
-        let copied = self.copy.ends.get(id).copied();
-        let first = copied.map_or(offsets.start, |_| self.copy.starts.get(id).copied().unwrap_or(0));
+        let copied = self.copy.end_offsets.get(id).copied();
+        let first = copied.map_or(offsets.start, |_| self.copy.start_offsets.get(id).copied().unwrap_or(0));
         let start = copied.unwrap_or(first);
         let mut log_start = first;
         let mut range = PartitionOffsetRange { partition: id.partition, start, end: offsets.end.max(start) };
@@ -469,7 +480,7 @@ impl SnapshotWriter<'_> {
                     if new_start.min(range.end) > range.start =>
                 {
                     self.fs.remove_dir_all(&dir).map_err(CopyError::file(&dir))?;
-                    self.copy.ends.remove(id);
+                    self.copy.end_offsets.remove(id);
                     range.start = new_start.min(range.end);
                     log_start = range.start;
                 }
@@ -478,20 +489,21 @@ impl SnapshotWriter<'_> {
         };
 
         self.copy.notes.extend((log_start > first).then(|| deleted_meanwhile(id, first..log_start)));
-        self.copy.starts.extend((log_start > 0).then(|| (id.clone(), log_start)));
+        self.copy.start_offsets.extend((log_start > 0).then(|| (id.clone(), log_start)));
         Ok(observations)
     }
 
     /// Copies the records in `range` of a partition.
     fn add_records(
         &mut self,
-        PartitionSource { source, id: partition, topic_id, recent }: &PartitionSource,
+        PartitionSource { source, id: partition, topic_id, watermark_before_round: recent }: &PartitionSource,
         range: PartitionOffsetRange,
         mask: &mut Option<Mask>,
     ) -> Result<PartitionObservations, FetchedError> {
-        let mut log = open_log(self.fs, &self.copy.root, partition, self.copy.ends.contains_key(partition), self.now)?;
+        let mut log =
+            open_log(self.fs, &self.copy.root, partition, self.copy.end_offsets.contains_key(partition), self.now)?;
         let mut last_producer = -1;
-        let mut observations = PartitionObservations { next: range.start, ..PartitionObservations::default() };
+        let mut observations = PartitionObservations { next_offset: range.start, ..PartitionObservations::default() };
         log.set_topic_id(*topic_id)?;
 
         let mut cursor = (range.start < range.end).then(|| source.open(range, false)).transpose()?;
@@ -540,11 +552,11 @@ impl SnapshotWriter<'_> {
         }
 
         self.copy.image.set_next_producer_id(last_producer.saturating_add(1))?;
-        self.copy.ends.insert(partition.clone(), log.log_end_offset().max(range.end));
+        self.copy.end_offsets.insert(partition.clone(), log.log_end_offset().max(range.end));
         let open = log.producers().describe().into_iter().filter(|(_, entry)| entry.current_txn_first_offset.is_some());
         Ok(PartitionObservations {
-            open: open.map(|(id, _)| id).collect(),
-            has_gaps: observations.has_gaps || observations.next < range.end,
+            open_producers: open.map(|(id, _)| id).collect(),
+            has_gaps: observations.has_gaps || observations.next_offset < range.end,
             ..observations
         })
     }

@@ -40,7 +40,7 @@ impl Groups {
         is_whole: bool,
     ) -> Result<Groups, ClientError> {
         let mut groups = Groups::default();
-        let mut configured = if is_whole { groups.configured(admin).await } else { BTreeSet::new() };
+        let mut configured = if is_whole { groups.groups_with_configs(admin).await } else { BTreeSet::new() };
         for group in admin.list_groups().await? {
             match groups.add_positions(admin, &group.id, group.is_share_group(), &is_copied).await {
                 Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => {}
@@ -63,7 +63,7 @@ impl Groups {
 
     /// Returns the groups that have configs, including groups that never had a member. Clusters before Kafka 4.1 cannot
     /// list them.
-    async fn configured(&mut self, admin: &Admin) -> BTreeSet<String> {
+    async fn groups_with_configs(&mut self, admin: &Admin) -> BTreeSet<String> {
         let groups = ResourceType::Group as i8;
         let metrics = ResourceType::ClientMetrics as i8;
         let request = ListConfigResourcesRequest { resource_types: vec![groups, metrics] };
@@ -119,7 +119,7 @@ impl Groups {
     }
 
     /// Adds the configs of the groups to the metadata.
-    pub(super) fn configure(&self, image: &mut MetadataImage) -> Result<(), MetadataImageError> {
+    pub(super) fn apply_configs(&self, image: &mut MetadataImage) -> Result<(), MetadataImageError> {
         let mut configs = self.configs.iter();
         configs.try_for_each(|(group, name, value)| image.set_config(ResourceType::Group, group, name, Some(value)))
     }

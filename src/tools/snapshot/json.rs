@@ -19,8 +19,8 @@ pub(super) fn replace(
     found: &mut BTreeSet<usize>,
 ) -> Result<Vec<u8>, String> {
     let mut walk = Walk::through(text, fields, pseudonym, false)?;
-    found.append(&mut walk.found);
-    walk.masked.extend_from_slice(&text[walk.copied..]);
+    found.append(&mut walk.matched_fields);
+    walk.masked.extend_from_slice(&text[walk.copied_up_to..]);
     Ok(walk.masked)
 }
 
@@ -35,12 +35,12 @@ struct Walk<'a, 'p> {
     json: Reader<'a>,
     masked: Vec<u8>,
     /// The input before this position has been written to `masked`.
-    copied: usize,
+    copied_up_to: usize,
     pseudonym: &'p dyn Fn(&[u8]) -> String,
-    found: BTreeSet<usize>,
+    matched_fields: BTreeSet<usize>,
     /// All tokens outside the named fields, if requested.
     tokens: Option<Vec<&'a [u8]>>,
-    is_deep: bool,
+    is_too_deep: bool,
 }
 
 impl<'a, 'p> Walk<'a, 'p> {
@@ -53,11 +53,19 @@ impl<'a, 'p> Walk<'a, 'p> {
         let json = Reader::new(text);
         let masked = Vec::with_capacity(text.len());
         let tokens = with_tokens.then(Vec::new);
-        let mut walk = Walk { json, masked, copied: 0, pseudonym, found: BTreeSet::new(), tokens, is_deep: false };
+        let mut walk = Walk {
+            json,
+            masked,
+            copied_up_to: 0,
+            pseudonym,
+            matched_fields: BTreeSet::new(),
+            tokens,
+            is_too_deep: false,
+        };
 
         match walk.value(fields, false, 0).and_then(|()| walk.json.end()) {
             Some(()) => Ok(walk),
-            None if walk.is_deep => Err(format!("it is nested deeper than {MAX_DEPTH}")),
+            None if walk.is_too_deep => Err(format!("it is nested deeper than {MAX_DEPTH}")),
             None => Err(walk.json.error().to_string()),
         }
     }
@@ -69,8 +77,8 @@ impl<'a, 'p> Walk<'a, 'p> {
 
     /// Reads a value. If `is_named` is set, every non-null scalar in it is replaced.
     fn value(&mut self, fields: &[Field<'_>], is_named: bool, depth: usize) -> Option<()> {
-        self.is_deep = depth > MAX_DEPTH;
-        let brackets = match self.json.peek().filter(|_| !self.is_deep)? {
+        self.is_too_deep = depth > MAX_DEPTH;
+        let brackets = match self.json.peek().filter(|_| !self.is_too_deep)? {
             b'[' => b"[]",
             b'{' => b"{}",
             _ => return self.scalar(is_named),
@@ -98,9 +106,9 @@ impl<'a, 'p> Walk<'a, 'p> {
                 Some(content) => format!("\"{}\"", (self.pseudonym)(content.as_bytes())),
                 None => if matches!(value, b"true" | b"false") { "false" } else { "0" }.to_owned(),
             };
-            let read = self.json.since(self.copied);
+            let read = self.json.since(self.copied_up_to);
             self.masked.extend(read[..read.len() - value.len()].iter().chain(replacement.as_bytes()));
-            self.copied = self.json.position();
+            self.copied_up_to = self.json.position();
         }
         Some(())
     }
@@ -116,7 +124,7 @@ impl<'a, 'p> Walk<'a, 'p> {
             match field.strip_prefix(&*name) {
                 Some("") => {
                     is_named = true;
-                    self.found.insert(*index);
+                    self.matched_fields.insert(*index);
                 }
                 rest => inner.extend(rest.and_then(|rest| rest.strip_prefix('.')).map(|rest| (*index, rest))),
             }

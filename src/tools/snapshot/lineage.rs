@@ -102,7 +102,7 @@ impl AssembledLogDir {
     /// # Errors
     /// File system errors.
     pub fn remote_ranges(&self, fs: &dyn FileSystem) -> Result<BTreeMap<TopicPartition, Range<Offset>>, CopyError> {
-        remote_ranges(fs, &self.root, &self.image, &self.starts)
+        remote_ranges(fs, &self.root, &self.image, &self.start_offsets)
     }
 
     /// Makes the copy a new incarnation of its origin, following the rules in the module docs. Returns the new cluster
@@ -118,18 +118,18 @@ impl AssembledLogDir {
         now: Timestamp,
     ) -> Result<String, CopyError> {
         // Save the end offsets before recovery appends markers that the origin does not have.
-        let mut continued = self.ends.clone();
+        let mut continued = self.end_offsets.clone();
         continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.cuts.clone()));
 
         let copy = SnapshotRecoveryInput {
             root: &self.root,
             image: &self.image,
-            ends: &self.ends,
-            unchecked: &self.unchecked,
+            ends: &self.end_offsets,
+            unchecked: &self.unchecked_partitions,
             as_of: lineage.as_of,
         };
         let settled = settle(fs.clone(), &copy, values, now)?;
-        self.ends.extend(settled.ends);
+        self.end_offsets.extend(settled.ends);
         self.notes.extend(settled.notes);
 
         let next_epoch = |topic: &str, index: i32| {

@@ -113,13 +113,13 @@ struct Names {
 /// Statistics about the records of one topic.
 #[derive(Default)]
 struct Seen {
-    records: usize,
+    record_count: usize,
     /// The number of records with a non-null value.
-    values: usize,
+    value_count: usize,
     /// The indexes of the names that matched.
-    found: BTreeSet<usize>,
+    matched_names: BTreeSet<usize>,
     /// The field and header names seen in the first records.
-    present: BTreeSet<String>,
+    sampled_names: BTreeSet<String>,
 }
 
 impl Names {
@@ -128,21 +128,21 @@ impl Names {
             self.topics.insert(topic.to_owned(), Seen::default());
         }
         let Some(seen) = self.topics.get_mut(topic) else { return Ok(content) };
-        seen.records += 1;
-        seen.values += usize::from(content.value.is_some());
+        seen.record_count += 1;
+        seen.value_count += usize::from(content.value.is_some());
 
         let names = self.names.iter().map(String::as_str).enumerate();
         let fields: Vec<_> = names.filter(|(_, name)| *name != KEY && !name.starts_with(HEADER)).collect();
         let value = content.value.as_deref().filter(|_| !fields.is_empty());
-        if seen.records <= SAMPLE_RECORDS {
+        if seen.record_count <= SAMPLE_RECORDS {
             let headers = content.headers.iter().map(|(name, _)| format!("{HEADER}{}", String::from_utf8_lossy(name)));
-            seen.present.extend(headers);
+            seen.sampled_names.extend(headers);
             let json = value.and_then(|value| serde_json::from_slice(value).ok()).unwrap_or_default();
-            add_names(&json, "", &mut seen.present);
+            add_names(&json, "", &mut seen.sampled_names);
         }
 
         if let Some(value) = value {
-            let masked = json::replace(value, &fields, &|text| pseudonym(&self.secret, text), &mut seen.found);
+            let masked = json::replace(value, &fields, &|text| pseudonym(&self.secret, text), &mut seen.matched_names);
             content.value = Some(masked.map_err(|error| {
                 format!(
                     "the value is not JSON ({error}), so its fields cannot be masked: use a function in Python, or \
@@ -166,7 +166,7 @@ impl Names {
                 false
             };
             if is_found {
-                seen.found.insert(index);
+                seen.matched_names.insert(index);
             }
         }
         Ok(content)
@@ -175,14 +175,15 @@ impl Names {
     fn check(&self) -> Result<(), String> {
         for (index, name) in self.names.iter().enumerate() {
             // Tombstones have no fields, so ignore topics that contain only tombstones.
-            let could_have = self.topics.iter().filter(|(_, seen)| name.starts_with(HEADER) || seen.values > 0);
-            let (having, lacking): (Vec<_>, Vec<_>) = could_have.partition(|(_, seen)| seen.found.contains(&index));
+            let could_have = self.topics.iter().filter(|(_, seen)| name.starts_with(HEADER) || seen.value_count > 0);
+            let (having, lacking): (Vec<_>, Vec<_>) =
+                could_have.partition(|(_, seen)| seen.matched_names.contains(&index));
             if lacking.is_empty() {
                 continue;
             }
 
             if having.is_empty() {
-                let present = lacking.iter().flat_map(|(_, seen)| &seen.present).map(String::as_str);
+                let present = lacking.iter().flat_map(|(_, seen)| &seen.sampled_names).map(String::as_str);
                 let alike = present.filter(|other| other.starts_with(HEADER) == name.starts_with(HEADER));
                 let known = match alike.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ") {
                     none if none.is_empty() => "nothing of the kind".to_owned(),

@@ -133,13 +133,13 @@ impl AssembledLogDir {
             let earlier =
                 earlier.filter(|dir| matches!(partition_metadata::read(fs, dir), Ok(Some(id)) if id == topic_id));
 
-            let download = Download { fs, files, dir: self.root.join(id.to_string()), earlier, name };
-            let start = download.all(offsets.clone()).await?;
+            let download = Download { fs, files, dir: self.root.join(id.to_string()), earlier_dir: earlier, name };
+            let start = download.download_range(offsets.clone()).await?;
             if start > offsets.start {
                 self.notes.push(deleted_meanwhile(&id, offsets.start..start));
             }
             if start > 0 {
-                self.starts.insert(id, start);
+                self.start_offsets.insert(id, start);
             }
         }
         Ok(())
@@ -152,7 +152,7 @@ struct Download<'a> {
     files: &'a RemoteSegmentStore,
     name: RemotePartitionDir,
     dir: PathBuf,
-    earlier: Option<PathBuf>,
+    earlier_dir: Option<PathBuf>,
 }
 
 impl Download<'_> {
@@ -163,7 +163,7 @@ impl Download<'_> {
 
     /// Downloads the segments that cover `offsets`, and returns the resulting log start offset. Goes newest first,
     /// because retention may concurrently delete the oldest segments.
-    async fn all(&self, offsets: Range<Offset>) -> Result<Offset, CopyError> {
+    async fn download_range(&self, offsets: Range<Offset>) -> Result<Offset, CopyError> {
         let state = self.state().await?;
         let stored_end = state.end().unwrap_or(state.log_start);
         if stored_end < offsets.end {
@@ -174,7 +174,7 @@ impl Download<'_> {
         let needed = state.segments.iter().filter(|segment| segment.start < offsets.end && segment.end > offsets.start);
         for segment in needed.rev() {
             let segment = RemoteSegment { end: segment.end.min(offsets.end), ..segment.clone() };
-            match self.segment(&segment).await {
+            match self.download_segment(&segment).await {
                 Ok(()) => first = segment.start,
                 Err(error) if self.state().await?.log_start < segment.end => return Err(error),
                 // Retention deleted the segment during the download.
@@ -189,12 +189,12 @@ impl Download<'_> {
     }
 
     /// Writes a segment and its aborted transaction index. The other indexes are built on demand.
-    async fn segment(&self, segment: &RemoteSegment) -> Result<(), CopyError> {
+    async fn download_segment(&self, segment: &RemoteSegment) -> Result<(), CopyError> {
         let tail = self.files.tail(segment).await.map_err(failed(self.files))?;
         let path = segment_path(&self.dir, segment.start, "log");
         match self.earlier_file(segment, tail.crc) {
             Some(same) => share_or_copy(self.fs, &same, &path, None).map(drop).map_err(CopyError::file(&path))?,
-            None => self.batches(segment, &path).await?,
+            None => self.download_batches(segment, &path).await?,
         }
 
         // If earlier records were deleted, the segment starts partway through its first batch. The file must be named
@@ -220,13 +220,13 @@ impl Download<'_> {
 
     /// Returns the earlier snapshot's file if it contains exactly this segment's batches.
     fn earlier_file(&self, segment: &RemoteSegment, crc: u32) -> Option<PathBuf> {
-        let path = segment_path(self.earlier.as_ref()?, segment.start, "log");
+        let path = segment_path(self.earlier_dir.as_ref()?, segment.start, "log");
         let is_whole = strandline_tiered::names::end_of(&segment.object) == Some(segment.end);
         let bytes = super::verify::mapped(self.fs, &path).ok().filter(|_| is_whole)?;
         (bytes.len() as u64 == segment.bytes && crc32c::crc32c(&bytes) == crc).then_some(path)
     }
 
-    async fn batches(&self, segment: &RemoteSegment, path: &Path) -> Result<(), CopyError> {
+    async fn download_batches(&self, segment: &RemoteSegment, path: &Path) -> Result<(), CopyError> {
         let file = self.fs.open(path, OpenMode::Fresh).map_err(CopyError::file(path))?;
         let state = RemoteLogState { segments: vec![segment.clone()], ..RemoteLogState::default() };
         let log = RemoteLog { state: &state, reader: self.files };

@@ -180,13 +180,13 @@ impl Restoring<'_> {
             copy_log(fs, &self.root.join(dir_name), &staged.join(dir_name))?;
             // Snapshots from earlier releases may contain open transactions, and counters that are missing from the
             // metadata.
-            copy.unchecked.push(partition);
+            copy.unchecked_partitions.push(partition);
         }
 
         let read = |name| checkpoint::read(fs, self.root, name);
-        copy.ends = read(checkpoint::HIGH_WATERMARK)?;
-        copy.starts = read(checkpoint::LOG_START)?;
-        copy.cleaned = read(checkpoint::CLEANER)?;
+        copy.end_offsets = read(checkpoint::HIGH_WATERMARK)?;
+        copy.start_offsets = read(checkpoint::LOG_START)?;
+        copy.cleaned_offsets = read(checkpoint::CLEANER)?;
         copy.notes.clone_from(&manifest.notes);
         Ok(copy)
     }

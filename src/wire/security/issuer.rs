@@ -76,7 +76,7 @@ pub struct OAuthIssuer {
     source: JwksSource,
     expected: ExpectedJwtClaims,
     keys: RwLock<Vec<JsonWebKey>>,
-    refresh: Duration,
+    refresh_interval: Duration,
     refresh_requested: Notify,
 }
 
@@ -101,7 +101,13 @@ impl OAuthIssuer {
 
         let refresh_ms = u64::try_from(keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS)).unwrap_or(0);
         let refresh = Duration::from_millis(refresh_ms).max(MIN_REFRESH_INTERVAL);
-        Ok(OAuthIssuer { source, expected, keys: RwLock::new(initial_keys), refresh, refresh_requested: Notify::new() })
+        Ok(OAuthIssuer {
+            source,
+            expected,
+            keys: RwLock::new(initial_keys),
+            refresh_interval: refresh,
+            refresh_requested: Notify::new(),
+        })
     }
 
     /// Validates a token, and returns its user and expiry time.
@@ -141,7 +147,7 @@ impl OAuthIssuer {
                             fetched = fetch(&transport, tls.as_ref(), url) => fetched,
                             () = clock.sleep(FETCH_TIMEOUT) => Err(format!("{} did not respond within {FETCH_TIMEOUT:?}", url.host)),
                         };
-                        let delay = if fetched.is_ok() { self.refresh } else { FETCH_TIMEOUT };
+                        let delay = if fetched.is_ok() { self.refresh_interval } else { FETCH_TIMEOUT };
                         self.replace(fetched);
                         delay
                     }

@@ -92,14 +92,13 @@ pub struct ServerCertificates {
     pub first_to_expire: Option<CertificateSummary>,
     /// Why the changed files could not be reloaded. A restart would fail for the same reason.
     pub unreadable: Option<SecurityConfigError>,
-    /// The listener's own certificate.
-    own: Option<CertificateDer<'static>>,
+    own_certificate: Option<CertificateDer<'static>>,
 }
 
 impl ServerCertificates {
     /// Returns whether the listener's own certificate is valid for `host`, or `None` if either cannot be parsed.
     pub(super) fn names_host(&self, host: &str) -> Option<bool> {
-        let (_, certificate) = X509Certificate::from_der(self.own.as_ref()?).ok()?;
+        let (_, certificate) = X509Certificate::from_der(self.own_certificate.as_ref()?).ok()?;
         Some(is_for(&certificate, &ServerName::try_from(host).ok()?))
     }
 }
@@ -107,9 +106,9 @@ impl ServerCertificates {
 /// The TLS configuration and certificate details loaded from a listener's settings.
 struct LoadedTlsConfig {
     config: Arc<ServerConfig>,
-    reading: u64,
+    load_count: u64,
     first_to_expire: Option<CertificateSummary>,
-    own: Option<CertificateDer<'static>>,
+    own_certificate: Option<CertificateDer<'static>>,
 }
 
 /// Accepts TLS connections.
@@ -141,10 +140,10 @@ impl TlsServer {
         self.config.reload_if_changed();
         let loaded = self.config.get().ok()?;
         Some(ServerCertificates {
-            reading: loaded.reading,
+            reading: loaded.load_count,
             first_to_expire: loaded.first_to_expire.clone(),
             unreadable: self.config.unreadable(),
-            own: loaded.own.clone(),
+            own_certificate: loaded.own_certificate.clone(),
         })
     }
 
@@ -216,7 +215,7 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
     let own = identity.cert.first().cloned();
 
     let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity))));
-    Ok(Arc::new(LoadedTlsConfig { config, reading, first_to_expire, own }))
+    Ok(Arc::new(LoadedTlsConfig { config, load_count: reading, first_to_expire, own_certificate: own }))
 }
 
 /// Parses `sasl.enabled.mechanisms`, which must not be empty.

@@ -60,7 +60,7 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
         .map_err(with_context)?;
 
     Ok(ClientSecurity {
-        tls: tls.map(|settings| TlsClient::unchecked(settings, true)),
+        tls: tls.map(|settings| TlsClient::with_deferred_errors(settings, true)),
         login: login.map(Arc::new),
         proxy: None,
     })
@@ -164,7 +164,7 @@ pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<
 #[derive(Debug, Clone, Default)]
 pub struct CertificateHostnameMonitor {
     /// The (listener, host) pairs for which a certificate has covered the advertised host.
-    known: BTreeSet<(String, String)>,
+    covered_hosts: BTreeSet<(String, String)>,
 }
 
 impl CertificateHostnameMonitor {
@@ -176,10 +176,10 @@ impl CertificateHostnameMonitor {
 
         let entry = (name.to_owned(), host.clone());
         if presented.names_host(&host)? {
-            self.known.insert(entry);
+            self.covered_hosts.insert(entry);
             return None;
         }
-        self.known.contains(&entry).then(|| {
+        self.covered_hosts.contains(&entry).then(|| {
             format!(
                 "clients will reject listener {name}, because its new certificate is not valid for the advertised \
                  host {host}: add the host to the certificate's subjectAltName"

@@ -16,8 +16,8 @@ type TlsConfigLoader<C> = Box<dyn Fn(&TlsSettings) -> Result<Arc<C>, SecurityCon
 
 /// A reloadable TLS configuration for a server or a client.
 pub(super) struct ReloadingTlsConfig<C> {
-    read: TlsConfigLoader<C>,
-    last: Mutex<LastLoadedTlsConfig<C>>,
+    loader: TlsConfigLoader<C>,
+    last_loaded: Mutex<LastLoadedTlsConfig<C>>,
 }
 
 /// The state left by the most recent load.
@@ -28,12 +28,14 @@ struct LastLoadedTlsConfig<C> {
     /// The configuration, or the error if it has never loaded successfully.
     config: Result<Arc<C>, SecurityConfigError>,
     /// Why the files could not be read after their last change.
-    unreadable: Option<SecurityConfigError>,
+    reload_error: Option<SecurityConfigError>,
 }
 
 impl<C> fmt::Debug for ReloadingTlsConfig<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReloadingTlsConfig").field("settings", &self.last.lock().settings).finish_non_exhaustive()
+        f.debug_struct("ReloadingTlsConfig")
+            .field("settings", &self.last_loaded.lock().settings)
+            .finish_non_exhaustive()
     }
 }
 
@@ -45,8 +47,8 @@ impl<C> ReloadingTlsConfig<C> {
         let files = modification_times(&settings);
         let config = read(&settings);
         ReloadingTlsConfig {
-            read: Box::new(read),
-            last: Mutex::new(LastLoadedTlsConfig { settings, files, config, unreadable: None }),
+            loader: Box::new(read),
+            last_loaded: Mutex::new(LastLoadedTlsConfig { settings, files, config, reload_error: None }),
         }
     }
 
@@ -55,12 +57,12 @@ impl<C> ReloadingTlsConfig<C> {
     /// # Errors
     /// If the configuration has never loaded successfully.
     pub(super) fn get(&self) -> Result<Arc<C>, SecurityConfigError> {
-        self.last.lock().config.clone()
+        self.last_loaded.lock().config.clone()
     }
 
     /// Reads the files again if they have changed.
     pub(super) fn reload_if_changed(&self) {
-        let mut last = self.last.lock();
+        let mut last = self.last_loaded.lock();
         let files = modification_times(&last.settings);
         // Keep the current configuration while a file is missing: it may be mid-replacement, or was deleted after
         // loading.
@@ -69,22 +71,22 @@ impl<C> ReloadingTlsConfig<C> {
         }
 
         last.files = files;
-        match (self.read)(&last.settings) {
+        match (self.loader)(&last.settings) {
             Ok(config) => {
                 tracing::info!("read changed certificates");
                 last.config = Ok(config);
-                last.unreadable = None;
+                last.reload_error = None;
             }
             Err(error) => {
                 tracing::warn!(%error, "could not reload the certificates: the old ones stay in use");
-                last.unreadable = Some(error);
+                last.reload_error = Some(error);
             }
         }
     }
 
     /// Returns why the files could not be read after their last change.
     pub(super) fn unreadable(&self) -> Option<SecurityConfigError> {
-        self.last.lock().unreadable.clone()
+        self.last_loaded.lock().reload_error.clone()
     }
 
     /// Reloads the configuration with new settings. Returns `false` without reloading if the same settings are already
@@ -93,13 +95,13 @@ impl<C> ReloadingTlsConfig<C> {
     /// # Errors
     /// If the new certificates or keys cannot be loaded. The old configuration stays in use.
     pub(super) fn set(&self, settings: TlsSettings) -> Result<bool, SecurityConfigError> {
-        let mut last = self.last.lock();
+        let mut last = self.last_loaded.lock();
         if last.settings == settings && last.config.is_ok() {
             return Ok(false);
         }
         let files = modification_times(&settings);
-        let config = (self.read)(&settings)?;
-        *last = LastLoadedTlsConfig { settings, files, config: Ok(config), unreadable: None };
+        let config = (self.loader)(&settings)?;
+        *last = LastLoadedTlsConfig { settings, files, config: Ok(config), reload_error: None };
         Ok(true)
     }
 }

@@ -43,9 +43,9 @@ struct SaslSessionState {
 struct AuthenticatedUser {
     user: String,
     mechanism: SaslMechanism,
-    since: Duration,
+    authenticated_at: Duration,
     /// The deadline for reauthentication, if the session expires.
-    until: Option<Duration>,
+    expires_at: Option<Duration>,
 }
 
 /// How to treat a frame from the client, given the session's state.
@@ -130,7 +130,7 @@ impl SaslSession {
             _ if state.exchange.is_some() => {
                 SaslFrameKind::Forbidden(format!("API {key} was requested during authentication"))
             }
-            Some(AuthenticatedUser { until: Some(until), .. }) if now > *until => {
+            Some(AuthenticatedUser { expires_at: Some(until), .. }) if now > *until => {
                 SaslFrameKind::Forbidden("its session expired without re-authentication".to_owned())
             }
             Some(_) => SaslFrameKind::Request,
@@ -150,7 +150,7 @@ impl SaslSession {
         let mechanism = mechanism.ok_or(SaslHandshakeError::Unsupported)?;
 
         if let Some(current_user) = &state.user {
-            if current_user.until.is_none() || now < current_user.since + MIN_REAUTH_INTERVAL {
+            if current_user.expires_at.is_none() || now < current_user.authenticated_at + MIN_REAUTH_INTERVAL {
                 return Err(SaslHandshakeError::AlreadyLoggedIn);
             }
             if current_user.mechanism != mechanism {
@@ -199,7 +199,8 @@ impl SaslSession {
         let max_lifetime = self.logins.max_sessions.get(&mechanism).copied();
         let lifetime = max_lifetime.into_iter().chain(expires.map(time_until)).min();
         let until = lifetime.map(|lifetime| now + lifetime);
-        state.user = Some(AuthenticatedUser { user: user.clone(), mechanism, since: now, until });
+        state.user =
+            Some(AuthenticatedUser { user: user.clone(), mechanism, authenticated_at: now, expires_at: until });
         SaslLoginProgress::LoggedIn { message, user, is_delegated, lifetime: lifetime.unwrap_or_default() }
     }
 }

@@ -225,14 +225,14 @@ impl TlsClient {
     /// # Errors
     /// An error whose message names the offending config key.
     pub fn new(settings: &TlsSettings, verifies: bool) -> Result<TlsClient, SecurityConfigError> {
-        let client = TlsClient::unchecked(settings.clone(), verifies);
+        let client = TlsClient::with_deferred_errors(settings.clone(), verifies);
         client.check()?;
         Ok(client)
     }
 
     /// Like [`TlsClient::new`], but defers load errors, because a node's settings may change before it connects
     /// ([`TlsClient::follow`]).
-    pub(super) fn unchecked(settings: TlsSettings, verifies: bool) -> TlsClient {
+    pub(super) fn with_deferred_errors(settings: TlsSettings, verifies: bool) -> TlsClient {
         TlsClient { config: Arc::new(ReloadingTlsConfig::new(settings, move |settings| load(settings, verifies))) }
     }
 

@@ -82,13 +82,13 @@ pub trait OAuthTokenSource: Send + Sync + fmt::Debug {
 pub struct OAuthTokenCache {
     source: Arc<dyn OAuthTokenSource>,
     /// The cached token, and when to refresh it.
-    kept: tokio::sync::Mutex<Option<(OAuthToken, Timestamp)>>,
+    cached: tokio::sync::Mutex<Option<(OAuthToken, Timestamp)>>,
 }
 
 impl OAuthTokenCache {
     /// Creates an empty cache of tokens from `source`.
     pub fn new(source: Arc<dyn OAuthTokenSource>) -> OAuthTokenCache {
-        OAuthTokenCache { source, kept: tokio::sync::Mutex::default() }
+        OAuthTokenCache { source, cached: tokio::sync::Mutex::default() }
     }
 
     /// Returns a valid token.
@@ -101,7 +101,7 @@ impl OAuthTokenCache {
         clock: &'a SharedClock,
     ) -> BoxFuture<'a, Result<OAuthToken, OAuthTokenError>> {
         Box::pin(async move {
-            let mut cached = self.kept.lock().await;
+            let mut cached = self.cached.lock().await;
             let now = clock.now();
             if let Some((token, renew_at)) = &*cached
                 && now < *renew_at

@@ -113,7 +113,7 @@ impl RefreshingCredentials {
     }
 
     /// Records that the store has rejected a request, possibly because of its credentials.
-    fn rejected(&self) {
+    fn record_rejection(&self) {
         let mut cache = self.cache.lock();
         cache.reload_at = cache.reload_at.min(cache.loaded_at + BACKOFF_MS);
     }
@@ -175,7 +175,7 @@ impl CredentialProvider for RefreshingCredentials {
 impl RequestReauthorizer for RefreshingCredentials {
     fn reauthorize(&self, rejected: HttpRequest) -> BoxFuture<'_, Option<HttpRequest>> {
         Box::pin(async move {
-            self.rejected();
+            self.record_rejection();
             // `refresh` logs a failed reload, and waits for one that a concurrent request has started.
             let provider = self.clone();
             let credential = tokio::task::spawn_blocking(move || provider.refresh()).await.ok()?.ok()?;
@@ -224,7 +224,7 @@ mod tests {
         clock.advance(Duration::from_secs(86_400));
         assert_eq!(provider.refresh().unwrap().key_id, "0");
         for _ in 0..3 {
-            provider.rejected();
+            provider.record_rejection();
             assert_eq!(provider.refresh().unwrap().key_id, "1");
         }
     }

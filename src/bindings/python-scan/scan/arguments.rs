@@ -57,13 +57,13 @@ pub struct ScanArguments<'a, 'py> {
 pub(crate) struct ResolvedScan {
     pub(crate) scan: TopicScan,
     /// Whether the scan was created with `binary="auto"`.
-    pub(crate) auto: bool,
+    pub(crate) is_auto_binary: bool,
     /// Whether the value fields must be inferred, but no record has provided any yet.
     pub(crate) lacks_fields: bool,
     /// The requested columns, as `(output name, source name)` pairs.
     pub(crate) columns: Option<Vec<(String, String)>>,
-    /// See [`Resumed::least`].
-    pub(crate) least: BTreeMap<i32, Offset>,
+    /// See [`Resumed::min_positions`].
+    pub(crate) min_positions: BTreeMap<i32, Offset>,
     /// The committed offsets of the group in `start=committed(group_id)`.
     pub(crate) start_group: Option<GroupOffsets>,
     /// The committed offsets of the group that a stream joins.
@@ -91,10 +91,12 @@ pub(crate) fn resolve_scan<'py>(
     };
     let request = decoding.into_request(py, origin, &given)?;
 
-    let Resumed { scan, ahead, least } = match &bounds.base {
-        Some(base) => {
-            Resumed { scan: base.read_with(options).map_err(errors::scan)?, ahead: Vec::new(), least: BTreeMap::new() }
-        }
+    let Resumed { scan, past_end_warnings: ahead, min_positions: least } = match &bounds.base {
+        Some(base) => Resumed {
+            scan: base.read_with(options).map_err(errors::scan)?,
+            past_end_warnings: Vec::new(),
+            min_positions: BTreeMap::new(),
+        },
         None => resolve_offsets(py, origin, topic, options, &given)?,
     };
     let scan = bounds.share_limit(py, scan, given.limit)?;
@@ -113,7 +115,15 @@ pub(crate) fn resolve_scan<'py>(
     }
 
     let Bounds { start_group, member_offsets, .. } = bounds;
-    Ok(ResolvedScan { scan, auto: given.binary == "auto", lacks_fields, columns, least, start_group, member_offsets })
+    Ok(ResolvedScan {
+        scan,
+        is_auto_binary: given.binary == "auto",
+        lacks_fields,
+        columns,
+        min_positions: least,
+        start_group,
+        member_offsets,
+    })
 }
 
 /// Opens the topic, and converts the bounds in `options` to offsets.

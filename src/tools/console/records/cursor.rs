@@ -14,16 +14,16 @@ pub(super) struct Cursor {
     /// The position in each partition: the next offset to read, or one past it when reading newest first.
     pub(super) positions: Vec<(i32, Offset)>,
     /// The first partition of the next group, to be read after those in `positions`.
-    pub(super) rest: Option<i32>,
+    pub(super) next_group_start: Option<i32>,
 }
 
 impl Cursor {
     /// Returns the cursor for resuming `reader`, or `None` if the search is complete.
     pub(super) fn after(reader: &Reader, rest: Option<i32>) -> Option<Cursor> {
-        if reader.left() > 0 || (rest.is_none() && reader.order() == Order::Ascending) {
-            return Some(Cursor { positions: reader.positions(), rest });
+        if reader.remaining_offsets() > 0 || (rest.is_none() && reader.order() == Order::Ascending) {
+            return Some(Cursor { positions: reader.positions(), next_group_start: rest });
         }
-        rest.map(|_| Cursor { positions: Vec::new(), rest })
+        rest.map(|_| Cursor { positions: Vec::new(), next_group_start: rest })
     }
 }
 
@@ -33,7 +33,7 @@ impl fmt::Display for Cursor {
             let comma = if index > 0 { "," } else { "" };
             write!(f, "{comma}{partition}:{offset}")?;
         }
-        self.rest.map_or(Ok(()), |rest| write!(f, ";{rest}"))
+        self.next_group_start.map_or(Ok(()), |rest| write!(f, ";{rest}"))
     }
 }
 
@@ -51,7 +51,7 @@ impl FromStr for Cursor {
                 Some((partition.parse().ok()?, offset.parse().ok()?))
             };
             let positions = positions.split(',').filter(|text| !text.is_empty()).map(position);
-            Some(Cursor { positions: positions.collect::<Option<_>>()?, rest })
+            Some(Cursor { positions: positions.collect::<Option<_>>()?, next_group_start: rest })
         };
         read().ok_or_else(|| format!("next is {text:?}: it must be the value of next in an earlier response"))
     }
@@ -66,7 +66,7 @@ mod tests {
         for (text, positions, rest) in
             [("", vec![], None), ("3:120,4:77;64", vec![(3, 120), (4, 77)], Some(64)), (";64", vec![], Some(64))]
         {
-            let cursor = Cursor { positions, rest };
+            let cursor = Cursor { positions, next_group_start: rest };
             assert_eq!((cursor.to_string().as_str(), text.parse()), (text, Ok(cursor)));
         }
         for text in ["3", "3:", "a:1", "1:2;", "1:2;x"] {

@@ -61,7 +61,7 @@ struct Export {
     is_decoded: bool,
     reader: Reader,
     /// The first partition of the next group.
-    rest: Option<i32>,
+    next_group_start: Option<i32>,
 }
 
 /// Handles `GET /api/topics/{name}/export`.
@@ -81,7 +81,7 @@ pub(crate) async fn get(
     search.text.get_or_insert_default();
 
     let (reader, rest) = Export::reader(&console, &topic, &search).await?;
-    let export = Export { console, topic, search, format, is_decoded, reader, rest };
+    let export = Export { console, topic, search, format, is_decoded, reader, next_group_start: rest };
 
     let (content_type, extension, headings) = match format {
         Format::Csv => ("text/csv; charset=utf-8", "csv", HEADINGS),
@@ -113,7 +113,7 @@ impl Export {
 
         let filter = Filter::new(search, &topic.name, console.catalog())?;
         let reader = Reader::new(console, topic, plan.order, filter, UNTRUNCATED, plan.scans);
-        Ok((reader, plan.rest))
+        Ok((reader, plan.next_group_start))
     }
 
     /// Returns the next chunk of lines, or `None` at the end.
@@ -127,9 +127,9 @@ impl Export {
                 return Ok(Some(self.format.lines(&records)));
             }
 
-            let Some(rest) = self.rest else { return Ok(None) };
-            self.search.next = Some(Cursor { positions: Vec::new(), rest: Some(rest) }.to_string());
-            (self.reader, self.rest) = Export::reader(&self.console, &self.topic, &self.search).await?;
+            let Some(rest) = self.next_group_start else { return Ok(None) };
+            self.search.next = Some(Cursor { positions: Vec::new(), next_group_start: Some(rest) }.to_string());
+            (self.reader, self.next_group_start) = Export::reader(&self.console, &self.topic, &self.search).await?;
         }
     }
 }

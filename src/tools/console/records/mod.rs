@@ -108,7 +108,8 @@ pub(super) async fn get(
     let clock = &console.admin().network().connector().clock;
     let deadline = clock.monotonic() + SEARCH_BUDGET;
 
-    let Plan { scans, order, rest, key_partition, unavailable } = Plan::new(&console, &topic, &search).await?;
+    let Plan { scans, order, next_group_start: rest, key_partition, unavailable } =
+        Plan::new(&console, &topic, &search).await?;
     let partitions = scans.len();
     let filter = filter::Filter::new(&search, &name, console.catalog())?;
     let mut reader = reader::Reader::new(&console, &topic, order, filter, PREVIEW, scans);
@@ -127,7 +128,7 @@ pub(super) async fn get(
         records,
         next: cursor::Cursor::after(&reader, rest).map(|cursor| cursor.to_string()),
         searched: reader.searched(),
-        left: reader.left(),
+        left: reader.remaining_offsets(),
         partitions,
         all_partitions: topic.partitions.len(),
         key_partition,

@@ -28,7 +28,7 @@ pub(super) struct Plan {
     pub(super) scans: Vec<PartitionScan>,
     pub(super) order: Order,
     /// The first partition of the next group.
-    pub(super) rest: Option<i32>,
+    pub(super) next_group_start: Option<i32>,
     /// The key's partition, if the search is restricted to it.
     pub(super) key_partition: Option<i32>,
     /// Partitions whose leaders did not respond.
@@ -86,7 +86,8 @@ impl Plan {
         let (starts, ends, since) = tokio::join!(look_up(&partitions, EARLIEST), look_up(&partitions, LATEST), since);
 
         let order = if search.start == Start::Newest { Order::Descending } else { Order::Ascending };
-        let mut plan = Plan { scans: Vec::new(), order, rest, key_partition, unavailable: Vec::new() };
+        let mut plan =
+            Plan { scans: Vec::new(), order, next_group_start: rest, key_partition, unavailable: Vec::new() };
         for index in partitions {
             let position = cursor_positions.get(&index).copied();
             let (Some(start), Some(end)) = (starts.get(&index), ends.get(&index)) else {
@@ -141,7 +142,7 @@ fn partitions(
             let known = positions.iter().map(|(index, _)| *index).filter(|index| (0..count).contains(index));
             known.take(MAX_PARTITIONS).collect()
         }
-        (Some(Cursor { rest: Some(rest), .. }), _) => ((*rest).max(0)..count).collect(),
+        (Some(Cursor { next_group_start: Some(rest), .. }), _) => ((*rest).max(0)..count).collect(),
         (_, Some(index)) => vec![index],
         (_, None) => (0..count).collect(),
     };
@@ -151,7 +152,7 @@ fn partitions(
 /// Returns the next group of partitions to read together, and the first partition of the group after it.
 fn group(mut partitions: Vec<i32>, cursor: Option<&Cursor>) -> (Vec<i32>, Option<i32>) {
     match cursor {
-        Some(cursor) if !cursor.positions.is_empty() => (partitions, cursor.rest),
+        Some(cursor) if !cursor.positions.is_empty() => (partitions, cursor.next_group_start),
         _ => {
             let rest = partitions.get(MAX_PARTITIONS).copied();
             partitions.truncate(MAX_PARTITIONS);

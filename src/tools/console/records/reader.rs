@@ -52,7 +52,7 @@ pub(super) struct PartitionScan {
     /// The loaded records, in the order in which they will be returned.
     loaded: VecDeque<Item>,
     /// The number of offsets to load next when reading newest first.
-    step: Offset,
+    backward_step: Offset,
 }
 
 /// A loaded record.
@@ -67,7 +67,7 @@ struct Item {
 impl PartitionScan {
     /// Creates a scan over the offsets `start..end`.
     pub(super) fn new(partition: i32, start: Offset, end: Offset) -> PartitionScan {
-        PartitionScan { partition, start, end, loaded: VecDeque::new(), step: FIRST_STEP }
+        PartitionScan { partition, start, end, loaded: VecDeque::new(), backward_step: FIRST_STEP }
     }
 
     fn is_empty(&self) -> bool {
@@ -92,7 +92,7 @@ struct FetchContext {
     filter: Arc<Filter>,
     limits: TruncationLimits,
     /// The size of one partition's fetch, in bytes.
-    chunk: usize,
+    fetch_bytes: usize,
     estimates: FetchEstimates,
 }
 
@@ -100,7 +100,7 @@ struct FetchContext {
 struct Chunk {
     items: Vec<Item>,
     /// The offset at which the next fetch starts.
-    next: Offset,
+    next_offset: Offset,
     bytes: usize,
 }
 
@@ -120,7 +120,7 @@ impl Reader {
             topic: topic.name.clone(),
             filter: Arc::new(filter),
             limits,
-            chunk: (TOTAL_FETCH_BYTES / partition_count).clamp(*CHUNK.start(), *CHUNK.end()),
+            fetch_bytes: (TOTAL_FETCH_BYTES / partition_count).clamp(*CHUNK.start(), *CHUNK.end()),
             estimates: FetchEstimates::default(),
         };
         Reader { context, order, scans, searched: 0 }
@@ -169,7 +169,7 @@ impl Reader {
     }
 
     /// Returns the number of offsets that are still to be read.
-    pub(super) fn left(&self) -> i64 {
+    pub(super) fn remaining_offsets(&self) -> i64 {
         let left = self.positions().into_iter().zip(&self.scans).map(|((_, position), scan)| match self.order {
             Order::Ascending => scan.end - position,
             Order::Descending => position - scan.start,
@@ -196,8 +196,8 @@ impl FetchContext {
         for scan in &scans {
             let remaining = FetchRange::new(TopicPartition::new(&*self.topic, scan.partition), scan.start, scan.end);
             ranges.push(match order {
-                Order::Ascending => FetchRange { byte_limit: self.chunk, ..remaining },
-                Order::Descending => FetchRange { start: (scan.end - scan.step).max(scan.start), ..remaining },
+                Order::Ascending => FetchRange { byte_limit: self.fetch_bytes, ..remaining },
+                Order::Descending => FetchRange { start: (scan.end - scan.backward_step).max(scan.start), ..remaining },
             });
         }
 
@@ -205,7 +205,7 @@ impl FetchContext {
         for ((scan, range), chunk) in scans.into_iter().zip(ranges).zip(chunks) {
             if order == Order::Ascending {
                 scan.loaded.extend(chunk.items);
-                scan.start = chunk.next;
+                scan.start = chunk.next_offset;
                 continue;
             }
 
@@ -213,8 +213,8 @@ impl FetchContext {
             scan.end = range.start;
             // Adapt the step to the record size. It grows quickly, because every request restarts at `FIRST_STEP`, and
             // even a small load costs a full fetch.
-            let step = if chunk.bytes > self.chunk { scan.step / 2 } else { scan.step * 8 };
-            scan.step = step.clamp(1, MAX_STEP);
+            let step = if chunk.bytes > self.fetch_bytes { scan.backward_step / 2 } else { scan.backward_step * 8 };
+            scan.backward_step = step.clamp(1, MAX_STEP);
         }
         Ok(())
     }
@@ -225,7 +225,7 @@ impl FetchContext {
             FetchOptions { estimates: self.estimates, ..FetchOptions::new(FetchMode::Survey, REQUEST_TIMEOUT) };
         let mut scheduler = FetchScheduler::new(self.network.clone(), ranges.to_vec(), options);
         let mut loaded: Vec<_> =
-            ranges.iter().map(|range| Chunk { items: Vec::new(), next: range.start, bytes: 0 }).collect();
+            ranges.iter().map(|range| Chunk { items: Vec::new(), next_offset: range.start, bytes: 0 }).collect();
 
         while let Some((index, fetched)) = scheduler.next().await? {
             let FetchRange { partition, start, end, .. } = ranges[index].clone();
@@ -238,7 +238,7 @@ impl FetchContext {
             let chunk = reading.await.map_err(|_| ClientError::Closed("console"))??;
 
             loaded[index].items.extend(chunk.items);
-            loaded[index].next = chunk.next;
+            loaded[index].next_offset = chunk.next_offset;
             loaded[index].bytes += chunk.bytes;
         }
         self.estimates = scheduler.estimates();
@@ -259,7 +259,8 @@ impl Chunk {
         let batch_error = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
 
         let mut aborted = AbortedProducers::new(fetched.aborted);
-        let mut chunk = Chunk { items: Vec::new(), next: fetched.next_offset.min(end), bytes: fetched.batches.len() };
+        let mut chunk =
+            Chunk { items: Vec::new(), next_offset: fetched.next_offset.min(end), bytes: fetched.batches.len() };
         for batch in batches(&fetched.batches) {
             let batch = batch.map_err(batch_error)?;
             if aborted.drops(&batch).map_err(batch_error)? || batch.is_control() {

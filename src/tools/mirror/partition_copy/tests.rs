@@ -7,7 +7,7 @@ use strandline_record::{Batch, BatchBuilder, BatchOptions, BatchProducerFields, 
 use super::*;
 
 const SPEC: TopicSpec =
-    TopicSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), tombstones_ms: None, synced: 0 };
+    TopicSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), tombstones_ms: None, synced_at: 0 };
 const LEADER: Leader = (1, 3);
 
 fn id() -> TopicPartition {
@@ -103,16 +103,16 @@ impl Target {
             }
             self.end = batch.next_offset();
         }
-        if is_lost { copy.restart() } else { copy.appended(self.start, self.end) }
+        if is_lost { copy.restart() } else { copy.on_appended(self.start, self.end) }
     }
 }
 
 fn fetch(copy: &mut PartitionCopy, source: &Source, count: usize) {
     if copy.epoch_to_verify(LEADER).is_some() {
-        copy.verified(&id(), LEADER.1, LEADER.1, source.end);
+        copy.on_epoch_verified(&id(), LEADER.1, LEADER.1, source.end);
     }
-    if let Some(next) = copy.next() {
-        copy.fetched(&id(), source.fetch(next, count), 0);
+    if let Some(next) = copy.fetch_offset() {
+        copy.on_fetched(&id(), source.fetch(next, count), 0);
     }
 }
 
@@ -164,7 +164,7 @@ fn copy_fails_if_source_lost_the_last_copied_batch() {
         copy.continue_at(0, 8, 2, 0);
         assert_eq!(copy.epoch_to_verify(LEADER), Some(2));
         assert!(copy.take_append(LEADER, false).is_none(), "nothing is appended before the answer");
-        copy.verified(&id(), LEADER.1, answer.0, answer.1);
+        copy.on_epoch_verified(&id(), LEADER.1, answer.0, answer.1);
         let expected =
             lost_from.map(|from| format!("the source has lost the records of orders-0 from offset {from} onward"));
         assert_eq!(copy.failure.as_deref().and_then(|message| message.split(',').next()), expected.as_deref());
@@ -179,7 +179,7 @@ fn old_batch_format_error_names_the_offset() {
     old[16] = 1;
     let mut copy = PartitionCopy::new(SPEC, 0, 0);
     copy.continue_at(0, 0, -1, 0);
-    copy.fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
+    copy.on_fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
     let message = copy.failure.unwrap();
     assert!(message.contains("older than Kafka 0.11 at offset 0") && message.contains("--start"));
 }

@@ -153,7 +153,7 @@ fn compare_rows(
 ) -> Result<(), DiffError> {
     while differences.len() < options.limit {
         // If any part is ignored, most rows probably differ in that part, so skip the bulk comparison.
-        let mut step = if options.ignore.is_empty() { ours.left().min(theirs.left()) } else { 0 };
+        let mut step = if options.ignore.is_empty() { ours.remaining_rows().min(theirs.remaining_rows()) } else { 0 };
         while step > 0 && ours.slice(step) != theirs.slice(step) {
             step /= 2;
         }
@@ -183,21 +183,21 @@ fn compare_rows(
 struct Rows {
     reader: ScanReader,
     batch: Option<RecordBatch>,
-    at: usize,
+    row_index: usize,
 }
 
 impl Rows {
     fn new(scan: &TopicScan) -> Result<Rows, DiffError> {
-        let mut rows = Rows { reader: scan.reader(), batch: None, at: 0 };
+        let mut rows = Rows { reader: scan.reader(), batch: None, row_index: 0 };
         rows.fill()?;
         Ok(rows)
     }
 
     /// Reads the next batch if the current batch is exhausted.
     fn fill(&mut self) -> Result<(), DiffError> {
-        while self.batch.as_ref().is_none_or(|batch| self.at >= batch.num_rows()) {
+        while self.batch.as_ref().is_none_or(|batch| self.row_index >= batch.num_rows()) {
             self.batch = self.reader.next_batch()?;
-            self.at = 0;
+            self.row_index = 0;
             if self.batch.is_none() {
                 break;
             }
@@ -206,26 +206,28 @@ impl Rows {
     }
 
     fn take(&mut self, count: usize) -> Result<(), DiffError> {
-        self.at += count;
+        self.row_index += count;
         self.fill()
     }
 
     /// Returns the next `count` rows.
     fn slice(&self, count: usize) -> Option<RecordBatch> {
-        self.batch.as_ref().map(|batch| batch.slice(self.at, count))
+        self.batch.as_ref().map(|batch| batch.slice(self.row_index, count))
     }
 
-    fn left(&self) -> usize {
-        self.batch.as_ref().map_or(0, |batch| batch.num_rows() - self.at)
+    fn remaining_rows(&self) -> usize {
+        self.batch.as_ref().map_or(0, |batch| batch.num_rows() - self.row_index)
     }
 
     fn offset(&self) -> Option<Offset> {
-        Some(self.batch.as_ref()?.column(OFFSET).as_primitive::<Int64Type>().value(self.at))
+        Some(self.batch.as_ref()?.column(OFFSET).as_primitive::<Int64Type>().value(self.row_index))
     }
 
     /// Returns the next record.
     fn next(&mut self) -> Result<Option<Record>, DiffError> {
-        let Some(record) = self.batch.as_ref().map(|batch| Record::from_row(batch, self.at)) else { return Ok(None) };
+        let Some(record) = self.batch.as_ref().map(|batch| Record::from_row(batch, self.row_index)) else {
+            return Ok(None);
+        };
         self.take(1).map(|()| Some(record))
     }
 }

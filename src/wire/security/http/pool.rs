@@ -22,7 +22,7 @@ const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
 struct IdleConnection {
     /// The server, without a path.
     origin: HttpUrl,
-    since: Duration,
+    idle_since: Duration,
     connection: HttpConnection,
 }
 
@@ -76,7 +76,7 @@ impl HttpPool {
     fn take(&self, origin: &HttpUrl) -> Option<HttpConnection> {
         let now = self.clock.monotonic();
         let mut idle = self.idle.lock();
-        idle.retain(|entry| now < entry.since + MAX_IDLE_TIME);
+        idle.retain(|entry| now < entry.idle_since + MAX_IDLE_TIME);
         let index = idle.iter().rposition(|entry| entry.origin == *origin)?;
         Some(idle.remove(index).connection)
     }
@@ -84,7 +84,7 @@ impl HttpPool {
     fn put(&self, origin: HttpUrl, connection: HttpConnection) {
         let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE && !connection.sender.is_closed() {
-            idle.push(IdleConnection { origin, since: self.clock.monotonic(), connection });
+            idle.push(IdleConnection { origin, idle_since: self.clock.monotonic(), connection });
         }
     }
 }

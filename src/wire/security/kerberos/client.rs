@@ -109,27 +109,27 @@ impl KerberosInitiator {
             }
 
             let outcome = outcomes.entry(host.clone()).or_default();
-            let result = match (initiator.first(&host, outcome), &initiator.tickets) {
+            let result = match (initiator.first_token(&host, outcome), &initiator.tickets) {
                 // The library tries to replace expired tickets only every 30 seconds, so clear the cache and retry.
                 (
                     Err(KerberosError { reason: KerberosErrorKind::Expired, .. }),
                     KerberosTicketSource::Keytab { cache, .. },
                 ) => {
                     GssApiLibrary::destroy_cache(cache);
-                    initiator.first(&host, outcome)
+                    initiator.first_token(&host, outcome)
                 }
                 (result, _) => result,
             };
 
             result.map_err(|problem| OAuthTokenError {
-                message: initiator.explain(&problem, &host),
+                message: initiator.describe_error(&problem, &host),
                 retriable: problem.reason == KerberosErrorKind::Unreachable,
             })
         });
         task.await.unwrap_or_else(|error| Err(OAuthTokenError { message: error.to_string(), retriable: true }))
     }
 
-    fn first(
+    fn first_token(
         &self,
         host: &str,
         outcome: &Arc<KerberosTicketStatus>,
@@ -155,7 +155,7 @@ impl KerberosInitiator {
     }
 
     /// Returns an error message that describes the problem and how to fix it.
-    fn explain(&self, error: &KerberosError, host: &str) -> String {
+    fn describe_error(&self, error: &KerberosError, host: &str) -> String {
         let KerberosError { reason, text } = error;
         let principal = self.principal.as_deref().unwrap_or("the client's principal");
         let (problem, advice) = match (reason, &self.tickets) {

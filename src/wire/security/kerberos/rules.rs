@@ -34,7 +34,7 @@ pub(super) struct KerberosPrincipalRules {
     /// The rules in order, where `None` stands for `DEFAULT`.
     rules: Vec<Option<KerberosPrincipalRule>>,
     /// Matches placeholders such as `$1`.
-    numbers: Regex,
+    placeholder_pattern: Regex,
 }
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl KerberosPrincipalRules {
             };
             rules.push(Some(rule));
         }
-        Ok(KerberosPrincipalRules { rules, numbers })
+        Ok(KerberosPrincipalRules { rules, placeholder_pattern: numbers })
     }
 
     /// Maps a principal to a user name. Returns `None` if no rule matches, or if the result is not a simple name.
@@ -82,7 +82,7 @@ impl KerberosPrincipalRules {
         default_realm: Option<&str>,
     ) -> Option<String> {
         let user = self.rules.iter().find_map(|rule| match (rule, parts.as_slice()) {
-            (Some(rule), _) => rule.apply(parts, &self.numbers),
+            (Some(rule), _) => rule.apply(parts, &self.placeholder_pattern),
             (None, [realm, name, ..]) if Some(*realm) == default_realm => Some((*name).to_owned()),
             (None, _) => None,
         });

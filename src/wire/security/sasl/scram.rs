@@ -91,9 +91,9 @@ pub struct ScramClient {
     hash: ScramHashAlgorithm,
     password: Secret,
     nonce: String,
-    first_bare: String,
+    client_first_bare: String,
     /// The expected server signature. Set once the client has sent its proof.
-    signature: Option<Vec<u8>>,
+    server_signature: Option<Vec<u8>>,
 }
 
 impl ScramClient {
@@ -110,7 +110,7 @@ impl ScramClient {
         let mut first_bare = format!("n={user},r={nonce}");
         extensions.iter().for_each(|(key, value)| first_bare.push_str(&format!(",{key}={value}")));
         let message = format!("n,,{first_bare}").into_bytes();
-        (ScramClient { hash, password, nonce, first_bare, signature: None }, message)
+        (ScramClient { hash, password, nonce, client_first_bare: first_bare, server_signature: None }, message)
     }
 
     /// Returns the response to the server's message, or `None` once the server's final message is verified.
@@ -122,7 +122,7 @@ impl ScramClient {
         if let Some(problem) = field(text, "e") {
             return Err(SaslError(format!("the broker rejected the SCRAM message: {problem}")));
         }
-        let Some(expected) = self.signature.take() else { return self.prove(text).map(Some) };
+        let Some(expected) = self.server_signature.take() else { return self.prove(text).map(Some) };
         let signature = field(text, "v").and_then(|text| BASE64.decode(text).ok());
         match signature {
             Some(signature) if signature == expected => Ok(None),
@@ -147,7 +147,7 @@ impl ScramClient {
 
         let salted_password = self.hash.salted(&self.password, &salt, rounds);
         let final_without_proof = format!("c=biws,r={nonce}");
-        let auth_message = format!("{},{challenge},{final_without_proof}", self.first_bare);
+        let auth_message = format!("{},{challenge},{final_without_proof}", self.client_first_bare);
 
         let client_key = self.hash.sign(&salted_password, b"Client Key");
         let stored_key = self.hash.digest(&client_key);
@@ -155,7 +155,7 @@ impl ScramClient {
         let proof = BASE64.encode(xor(&client_key, &signature));
 
         let server_key = self.hash.sign(&salted_password, b"Server Key");
-        self.signature = Some(self.hash.sign(&server_key, auth_message.as_bytes()));
+        self.server_signature = Some(self.hash.sign(&server_key, auth_message.as_bytes()));
         Ok(format!("{final_without_proof},p={proof}").into_bytes())
     }
 }
@@ -211,7 +211,7 @@ pub struct ScramServer {
     nonce: String,
     header: String,
     /// The client's and the server's first messages, which form the start of the signed `AuthMessage`.
-    authenticated: String,
+    auth_message_prefix: String,
 }
 
 impl ScramServer {
@@ -225,7 +225,10 @@ impl ScramServer {
         let nonce = format!("{}{nonce}", hello.nonce);
         let message = format!("r={nonce},s={},i={}", BASE64.encode(&credential.salt), credential.iterations);
         let authenticated = format!("{},{message}", hello.bare);
-        (ScramServer { hash, credential, nonce, header: hello.header.clone(), authenticated }, message.into_bytes())
+        (
+            ScramServer { hash, credential, nonce, header: hello.header.clone(), auth_message_prefix: authenticated },
+            message.into_bytes(),
+        )
     }
 
     /// Checks the client's proof, and returns the server's last message; `None` if the password is wrong.
@@ -245,7 +248,7 @@ impl ScramServer {
             return Err("the second SCRAM message does not continue the first".into());
         }
 
-        let auth_message = format!("{},{bare}", self.authenticated);
+        let auth_message = format!("{},{bare}", self.auth_message_prefix);
         let signature = self.hash.sign(&self.credential.stored_key, auth_message.as_bytes());
         if proof.len() != signature.len() {
             return Ok(None);
