@@ -34,7 +34,10 @@ impl CloudProvider {
     /// Returns a store's URL in the form that pyiceberg and Iceberg's Java library accept. For Azure, this includes the
     /// account name.
     pub(super) fn url_in_tables(self, url: &str, options: &ObjectStoreOptions) -> Result<String, OpenStoreError> {
-        let Some((scheme, rest)) = url.split_once("://").filter(|_| self == CloudProvider::Azure) else {
+        if self != CloudProvider::Azure {
+            return Ok(url.to_owned());
+        }
+        let Some((scheme, rest)) = url.split_once("://") else {
             return Ok(url.to_owned());
         };
         let (container, prefix) = rest.split_once('/').unwrap_or((rest, ""));

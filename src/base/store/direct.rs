@@ -25,7 +25,10 @@ pub(super) fn create(path: &Path) -> io::Result<File> {
 }
 
 fn create_dir_synced(dir: &Path) -> io::Result<()> {
-    let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else { return Ok(()) };
+    let Some(parent) = dir.parent() else { return Ok(()) };
+    if dir.is_dir() {
+        return Ok(());
+    }
     create_dir_synced(parent)?;
     fs::create_dir_all(dir)?;
     sync_dir(parent)

@@ -15,7 +15,7 @@ pub(crate) fn login_file(options: &ObjectStoreOptions) -> Option<String> {
         None => PathBuf::from(options.variable(variable)?).join(subdirectory),
     };
     let path = directory.join("application_default_credentials.json");
-    path.to_str().filter(|_| path.is_file()).map(str::to_owned)
+    if path.is_file() { path.to_str().map(str::to_owned) } else { None }
 }
 
 /// Returns the file that `google_service_account` names, if it contains a user's login. `object_store` accepts such a

@@ -44,8 +44,10 @@ pub const TABLES: &str = "tables";
 pub fn local_dir_from_url(url: &str) -> Option<PathBuf> {
     let path = os::path_in_url(url.strip_prefix("file://")?);
     // Skip percent-decoding if the literal path exists, so that objects already stored there stay reachable.
-    let decoded = percent_decode_str(path).decode_utf8().ok().filter(|_| !FilePath::new(path).exists());
-    Some(PathBuf::from(decoded.as_deref().unwrap_or(path)))
+    match percent_decode_str(path).decode_utf8() {
+        Ok(decoded) if !FilePath::new(path).exists() => Some(PathBuf::from(&*decoded)),
+        _ => Some(PathBuf::from(path)),
+    }
 }
 
 /// Returns the name of a cluster's subdirectory under [`TABLES`]. A cluster id can be any string, so special characters
@@ -154,7 +156,10 @@ impl Store {
             return Ok(Store::over(Arc::new(InMemory::new()), root, url));
         }
 
-        let cloud = CloudProvider::from_scheme(scheme).filter(|_| !bucket.is_empty()).ok_or_else(invalid_url)?;
+        if bucket.is_empty() {
+            return Err(invalid_url());
+        }
+        let cloud = CloudProvider::from_scheme(scheme).ok_or_else(invalid_url)?;
         let client = cloud.client(url, options)?;
         let url_in_tables = cloud.url_in_tables(url, options)?;
         let backend = ObjectStoreBackend::Cloud(cloud, Arc::new(RwLock::new(client)));

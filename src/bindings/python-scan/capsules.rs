@@ -76,7 +76,7 @@ fn read(mut stream: Box<FFI_ArrowArrayStream>) -> Result<InputBatches, ArrowErro
         let mut array = FFI_ArrowArray::empty();
         check(get_next(&raw mut *stream, &raw mut array), &mut stream, "next batch")?;
         // A released array marks the end.
-        (!array.is_released()).then(|| import(array, &layout, batch_schema.clone())).transpose()
+        if array.is_released() { Ok(None) } else { import(array, &layout, batch_schema.clone()).map(Some) }
     };
     Ok(Box::new(RecordBatchIterator::new(std::iter::from_fn(move || next().transpose()), schema)))
 }

@@ -196,7 +196,10 @@ impl Close for Inner {
     fn begin_close(self: Arc<Self>, py: Python<'_>, ending: CloseCause) -> PyResult<Option<LastCallback>> {
         let partitions: Vec<_> = std::mem::take(&mut *self.announced_partitions.lock()).into_iter().collect();
         let is_due = !partitions.is_empty() && !self.is_ending.load(Ordering::Acquire);
-        let Some(on_revoke) = self.on_revoke.as_ref().filter(|_| is_due) else { return Ok(None) };
+        if !is_due {
+            return Ok(None);
+        }
+        let Some(on_revoke) = &self.on_revoke else { return Ok(None) };
 
         let partitions = types::partitions(py, &partitions)?.into_any().unbind();
         let inner = self.clone();
@@ -220,6 +223,37 @@ impl Close for Inner {
             self.reader.lock().await.close(within).await;
         };
         Box::pin(async move { tokio::time::timeout(within, closing).await.unwrap_or_default() })
+    }
+}
+
+/// The outcome of reading one of several streams.
+struct FinishedRead {
+    stream_index: usize,
+    /// `None` if the stream was closed during the read.
+    result: Option<Next>,
+    /// The stream's reader, which is still locked.
+    reader: OwnedMutexGuard<TopicTailReader>,
+}
+
+/// Reads all `streams` concurrently until one read finishes, and cancels the other reads.
+fn wait_for_first_read(py: Python<'_>, streams: &[&Arc<Inner>], timeout: Option<Duration>) -> PyResult<FinishedRead> {
+    loop {
+        let mut reads = Vec::with_capacity(streams.len());
+        for (stream_index, &stream) in streams.iter().enumerate() {
+            stream.recipient.note_thread();
+            let mut reader = stream.lock_reader(py)?;
+            let stream = Arc::clone(stream);
+            reads.push(Box::pin(async move {
+                let result = stream.next_batch(&mut reader, timeout).await;
+                FinishedRead { stream_index, result, reader }
+            }));
+        }
+
+        // A signal handler that needs one of the streams cancels the reads, which then start again.
+        let first_read = select_all(reads).map(|(read, ..)| read);
+        if let Some(read) = handlers::wait_or_yield(py, Box::pin(first_read))? {
+            return Ok(read);
+        }
     }
 }
 
@@ -317,7 +351,8 @@ pub fn make<'py>(
     }
 
     let on_revoke = following.callbacks[1].clone().map(Bound::unbind);
-    let inner = Arc::new(Inner::new(source, follow, scan_schema, on_revoke, columns.filter(|_| lacks_fields)));
+    let requested_columns = if lacks_fields { columns } else { None };
+    let inner = Arc::new(Inner::new(source, follow, scan_schema, on_revoke, requested_columns));
     source.register(&inner)?;
 
     let native = NativeStream {
@@ -444,22 +479,13 @@ impl NativeStream {
             return Err(PyValueError::new_err("there is no stream to read"));
         }
 
-        let read = |inner: &Arc<Inner>| -> PyResult<_> {
-            inner.recipient.note_thread();
-            let mut follow = inner.lock_reader(py)?;
-            let inner = inner.clone();
-            Ok(Box::pin(async move { (inner.next_batch(&mut follow, timeout).await, follow) }))
-        };
-        let ((next, follow), index) = loop {
-            let reads = select_all(inners.iter().copied().map(read).collect::<PyResult<Vec<_>>>()?);
-            if let Some(first) = handlers::wait_or_yield(py, Box::pin(reads.map(|(read, index, _)| (read, index))))? {
-                break first;
-            }
-        };
+        let FinishedRead { stream_index, result, reader } = wait_for_first_read(py, &inners, timeout)?;
+        let inner = inners[stream_index];
+        let Some(result) = result else { return Err(inner.failure.closed_error("stream")) };
+        let batch = result.map_err(errors::scan)?;
 
-        let next = next.ok_or_else(|| inners[index].failure.closed_error("stream"))?.map_err(errors::scan)?;
-        inners[index].note_batch(py, &streams[index].get().topic, follow, next.as_ref())?;
-        Ok((index, next.map(NativeBatch::new)))
+        inner.note_batch(py, &streams[stream_index].get().topic, reader, batch.as_ref())?;
+        Ok((stream_index, batch.map(NativeBatch::new)))
     }
 
     /// Take the oldest rebalance: 0 for assigned, 1 for revoked or 2 for lost, and the partitions.
@@ -474,7 +500,11 @@ impl NativeStream {
         };
         for name in &partitions {
             let mut announced = inner.announced_partitions.lock();
-            let _ = if kind == 0 { announced.insert(name.clone()) } else { announced.remove(name) };
+            if kind == 0 {
+                announced.insert(name.clone());
+            } else {
+                announced.remove(name);
+            }
         }
         Ok(Some((kind, types::partitions(py, &partitions)?)))
     }

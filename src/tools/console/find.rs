@@ -126,7 +126,9 @@ fn read(
         }
 
         while finder.step()? {
-            if let Some((topic, position)) = finder.position().filter(|_| clock.monotonic() >= deadline) {
+            if let Some((topic, position)) = finder.position()
+                && clock.monotonic() >= deadline
+            {
                 let next = (topic.into(), position);
                 return Ok((finder.finish(), Some(next)));
             }

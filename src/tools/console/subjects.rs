@@ -108,7 +108,10 @@ pub(super) async fn get(
 
 /// Pretty-prints a JSON-based schema. Other schemas are returned unchanged.
 fn pretty_print(schema: &Definition) -> String {
-    let json = serde_json::from_str::<Value>(&schema.text).ok().filter(|_| schema.kind != SchemaType::Protobuf);
+    if schema.kind == SchemaType::Protobuf {
+        return schema.text.clone();
+    }
+    let json = serde_json::from_str::<Value>(&schema.text).ok();
     json.map_or_else(|| schema.text.clone(), |json| format!("{json:#}"))
 }
 
@@ -125,11 +128,13 @@ fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
     let width = added.len() + 1;
     let is_small = removed.len() * width <= MAX_PAIRS;
     let mut lcs = vec![0u16; if is_small { (removed.len() + 1) * width } else { 0 }];
-    for (row, old_line) in removed.iter().enumerate().rev().filter(|_| is_small) {
-        for (column, new_line) in added.iter().enumerate().rev() {
-            let cell = row * width + column;
-            lcs[cell] =
-                if old_line == new_line { lcs[cell + width + 1] + 1 } else { lcs[cell + width].max(lcs[cell + 1]) };
+    if is_small {
+        for (row, old_line) in removed.iter().enumerate().rev() {
+            for (column, new_line) in added.iter().enumerate().rev() {
+                let cell = row * width + column;
+                lcs[cell] =
+                    if old_line == new_line { lcs[cell + width + 1] + 1 } else { lcs[cell + width].max(lcs[cell + 1]) };
+            }
         }
     }
 

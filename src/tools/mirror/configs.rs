@@ -73,7 +73,7 @@ impl Configs {
 
     /// Returns the value of a config if the topic overrides it.
     fn override_value(&self, name: &str) -> Option<&str> {
-        self.get(name).filter(|_| self.overridden.contains(name))
+        if self.overridden.contains(name) { self.get(name) } else { None }
     }
 }
 
@@ -126,7 +126,7 @@ impl Plan {
             };
 
             let may_be_override = keeps_overrides && !previously_copied.contains(name.as_str());
-            if let Some(target_value) = copy.override_value(name).filter(|_| may_be_override) {
+            if may_be_override && let Some(target_value) = copy.override_value(name) {
                 if target_value != value {
                     let reason = format!("it is {target_value} on the target");
                     plan.left_out.push(LeftOut { config: format!("{name}={value}"), reason });

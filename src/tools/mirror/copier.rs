@@ -51,6 +51,13 @@ enum Slot {
     Metadata(Side),
 }
 
+/// Whether [`Run::copy`] writes to the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CopyMode {
+    Append,
+    DryRun,
+}
+
 /// The partitions that are ready for a request, grouped by leader.
 #[derive(Default)]
 struct Due {
@@ -64,9 +71,10 @@ struct Due {
 }
 
 impl Run {
-    /// Copies records until the future is dropped. If `is_dry` is set, it appends nothing and fetches each partition
+    /// Copies records until the future is dropped. A [`CopyMode::DryRun`] appends nothing and fetches each partition
     /// once.
-    pub(super) fn copy(&self, is_dry: bool) -> BoxFuture<'_, Infallible> {
+    pub(super) fn copy(&self, mode: CopyMode) -> BoxFuture<'_, Infallible> {
+        let is_dry = mode == CopyMode::DryRun;
         Box::pin(async move {
             let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
             let mut busy = HashSet::new();

@@ -78,7 +78,7 @@ pub fn failover(
         let copies = Copies::read(&target, |_| true).await?;
 
         let chosen = choose(&copies, topics)?;
-        let (stopping, mut failures) = freeze(&target, &copies, &chosen).await?;
+        let FrozenTopics { stopping, mut failures } = freeze(&target, &copies, &chosen).await?;
         failures.extend(record_ends(&target, stopping).await?);
         fail_with(failures)?;
 
@@ -106,13 +106,15 @@ fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, Mirr
     Ok(writable::with_schemas(copies, chosen, names_schemas, &BTreeSet::new()))
 }
 
-/// Sets topics to `stopping`, which blocks further mirror appends. Returns the stopping topics, and an error message
-/// for each topic that failed.
-async fn freeze(
-    target: &Admin,
-    copies: &Copies,
-    chosen: &[String],
-) -> Result<(Vec<String>, BTreeMap<String, String>), MirrorError> {
+/// The result of [`freeze`].
+struct FrozenTopics {
+    stopping: Vec<String>,
+    /// The error message for each topic that could not be frozen.
+    failures: BTreeMap<String, String>,
+}
+
+/// Sets topics to `stopping`, which blocks further mirror appends.
+async fn freeze(target: &Admin, copies: &Copies, chosen: &[String]) -> Result<FrozenTopics, MirrorError> {
     let mirroring: Vec<String> = chosen.iter().filter(|name| copies.state(name) == Some(MIRRORING)).cloned().collect();
     let errors = writable::set_state(target, &mirroring, STOPPING).await?;
     let is_stopping = |name: &&String| copies.state(name) != Some(STOPPED) && !errors.contains_key(*name);
@@ -138,7 +140,7 @@ async fn freeze(
         writable::stop(target, &Vec::from_iter(rejected.into_keys())).await?;
     }
 
-    Ok((stopping, failures))
+    Ok(FrozenTopics { stopping, failures })
 }
 
 /// Stops each `stopping` topic as soon as its end offsets are final. Returns an error message for each topic that stays

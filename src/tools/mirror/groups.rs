@@ -20,6 +20,7 @@ use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
 
 use super::configs::{self, Edits};
 use super::run::{POLL, Run};
+use super::topics::Isolation;
 use super::{CALL_TIMEOUT, Mirror, MirrorError, State};
 
 /// How long a round waits before it warns about the open transaction that blocks it.
@@ -127,7 +128,7 @@ impl Run {
 
         // Survey after reading the groups, because a newly created topic or partition may contain their output.
         self.survey().await?;
-        let marks = self.mirror.source_offsets(&self.partitions(), LATEST, false).await?;
+        let marks = self.mirror.source_offsets(&self.partitions(), LATEST, Isolation::ReadUncommitted).await?;
         self.wait_until_copied(&marks).await;
 
         // The wait may have ended only because a failover stopped the topics, so check their state again.
@@ -209,7 +210,9 @@ impl Run {
         let clock = self.mirror.clock();
         let warn_at = clock.monotonic() + BLOCKED_WARNING_DELAY;
         while let Some((id, stable)) = self.first_behind(marks) {
-            if let Some(stable) = stable.filter(|_| clock.monotonic() >= warn_at) {
+            if let Some(stable) = stable
+                && clock.monotonic() >= warn_at
+            {
                 self.warn_once(format!(
                     "the mirror is waiting for an open transaction at offset {stable} of {id} in the source"
                 ));

@@ -70,7 +70,7 @@ struct Position {
     jump_offset: Option<Offset>,
     /// The target's log start offset.
     target_start: Offset,
-    /// Whether all of the target's in-sync replicas are known to have reached `end`.
+    /// Whether all of the target's in-sync replicas are known to have reached `target_end`.
     is_replicated: bool,
 }
 

@@ -68,7 +68,7 @@ pub(super) fn convert(
         let is_aborted = batch.is_transactional() && aborted_producers.contains(&batch.producer_id());
         if !batch.is_control() && !is_aborted && batch.record_count() > 0 {
             let trimmed =
-                (batch.base_offset() < from).then(|| batch.starting_at(from, MAX_DECOMPRESSED_BYTES)).transpose()?;
+                if batch.base_offset() < from { Some(batch.starting_at(from, MAX_DECOMPRESSED_BYTES)?) } else { None };
             let kept = trimmed.as_deref().map_or(Ok(batch), Batch::parse)?;
             kept.write_without_producer(&mut plain.batches);
             plain.records += u64::from(kept.record_count().unsigned_abs());
@@ -79,7 +79,9 @@ pub(super) fn convert(
         plain.epoch = Some(batch.partition_leader_epoch());
     }
 
-    if let Some(epoch) = plain.epoch.filter(|_| written_to < plain.next) {
+    if let Some(epoch) = plain.epoch
+        && written_to < plain.next
+    {
         write_gap(plain.next, epoch, &mut plain.batches)?;
     }
     Ok(plain)

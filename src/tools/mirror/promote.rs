@@ -9,9 +9,10 @@ use parking_lot::Mutex;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::LATEST;
 
+use super::copier::CopyMode;
 use super::groups::Groups;
 use super::run::Run;
-use super::topics::{Cause, Changes, Copies};
+use super::topics::{Cause, Changes, Copies, Isolation};
 use super::writable::{self, fail_with};
 use super::{Mirror, MirrorError, MirrorSummary, SCHEMAS, State};
 
@@ -47,7 +48,7 @@ impl Mirror {
             let mut groups = Groups::new();
             let problems = Mutex::new(Ok(()));
             let ends = tokio::select! {
-                never = run.copy(false) => match never {},
+                never = run.copy(CopyMode::Append) => match never {},
                 never = run.keep_surveying() => match never {},
                 ends = run.wait_until_quiet(&mut groups, &problems) => ends?,
                 () = self.clock().sleep(deadline.saturating_sub(self.clock().monotonic())) => {
@@ -68,11 +69,12 @@ impl Mirror {
             writable::until_writable(&self.target, &promoted).await?;
 
             let ids: Vec<_> = ends.keys().filter(|id| promoted.contains(&id.topic)).cloned().collect();
-            let current_ends = self.source_offsets(&ids, LATEST, false).await.map_err(|error| {
-                MirrorError::Clusters(format!(
-                    "the topics are promoted, but could not be checked for late records: {error}"
-                ))
-            })?;
+            let current_ends =
+                self.source_offsets(&ids, LATEST, Isolation::ReadUncommitted).await.map_err(|error| {
+                    MirrorError::Clusters(format!(
+                        "the topics are promoted, but could not be checked for late records: {error}"
+                    ))
+                })?;
             let mut late_records: BTreeMap<String, String> = BTreeMap::new();
             for (id, end) in BTreeMap::from_iter(current_ends) {
                 let Some(copied) = ends.get(&id).filter(|copied| **copied < end) else { continue };
@@ -134,7 +136,7 @@ impl Run {
 
         loop {
             self.check_failures()?;
-            let ends = self.mirror.source_offsets(&self.partitions(), LATEST, false).await;
+            let ends = self.mirror.source_offsets(&self.partitions(), LATEST, Isolation::ReadUncommitted).await;
             let now = clock.monotonic();
             let readiness = ends.and_then(|ends| {
                 let changed =
@@ -185,7 +187,10 @@ impl Run {
             let mut lag = None;
             let mut open_transaction = None;
             for (id, copy) in progress.partition_copies.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
-                let Some(end) = ends.get(&**id).filter(|_| id.topic == *name) else { break };
+                if id.topic != *name {
+                    break;
+                }
+                let Some(end) = ends.get(&**id) else { break };
                 if !copy.has_reached(*end) {
                     *lag.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
                     let blocked = copy.source.filter(|source| {

@@ -15,9 +15,10 @@ use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::access::Access;
 use super::configs::is_history;
+use super::copier::CopyMode;
 use super::groups::Groups;
 use super::partition_copy::PartitionCopy;
-use super::topics::{Cause, Changes, Surveyed, partitions_of};
+use super::topics::{Cause, Changes, Isolation, Surveyed, partitions_of};
 use super::{Mirror, MirrorError, SCHEMAS, State, Status};
 
 /// The interval between topic surveys. `ROUND_INTERVAL` is the interval between group offset rounds.
@@ -168,15 +169,15 @@ impl Mirror {
                 Ok(())
             };
             tokio::select! {
-                never = run.copy(true) => match never {},
+                never = run.copy(CopyMode::DryRun) => match never {},
                 waited = waiting => waited?,
             }
 
             let mut status = run.status();
             let is_pending = |id: &TopicPartition| matches!(status.topics.get(&id.topic), Some((State::Pending, _)));
             let pending: Vec<_> = run.partitions().into_iter().filter(is_pending).collect();
-            let starts = self.source_offsets(&pending, EARLIEST, false).await?;
-            for (id, end) in self.source_offsets(&pending, LATEST, false).await? {
+            let starts = self.source_offsets(&pending, EARLIEST, Isolation::ReadUncommitted).await?;
+            for (id, end) in self.source_offsets(&pending, LATEST, Isolation::ReadUncommitted).await? {
                 let backlog = end - starts.get(&id).unwrap_or(&0);
                 status.topics.entry(id.topic.clone()).and_modify(|(_, lag)| *lag += backlog);
             }
@@ -266,7 +267,7 @@ impl Run {
             };
 
             tokio::select! {
-                never = self.copy(false) => match never {},
+                never = self.copy(CopyMode::Append) => match never {},
                 ended = self.survey_until_stopped() => ended.and_then(|()| if is_once { self.status().check() } else { Ok(()) }),
                 checked = rounds => checked,
             }

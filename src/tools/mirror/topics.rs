@@ -290,7 +290,7 @@ impl Mirror {
         }
 
         let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
-        let tombstones_ms = configs.number(key::DELETE_RETENTION_MS.name()).filter(|_| is_compacted);
+        let tombstones_ms = if is_compacted { configs.number(key::DELETE_RETENTION_MS.name()) } else { None };
         let synced = target_configs.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
         let spec = TopicSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced_at: synced };
         Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
@@ -409,8 +409,9 @@ impl Mirror {
             Start::Time(time) => time.max(0),
         };
 
-        let mut starts = self.source_offsets(&ids, LATEST, true).await?;
-        starts.extend(self.source_offsets(&ids, time, true).await?.into_iter().filter(|(_, offset)| *offset >= 0));
+        let mut starts = self.source_offsets(&ids, LATEST, Isolation::ReadCommitted).await?;
+        let at_time = self.source_offsets(&ids, time, Isolation::ReadCommitted).await?;
+        starts.extend(at_time.into_iter().filter(|(_, offset)| *offset >= 0));
         Ok(starts)
     }
 
@@ -419,12 +420,20 @@ impl Mirror {
         &self,
         ids: &[TopicPartition],
         time: i64,
-        is_committed: bool,
+        isolation: Isolation,
     ) -> Result<HashMap<TopicPartition, Offset>, MirrorError> {
+        let is_committed = isolation == Isolation::ReadCommitted;
         let wanted = ids.iter().map(|id| (id.clone(), time)).collect();
         let found = offsets::list_offsets(self.source.network(), &wanted, is_committed, CALL_TIMEOUT).await;
         Ok(found.map_err(MirrorError::Source)?.into_iter().map(|(id, listed)| (id, listed.offset)).collect())
     }
+}
+
+/// Kafka's isolation level, which decides whether the end of a log includes open transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Isolation {
+    ReadUncommitted,
+    ReadCommitted,
 }
 
 /// Returns the first `count` partitions of a topic.

@@ -143,7 +143,8 @@ fn extract(fs: &dyn FileSystem, file: Arc<dyn File>, to: &Path, last_name: &mut 
         }
 
         // The archive is untrusted, so reject links and any path that escapes the directory.
-        let Some(name) = name_inside(&entry_path).filter(|_| kind.is_file() || kind.is_gnu_sparse()) else {
+        let name = if kind.is_file() || kind.is_gnu_sparse() { name_inside(&entry_path) } else { None };
+        let Some(name) = name else {
             let text = format!("{} is not a snapshot file", entry_path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         };

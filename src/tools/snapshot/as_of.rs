@@ -55,7 +55,10 @@ pub(super) fn walk_records(
 
 /// Returns `Some(true)` for a commit marker, `Some(false)` for an abort marker, and `None` for any other batch.
 fn outcome(batch: &Batch<'_>) -> Option<bool> {
-    batch.is_control().then(|| EndTxnMarker::read(batch).ok().flatten()).flatten().map(|marker| marker.committed)
+    if !batch.is_control() {
+        return None;
+    }
+    EndTxnMarker::read(batch).ok().flatten().map(|marker| marker.committed)
 }
 
 /// Returns whether any offset in `start..end` is missing from the log.
@@ -127,7 +130,8 @@ impl AssembledLogDir {
         for id in internal.into_iter().chain(others) {
             let dir = self.root.join(id.to_string());
             let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
-            let mut log = open_log(fs, &self.root, &id, true, now)?;
+            let is_clean = true;
+            let mut log = open_log(fs, &self.root, &id, is_clean, now)?;
 
             let reader = log.reader();
             let start = self.start_offsets.get(&id).copied().unwrap_or(0);
@@ -154,7 +158,9 @@ impl AssembledLogDir {
             }
 
             as_of.add_offsets(&id, &reader, cut_offset)?;
-            if let Some(cut) = cut.filter(|_| PointInTimeRestore::is_truncated(&id.topic)) {
+            if let Some(cut) = cut
+                && PointInTimeRestore::is_truncated(&id.topic)
+            {
                 let has_older = self.truncate_log(&mut log, &reader, &id, cut, &mut as_of, now)?;
                 if has_older {
                     let cause = "a partition is cut at its first newer record, which was followed by older records";

@@ -84,7 +84,7 @@ impl AssembledLogDir {
         for (key, name) in KEYS {
             let is_set = self.image.configs(ResourceType::Broker, "").is_some_and(|set| set.contains_key(name))
                 || is_property(broker, key);
-            if let Some(value) = defaults.get(name).filter(|_| !is_set) {
+            if !is_set && let Some(value) = defaults.get(name) {
                 self.image.set_config(ResourceType::Broker, "", name, Some(value))?;
                 self.notes.push(format!(
                     "the source cluster's brokers had {name}={value}: it is now a dynamic default for all brokers, \

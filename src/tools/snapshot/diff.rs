@@ -127,15 +127,16 @@ pub fn diff(
             differences.extend(settings(our, their));
             if options.by_key {
                 records::compare_by_key(here, there, name, options, &mut differences)?;
-            }
-            for (partition, leaders) in (0..).zip(our.leaders.iter().zip(&their.leaders)).filter(|_| !options.by_key) {
-                let shared = match leaders {
-                    (Some(our), Some(their)) if !options.ignores("offset") => {
-                        shared(&TopicPartition::new(name.as_str(), partition), [*our, *their])
-                    }
-                    _ => Vec::new(),
-                };
-                records::compare(here, there, name, partition, &shared, options, &mut differences)?;
+            } else {
+                for (partition, leaders) in (0..).zip(our.leaders.iter().zip(&their.leaders)) {
+                    let shared = match leaders {
+                        (Some(our), Some(their)) if !options.ignores("offset") => {
+                            shared(&TopicPartition::new(name.as_str(), partition), [*our, *their])
+                        }
+                        _ => Vec::new(),
+                    };
+                    records::compare(here, there, name, partition, &shared, options, &mut differences)?;
+                }
             }
         } else {
             let exists = |topic: Option<&Topic>| topic.map(|_| "exists".to_owned());

@@ -280,7 +280,7 @@ impl AssembledLogDir {
         now: Timestamp,
     ) -> Result<Manifest, CopyError> {
         // Start a new incarnation, because a broker may open the snapshot directory directly.
-        let lineage = Lineage { origin: Some(origin).filter(|_| !is_masked), ..Lineage::default() };
+        let lineage = Lineage { origin: if is_masked { None } else { Some(origin) }, ..Lineage::default() };
         let cluster_id = self.begin_incarnation(fs, &lineage, values, now)?;
         let target = TargetLogDir { root: self.root.clone(), meta: identity(&cluster_id, node) };
         self.finish(fs.as_ref(), &target, &target.voters(), FsyncMode::Lazy, now)?;

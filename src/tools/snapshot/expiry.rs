@@ -40,7 +40,8 @@ impl AssembledLogDir {
                 continue;
             }
 
-            let mut log = open_log(fs, &self.root, id, true, now)?;
+            let is_clean = true;
+            let mut log = open_log(fs, &self.root, id, is_clean, now)?;
             let start = self.start_offsets.get(id).copied().unwrap_or(0);
             let oldest = log.segment_infos(now)?.into_iter().find(|segment| segment.end > start);
             log.close_unsynced(now)?;

@@ -506,7 +506,8 @@ impl SnapshotWriter<'_> {
         let mut observations = PartitionObservations { next_offset: range.start, ..PartitionObservations::default() };
         log.set_topic_id(*topic_id)?;
 
-        let mut cursor = (range.start < range.end).then(|| source.open(range, false)).transpose()?;
+        let read_committed = false;
+        let mut cursor = if range.start < range.end { Some(source.open(range, read_committed)?) } else { None };
         while let Some(chunk) = cursor.as_mut().map_or(Ok(None), |cursor| cursor.next())? {
             for batch in batches(&chunk.batches) {
                 let fail = |offset: Offset, problem: String| FetchedError::Record {

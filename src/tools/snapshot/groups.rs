@@ -18,12 +18,19 @@ use strandline_protocol::messages::list_config_resources::ListConfigResourcesReq
 /// Kafka's config source code for a group-level override.
 const GROUP_CONFIG_SOURCE: i8 = 8;
 
+/// A config that a group overrides.
+#[derive(Debug)]
+struct GroupConfig {
+    group: String,
+    name: String,
+    value: String,
+}
+
 /// The groups of a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     pub(super) positions: ClusterGroupOffsets,
-    /// `(group, name, value)` for each config.
-    configs: Vec<(String, String, String)>,
+    configs: Vec<GroupConfig>,
     /// A message for each group or config that is omitted.
     pub(super) notes: Vec<String>,
 }
@@ -113,7 +120,9 @@ impl Groups {
                 ));
             }
             let overrides = configs.into_iter().flatten().filter(|config| config.source == GROUP_CONFIG_SOURCE);
-            self.configs.extend(overrides.filter_map(|config| Some((id.to_owned(), config.name, config.value?))));
+            self.configs.extend(overrides.filter_map(|config| {
+                Some(GroupConfig { group: id.to_owned(), name: config.name, value: config.value? })
+            }));
         }
         Ok(())
     }
@@ -121,6 +130,8 @@ impl Groups {
     /// Adds the configs of the groups to the metadata.
     pub(super) fn apply_configs(&self, image: &mut MetadataImage) -> Result<(), MetadataImageError> {
         let mut configs = self.configs.iter();
-        configs.try_for_each(|(group, name, value)| image.set_config(ResourceType::Group, group, name, Some(value)))
+        configs.try_for_each(|GroupConfig { group, name, value }| {
+            image.set_config(ResourceType::Group, group, name, Some(value))
+        })
     }
 }

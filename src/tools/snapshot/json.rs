@@ -18,7 +18,7 @@ pub(super) fn replace(
     pseudonym: &dyn Fn(&[u8]) -> String,
     found: &mut BTreeSet<usize>,
 ) -> Result<Vec<u8>, String> {
-    let mut walk = Walk::through(text, fields, pseudonym, false)?;
+    let mut walk = Walk::through(text, fields, pseudonym, Tokens::Discard)?;
     found.append(&mut walk.matched_fields);
     walk.masked.extend_from_slice(&text[walk.copied_up_to..]);
     Ok(walk.masked)
@@ -27,7 +27,14 @@ pub(super) fn replace(
 /// Returns the tokens (brackets, names and values) of `text`, omitting these fields. Returns `None` if `text` is not
 /// JSON.
 pub(super) fn tokens_without<'a>(text: &'a [u8], fields: &[Field<'_>]) -> Option<Vec<&'a [u8]>> {
-    Walk::through(text, fields, &|_| String::new(), true).ok()?.tokens
+    Walk::through(text, fields, &|_| String::new(), Tokens::Collect).ok()?.tokens
+}
+
+/// What a [`Walk`] does with the tokens outside the named fields.
+#[derive(Clone, Copy)]
+enum Tokens {
+    Collect,
+    Discard,
 }
 
 /// The state of a single pass over a JSON text.
@@ -48,11 +55,14 @@ impl<'a, 'p> Walk<'a, 'p> {
         text: &'a [u8],
         fields: &[Field<'_>],
         pseudonym: &'p dyn Fn(&[u8]) -> String,
-        with_tokens: bool,
+        tokens: Tokens,
     ) -> Result<Walk<'a, 'p>, String> {
         let json = Reader::new(text);
         let masked = Vec::with_capacity(text.len());
-        let tokens = with_tokens.then(Vec::new);
+        let tokens = match tokens {
+            Tokens::Collect => Some(Vec::new()),
+            Tokens::Discard => None,
+        };
         let mut walk = Walk {
             json,
             masked,
@@ -63,7 +73,8 @@ impl<'a, 'p> Walk<'a, 'p> {
             is_too_deep: false,
         };
 
-        match walk.value(fields, false, 0).and_then(|()| walk.json.end()) {
+        let is_named = false;
+        match walk.value(fields, is_named, 0).and_then(|()| walk.json.end()) {
             Some(()) => Ok(walk),
             None if walk.is_too_deep => Err(format!("it is nested deeper than {MAX_DEPTH}")),
             None => Err(walk.json.error().to_string()),
@@ -72,13 +83,20 @@ impl<'a, 'p> Walk<'a, 'p> {
 
     /// Records a token, unless it belongs to a named field.
     fn token(&mut self, token: &'a [u8], is_named: bool) {
-        self.tokens.iter_mut().filter(|_| !is_named).for_each(|tokens| tokens.push(token));
+        if !is_named && let Some(tokens) = &mut self.tokens {
+            tokens.push(token);
+        }
     }
 
     /// Reads a value. If `is_named` is set, every non-null scalar in it is replaced.
     fn value(&mut self, fields: &[Field<'_>], is_named: bool, depth: usize) -> Option<()> {
         self.is_too_deep = depth > MAX_DEPTH;
-        let brackets = match self.json.peek().filter(|_| !self.is_too_deep)? {
+        let first_byte = self.json.peek()?;
+        if self.is_too_deep {
+            return None;
+        }
+
+        let brackets = match first_byte {
             b'[' => b"[]",
             b'{' => b"{}",
             _ => return self.scalar(is_named),

@@ -181,9 +181,12 @@ impl AssembledLogDir {
             let earlier = image.origin_of(&topic.name);
             // Include disabled tables, because they may be enabled again.
             let is_table = image.topic_config(name, key::ICEBERG_MODE.name()).is_some();
-            let Some(cluster_id) = lineage.origin.filter(|_| is_table || is_tiered(image, name)) else {
-                changes.extend(earlier.map(|_| (name.to_owned(), None)));
-                continue;
+            let cluster_id = match lineage.origin {
+                Some(cluster_id) if is_table || is_tiered(image, name) => cluster_id,
+                _ => {
+                    changes.extend(earlier.map(|_| (name.to_owned(), None)));
+                    continue;
+                }
             };
 
             let prefix = store_prefix(cluster_id, name, topic.id);
@@ -210,7 +213,7 @@ impl AssembledLogDir {
                 ids().filter_map(|id| Some((id.partition, *offsets.get(&id)?))).collect()
             };
             let unknown = lineage.as_of.map(|as_of| by_partition(&as_of.unknown)).unwrap_or_default();
-            let as_of = lineage.as_of.filter(|_| !unknown.is_empty()).map(|as_of| as_of.moment);
+            let as_of = if unknown.is_empty() { None } else { lineage.as_of.map(|as_of| as_of.moment) };
             let mut undone = RolledBackRecords { aborted: by_partition(aborted), as_of, unknown };
             for (index, first) in earlier.iter().flat_map(|earlier| &earlier.undone.aborted) {
                 undone.aborted.entry(*index).and_modify(|known| *known = *first.min(known)).or_insert(*first);

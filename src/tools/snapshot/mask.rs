@@ -133,7 +133,7 @@ impl Names {
 
         let names = self.names.iter().map(String::as_str).enumerate();
         let fields: Vec<_> = names.filter(|(_, name)| *name != KEY && !name.starts_with(HEADER)).collect();
-        let value = content.value.as_deref().filter(|_| !fields.is_empty());
+        let value = if fields.is_empty() { None } else { content.value.as_deref() };
         if seen.record_count <= SAMPLE_RECORDS {
             let headers = content.headers.iter().map(|(name, _)| format!("{HEADER}{}", String::from_utf8_lossy(name)));
             seen.sampled_names.extend(headers);

@@ -222,8 +222,8 @@ impl Download<'_> {
     fn earlier_file(&self, segment: &RemoteSegment, crc: u32) -> Option<PathBuf> {
         let path = segment_path(self.earlier_dir.as_ref()?, segment.start, "log");
         let is_whole = strandline_tiered::names::end_of(&segment.object) == Some(segment.end);
-        let bytes = super::verify::mapped(self.fs, &path).ok().filter(|_| is_whole)?;
-        (bytes.len() as u64 == segment.bytes && crc32c::crc32c(&bytes) == crc).then_some(path)
+        let bytes = super::verify::mapped(self.fs, &path).ok()?;
+        (is_whole && bytes.len() as u64 == segment.bytes && crc32c::crc32c(&bytes) == crc).then_some(path)
     }
 
     async fn download_batches(&self, segment: &RemoteSegment, path: &Path) -> Result<(), CopyError> {

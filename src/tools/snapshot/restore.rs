@@ -80,7 +80,7 @@ pub fn restore(
     let destination = Destination::claim(fs, to, options.durability())?;
 
     // Unpack an archive inside the destination, which may be a separate volume, so that its files can be hard-linked.
-    let unpacked = archive::is_archive(from).then(|| Workspace::beside(fs, &to.join("unpacked"))).transpose()?;
+    let unpacked = if archive::is_archive(from) { Some(Workspace::beside(fs, &to.join("unpacked"))?) } else { None };
     let root = unpacked.as_ref().map_or_else(|| from.to_owned(), Workspace::snapshot_dir);
     if unpacked.is_some() {
         archive::unpack(fs.as_ref(), from, &root)?;
@@ -117,11 +117,11 @@ impl Restoring<'_> {
         self.options.users.iter().try_for_each(|record| copy.image.apply(record))?;
 
         let as_of = self.options.as_of.map(|moment| copy.cut_at(self.fs, moment, self.now)).transpose()?;
-        let origin_values = shorter_retention(&manifest.defaults).filter(|_| !self.options.has_properties);
+        let origin_values = if self.options.has_properties { None } else { shorter_retention(&manifest.defaults) };
         copy.note_expired(self.fs, origin_values.as_ref().unwrap_or(self.values), self.now)?;
 
         let lineage = Lineage {
-            origin: Some(manifest.cluster_id.as_str()).filter(|_| !manifest.is_masked),
+            origin: if manifest.is_masked { None } else { Some(manifest.cluster_id.as_str()) },
             is_fork: !self.options.durable,
             shares_segments: false,
             as_of: as_of.as_ref(),
@@ -148,13 +148,16 @@ impl Restoring<'_> {
             fs.open(&lock, OpenMode::Create).map_err(CopyError::file(&lock))?;
         }
 
-        for target in targets.iter().filter(|_| contains_secrets(&copy.image)) {
-            let metadata = strandline_controller::metadata_dir(&target.root);
-            if let Err(error) = fs.set_access(&metadata, None)
-                && error.kind() != std::io::ErrorKind::NotFound
-            {
-                let note = format!("other users may be able to read the secrets in {}: {error}", metadata.display());
-                copy.notes.push(note);
+        if contains_secrets(&copy.image) {
+            for target in targets.iter() {
+                let metadata = strandline_controller::metadata_dir(&target.root);
+                if let Err(error) = fs.set_access(&metadata, None)
+                    && error.kind() != std::io::ErrorKind::NotFound
+                {
+                    let note =
+                        format!("other users may be able to read the secrets in {}: {error}", metadata.display());
+                    copy.notes.push(note);
+                }
             }
         }
 

@@ -46,7 +46,8 @@ impl ClientSecurity {
         let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
         let tls =
             if protocol.has_tls() { Some(TlsClient::new(&TlsSettings::from_config(keys)?, verifies)?) } else { None };
-        let login = protocol.has_login().then(|| SaslClientLogin::from_config(mechanism, keys, tokens)).transpose()?;
+        let login =
+            if protocol.has_login() { Some(SaslClientLogin::from_config(mechanism, keys, tokens)?) } else { None };
         Ok(ClientSecurity { tls, login: login.map(Arc::new), proxy: None })
     }
 }
@@ -226,7 +227,7 @@ fn token_source(
     let scope = keys.get(key::SASL_OAUTHBEARER_SCOPE).or_else(|| Some(option("scope")?.reveal().to_owned()));
     let timeout_ms = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|timeout_ms| u64::try_from(timeout_ms).ok());
     Ok(Arc::new(OAuthTokenEndpoint {
-        tls: endpoint_url.is_secure.then(|| TlsClient::new(&TlsSettings::from_config(keys)?, true)).transpose()?,
+        tls: if endpoint_url.is_secure { Some(TlsClient::new(&TlsSettings::from_config(keys)?, true)?) } else { None },
         url: endpoint_url,
         client: (id, secret),
         scope,

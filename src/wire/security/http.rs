@@ -177,7 +177,9 @@ fn build_request(
 ) -> Result<Request<Full<Bytes>>, String> {
     let authority = url.authority();
     let mut request = Request::builder().method(content.method).header("host", &authority);
-    if let Some(proxy) = proxy.filter(|_| !url.is_secure) {
+    if let Some(proxy) = proxy
+        && !url.is_secure
+    {
         request = request.uri(format!("http://{authority}{}", url.path));
         if let Some(authorization) = &proxy.authorization {
             request = request.header(PROXY_AUTHORIZATION, authorization.reveal());
@@ -205,7 +207,9 @@ async fn connect(
     let stream = transport.connect(&first_hop.host, first_hop.port).await.map_err(|cause| cause.to_string())?;
     let mut stream = secured(stream, tls, first_hop).await?;
 
-    if let Some(proxy) = proxy.filter(|_| url.is_secure) {
+    if let Some(proxy) = proxy
+        && url.is_secure
+    {
         stream = tunnel(stream, &url.authority(), proxy.authorization.as_ref()).await?;
         stream = secured(stream, tls, url).await?;
     }

@@ -52,8 +52,9 @@ impl ListenerSecurity {
     pub fn from_config(values: &ConfigValues, spec: &ListenerSpec) -> Result<ListenerSecurity, SecurityConfigError> {
         let keys = SecurityConfigReader::of_listener(values, &spec.endpoint.name);
         let named = named(spec);
-        let tls = spec.protocol.has_tls().then(|| TlsServer::new(&keys, spec.protocol.has_login())).transpose();
-        let logins = spec.protocol.has_login().then(|| SaslSettings::new(values, &keys)).transpose();
+        let tls =
+            if spec.protocol.has_tls() { TlsServer::new(&keys, spec.protocol.has_login()).map(Some) } else { Ok(None) };
+        let logins = if spec.protocol.has_login() { SaslSettings::new(values, &keys).map(Some) } else { Ok(None) };
         Ok(ListenerSecurity { tls: tls.map_err(&named)?, logins: logins.map_err(&named)?.map(Arc::new) })
     }
 

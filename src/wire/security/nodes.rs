@@ -52,7 +52,7 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
         ))));
     }
 
-    let tls = protocol.has_tls().then(|| TlsSettings::from_config(&keys)).transpose().map_err(with_context)?;
+    let tls = if protocol.has_tls() { Some(TlsSettings::from_config(&keys).map_err(with_context)?) } else { None };
     let login = protocol
         .has_login()
         .then(|| SaslClientLogin::from_config(mechanism, &keys, None))

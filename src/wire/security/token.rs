@@ -81,8 +81,13 @@ pub trait OAuthTokenSource: Send + Sync + fmt::Debug {
 #[derive(Debug)]
 pub struct OAuthTokenCache {
     source: Arc<dyn OAuthTokenSource>,
-    /// The cached token, and when to refresh it.
-    cached: tokio::sync::Mutex<Option<(OAuthToken, Timestamp)>>,
+    cached: tokio::sync::Mutex<Option<CachedToken>>,
+}
+
+#[derive(Debug)]
+struct CachedToken {
+    token: OAuthToken,
+    renew_at: Timestamp,
 }
 
 impl OAuthTokenCache {
@@ -103,7 +108,7 @@ impl OAuthTokenCache {
         Box::pin(async move {
             let mut cached = self.cached.lock().await;
             let now = clock.now();
-            if let Some((token, renew_at)) = &*cached
+            if let Some(CachedToken { token, renew_at }) = &*cached
                 && now < *renew_at
             {
                 return Ok(token.clone());
@@ -113,11 +118,13 @@ impl OAuthTokenCache {
                 Ok(token) => {
                     let lifetime = token.expires.map_or(0, |expires| expires.saturating_sub(now));
                     let renew_at = now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp);
-                    *cached = Some((token.clone(), renew_at));
+                    *cached = Some(CachedToken { token: token.clone(), renew_at });
                     Ok(token)
                 }
                 Err(error) => match &*cached {
-                    Some((token, _)) if token.expires.is_some_and(|expires| now < expires) => Ok(token.clone()),
+                    Some(CachedToken { token, .. }) if token.expires.is_some_and(|expires| now < expires) => {
+                        Ok(token.clone())
+                    }
                     _ => Err(error),
                 },
             }

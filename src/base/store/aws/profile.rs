@@ -97,7 +97,7 @@ impl AwsProfile {
 
     /// Returns `credential_process`, unless an access key in the credentials file takes precedence.
     pub(super) fn process(&self) -> Option<&str> {
-        self.get("credential_process").filter(|_| access_key(&self.credentials).is_none())
+        if access_key(&self.credentials).is_some() { None } else { self.get("credential_process") }
     }
 }
 

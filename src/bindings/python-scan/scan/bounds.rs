@@ -36,7 +36,7 @@ impl Bounds {
     ) -> PyResult<Bounds> {
         let base = given.start.and_then(|start| start.cast::<NativeScan>().ok());
         let base = base.map(|base| base.get().scan.get().cloned()).transpose()?;
-        let start = given.start.filter(|_| base.is_none());
+        let start = if base.is_none() { given.start } else { None };
 
         let partitions = given.partitions.as_deref();
         let fetch_offsets = |group_id: Option<&str>| match (origin, group_id) {
@@ -90,7 +90,7 @@ impl Bounds {
         let range_check = RangeCheck::new(origin, given.strict);
         if !given.for_job || matches!(start, ScanBound::Offsets(_)) {
             let group_id = self.start_group.as_ref().map(|group| group.group_id.as_str());
-            let group_id = given.group_id.filter(|_| !member_offsets.is_empty()).or(group_id);
+            let group_id = if member_offsets.is_empty() { group_id } else { given.group_id.or(group_id) };
             StartCheck { start, end, group_id, member_offsets, is_strict: given.strict }.run(py, scan)?;
         }
         if !given.for_job && matches!(start, ScanBound::Time(_)) {

@@ -120,7 +120,9 @@ impl Export {
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
         loop {
             let mut records = self.reader.read(ROWS, Duration::MAX).await?;
-            if let Some(registry) = self.console.options.registry.as_ref().filter(|_| self.is_decoded) {
+            if self.is_decoded
+                && let Some(registry) = &self.console.options.registry
+            {
                 decode(&mut records, &self.topic.name, registry, UNTRUNCATED).await;
             }
             if !records.is_empty() {

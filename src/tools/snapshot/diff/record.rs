@@ -33,7 +33,7 @@ fn bytes(column: &dyn Array, row: usize) -> Option<Vec<u8>> {
     let large = || column.as_binary_opt::<i64>().map(|column| column.value(row));
     let small = || column.as_binary_opt::<i32>().map(|column| column.value(row));
     let view = || column.as_binary_view_opt().map(|column| column.value(row));
-    column.is_valid(row).then(|| large().or_else(small).or_else(view)).flatten().map(<[u8]>::to_vec)
+    if column.is_valid(row) { large().or_else(small).or_else(view).map(<[u8]>::to_vec) } else { None }
 }
 
 /// Formats bytes as text. Invalid UTF-8 is escaped, so that different bytes look different.

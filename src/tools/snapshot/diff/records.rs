@@ -82,7 +82,8 @@ pub(super) fn compare_by_key(
     differences: &mut Vec<Difference>,
 ) -> Result<(), DiffError> {
     let scans = || Ok([scan(here, topic, None)?, scan(there, topic, None)?]);
-    retry_on_deletion(scans, false, differences, |[ours, theirs], differences| {
+    let is_by_offset = false;
+    retry_on_deletion(scans, is_by_offset, differences, |[ours, theirs], differences| {
         compare_keys(Rows::new(ours)?, Rows::new(theirs)?, options, differences)
     })
 }

@@ -55,7 +55,7 @@ fn option(module: Option<&JaasLoginModule>, name: &str) -> Option<String> {
 /// Returns the `keyTab` option of `Krb5LoginModule`, unless `useKeyTab` is false.
 fn keytab_of(module: Option<&JaasLoginModule>) -> Option<String> {
     let is_off = option(module, "useKeyTab").is_some_and(|value| value.eq_ignore_ascii_case("false"));
-    option(module, "keyTab").filter(|_| !is_off)
+    if is_off { None } else { option(module, "keyTab") }
 }
 
 /// Checks that `path`, the value of config `key`, is a readable keytab. Returns its name in the library's `FILE:` form.

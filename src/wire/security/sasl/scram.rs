@@ -140,7 +140,8 @@ impl ScramClient {
 
         let salt = field(challenge, "s").and_then(|text| BASE64.decode(text).ok()).ok_or(invalid)?;
         let iterations: u32 = field(challenge, "i").and_then(|text| text.parse().ok()).ok_or(invalid)?;
-        let rounds = NonZeroU32::new(iterations).filter(|_| (MIN_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
+        let rounds =
+            NonZeroU32::new(iterations).filter(|rounds| (MIN_ITERATIONS..=MAX_ITERATIONS).contains(&rounds.get()));
         let rounds = rounds.ok_or_else(|| {
             SaslError(format!("the broker requested {iterations} SCRAM iterations: the minimum is {MIN_ITERATIONS}"))
         })?;
