@@ -148,6 +148,7 @@ fn a_panic_in_a_client_task_fails_the_pending_call() {
                 group_id: file.to_owned(),
                 topics: ["t".to_owned()].into(),
                 start: None,
+                isolation_level: None,
                 max_records: 1,
                 max_bytes: 1 << 20,
                 max_wait: Duration::from_millis(100),
