@@ -49,6 +49,13 @@ struct Object {
     cell_count: usize,
 }
 
+/// Whether an object's fields are the table's columns or the members of a struct.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nesting {
+    TopLevel,
+    Nested,
+}
+
 /// The columns of one JSON field, one per type, oldest first.
 #[derive(Debug)]
 struct Slot {
@@ -132,7 +139,7 @@ impl Router {
 
     /// Adds the new columns to the table's schema.
     pub(super) fn store(mut self, columns: &mut Columns) {
-        self.root.store(&mut columns.schema.fields, &mut columns.fields, true, &mut self.state.ids);
+        self.root.store(&mut columns.schema.fields, &mut columns.fields, Nesting::TopLevel, &mut self.state.ids);
         columns.fields.notes.settle_names(&mut columns.schema, self.state.first_new_id);
         columns.last_column_id = self.state.ids.last;
     }
@@ -289,7 +296,8 @@ impl Object {
         all.map(|(own, kind)| ArrowField::new(own.to_string(), kind, true).with_metadata(id(own))).collect()
     }
 
-    fn store(&self, fields: &mut Vec<Field>, known: &mut FieldColumns, is_top: bool, ids: &mut FieldIdAllocator) {
+    fn store(&self, fields: &mut Vec<Field>, known: &mut FieldColumns, nesting: Nesting, ids: &mut FieldIdAllocator) {
+        let is_top = nesting == Nesting::TopLevel;
         let mut positions: HashMap<i32, usize> = fields.iter().map(|field| field.id).zip(0..).collect();
         for slot in &self.slots {
             // Whether one of the field's columns already uses the unsuffixed field name.
@@ -336,7 +344,7 @@ impl Object {
                 if let Some(inner) = fields[positions[id]].kind.fields_mut()
                     && class.leaf == Leaf::Object
                 {
-                    object.store(inner, known, false, ids);
+                    object.store(inner, known, Nesting::Nested, ids);
                 }
             }
         }

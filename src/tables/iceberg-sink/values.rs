@@ -25,6 +25,13 @@ const CELLS_PER_CHUNK: usize = 1 << 23;
 /// Invalid rows, as `(row index, reason)`.
 pub(super) type InvalidRows = Vec<(u32, String)>;
 
+/// Objects are written again after the columns that the first attempt lacked have been added.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Last,
+}
+
 /// Writes one record batch, whose keys and values are raw bytes, to a table's data files.
 pub(super) struct BatchWriter<'a> {
     pub(super) files: &'a mut DataFileSet,
@@ -96,7 +103,8 @@ impl BatchWriter<'_> {
     fn write_objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
         let mut router = Router::new(&self.files.columns);
         let mut out = Vec::new();
-        let mut write_all = |router: &mut Router, is_last: bool| -> Vec<_> {
+        let mut write_all = |router: &mut Router, attempt: Attempt| -> Vec<_> {
+            let is_last = attempt == Attempt::Last;
             out.clear();
             let write = |(_, json): &(u32, &[u8])| {
                 let start = out.len();
@@ -106,11 +114,11 @@ impl BatchWriter<'_> {
             objects.iter().map(write).collect()
         };
 
-        let mut written = write_all(&mut router, false);
+        let mut written = write_all(&mut router, Attempt::First);
         if written.contains(&Err(RouteError::NoColumn)) {
             let unrouted = objects.iter().zip(&written).filter(|(_, result)| **result == Err(RouteError::NoColumn));
             router.grow(unrouted.map(|(object, _)| object.1));
-            written = write_all(&mut router, true);
+            written = write_all(&mut router, Attempt::Last);
         }
 
         let schema = Arc::new(Schema::new(router.fields()));

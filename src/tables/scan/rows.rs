@@ -55,10 +55,8 @@ pub(super) struct ArrowRowsBuilder<'a> {
     /// The builders of the projected header columns, by their index in [`ScanSchema::header_columns`].
     header_values: Vec<(usize, HeaderValueBuilder<'a>)>,
     tombstones: Option<BooleanBufferBuilder>,
-    /// The indices of the projected fields of JSON values, and their builder.
-    json_values: Option<(Vec<usize>, JsonBuilder)>,
-    /// The indices of the projected fields of schema-encoded values, and their builder.
-    schema_values: Option<(Vec<usize>, SchemaBuilder)>,
+    json_values: Option<ProjectedFields<JsonBuilder>>,
+    schema_values: Option<ProjectedFields<SchemaBuilder>>,
     /// The raw values, if the error column needs them for a cast that fails after decoding.
     uncast_values: Option<Vec<Vec<u8>>>,
     /// The builder for schema-encoded keys.
@@ -97,6 +95,13 @@ impl DecodedArrowRows {
     pub(super) fn is_outgrown(&self) -> bool {
         self.has_misfits || !self.notices.left_out.is_empty()
     }
+}
+
+/// The builder for the projected fields of a batch's values.
+struct ProjectedFields<B> {
+    /// The index of each projected field among the value's fields.
+    indexes: Vec<usize>,
+    builder: B,
 }
 
 /// The decoded fields of a batch's values.
@@ -166,8 +171,8 @@ impl<'a> ArrowRowsBuilder<'a> {
             headers: is_projected(ScanColumn::Headers).then(HeadersBuilder::new),
             header_values,
             tombstones: is_projected(ScanColumn::Tombstone).then(|| BooleanBufferBuilder::new(0)),
-            json_values: json,
-            schema_values,
+            json_values: json.map(|(indexes, builder)| ProjectedFields { indexes, builder }),
+            schema_values: schema_values.map(|(indexes, builder)| ProjectedFields { indexes, builder }),
             uncast_values,
             schema_keys,
             json_keys,
@@ -198,8 +203,8 @@ impl<'a> ArrowRowsBuilder<'a> {
     /// Returns the approximate memory usage of blocks and copied values, in bytes.
     pub(super) fn buffered_bytes(&self) -> usize {
         let column_bytes = self.key.iter().chain(&self.value).map(ColumnBuilder::copied_bytes).sum::<usize>();
-        let json_bytes = self.json_values.as_ref().map_or(0, |(_, json)| json.copied());
-        let schema_builders = self.schema_values.iter().map(|(_, values)| values).chain(&self.schema_keys);
+        let json_bytes = self.json_values.as_ref().map_or(0, |json| json.builder.copied());
+        let schema_builders = self.schema_values.iter().map(|values| &values.builder).chain(&self.schema_keys);
         let schema_bytes = schema_builders.map(SchemaBuilder::size).sum::<usize>();
         let header_bytes = self.headers.as_ref().map_or(0, HeadersBuilder::copied_bytes);
         let header_value_bytes = self.header_values.iter().map(|(_, values)| values.copied_bytes()).sum::<usize>();
@@ -355,10 +360,10 @@ impl<'a> ArrowRowsBuilder<'a> {
         if let Some(tombstones) = &mut self.tombstones {
             tombstones.append(record.value.is_none());
         }
-        if let Some((_, json)) = &mut self.json_values {
+        if let Some(ProjectedFields { builder: json, .. }) = &mut self.json_values {
             if self.scan_schema.is_json_list { json.push_list(record.value) } else { json.push(record.value) }
         }
-        if let Some((_, values)) = &mut self.schema_values {
+        if let Some(ProjectedFields { builder: values, .. }) = &mut self.schema_values {
             values.push(record.value, record.headers);
             if let Some(uncast) = &mut self.uncast_values {
                 uncast.push(record.value.unwrap_or_default().to_vec());
@@ -392,15 +397,15 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut misfits = false;
         let has_loose_values = self.json_keys.as_ref().is_some_and(JsonKeyColumnBuilder::has_loose_values)
             || (self.scan_schema.inferred != SchemaOrigin::No
-                && self.json_values.as_ref().is_some_and(|(_, json)| json.has_loose_values()));
+                && self.json_values.as_ref().is_some_and(|json| json.builder.has_loose_values()));
         let mut notices = DecodeWarnings::default();
 
-        if let Some((projected, json)) = self.json_values.take() {
+        if let Some(ProjectedFields { indexes: projected, builder: json }) = self.json_values.take() {
             let ValueColumns { columns, has_misfits } = self.finish_json_values(json, &mut problems, &mut notices)?;
             fields = projected.into_iter().zip(columns).collect();
             misfits = has_misfits;
         }
-        if let Some((projected, values)) = self.schema_values.take() {
+        if let Some(ProjectedFields { indexes: projected, builder: values }) = self.schema_values.take() {
             let ValueColumns { columns, has_misfits } =
                 self.finish_schema_values(values, &mut problems, &mut notices)?;
             fields = projected.into_iter().zip(columns).collect();

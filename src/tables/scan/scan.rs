@@ -114,7 +114,8 @@ impl TopicScan {
     /// [`ScanError::Invalid`] if a partition does not exist or the columns conflict. Also fails if reading from the
     /// source fails.
     pub fn new(source: SharedScanSource, options: ScanOptions) -> Result<TopicScan, ScanError> {
-        TopicScan::searching(source, options, false)
+        let to_end = false;
+        TopicScan::searching(source, options, to_end)
     }
 
     /// Like [`TopicScan::new`]. If `to_end` is set and the scan has an end time, even a remote topic is searched to its

@@ -235,7 +235,7 @@ impl ScanSource for KafkaFetchSource {
         timestamp: Timestamp,
     ) -> std::result::Result<BTreeMap<i32, Offset>, ScanError> {
         let mut found = match self.prefetched.as_ref().and_then(|prefetched| prefetched.by_time.as_ref()) {
-            Some((time, offsets)) if *time == timestamp && offsets.keys().eq(partitions) => offsets.clone(),
+            Some(known) if known.timestamp == timestamp && known.offsets.keys().eq(partitions) => known.offsets.clone(),
             _ => {
                 let source = self.clone();
                 let partitions = partitions.to_vec();

@@ -18,13 +18,20 @@ use crate::source::PartitionOffsetRange;
 
 type OffsetsByPartition = HashMap<TopicPartition, Offset>;
 
+/// Each partition's offset for a timestamp.
+#[derive(Debug)]
+pub(super) struct OffsetsAtTime {
+    pub(super) timestamp: Timestamp,
+    pub(super) offsets: BTreeMap<i32, Offset>,
+}
+
 /// One topic's share of a batched offset lookup.
 #[derive(Debug)]
 pub(super) struct PrefetchedOffsets {
     /// The offset range of each partition, including uncommitted records.
     pub(super) bounds: Vec<PartitionOffsetRange>,
     /// A timestamp, and each partition's offset for it.
-    pub(super) by_time: Option<(Timestamp, BTreeMap<i32, Offset>)>,
+    pub(super) by_time: Option<OffsetsAtTime>,
 }
 
 impl KafkaFetchSource {
@@ -191,7 +198,9 @@ impl KafkaFetchSource {
                     && let Some(bounds) = to_ranges(&partitions, &bounds)
                 {
                     let offsets = partitions.iter().map(|name| Some((name.partition, *by_time.get(name)?))).collect();
-                    source.prefetched = Some(Arc::new(PrefetchedOffsets { bounds, by_time: timestamp.zip(offsets) }));
+                    let by_time =
+                        timestamp.zip(offsets).map(|(timestamp, offsets)| OffsetsAtTime { timestamp, offsets });
+                    source.prefetched = Some(Arc::new(PrefetchedOffsets { bounds, by_time }));
                 }
                 sources.push(source);
             }

@@ -34,6 +34,19 @@ pub(super) struct RemoteSegmentRangeRead<B> {
     pub(super) bytes: B,
 }
 
+/// A byte range of the segment with this index.
+struct SegmentByteRange {
+    segment: usize,
+    bytes: Range<u64>,
+}
+
+/// The segment index and next offset of a batch that passed verification.
+#[derive(Clone, Copy)]
+struct VerifiedBatch {
+    segment: usize,
+    next_offset: Offset,
+}
+
 pub(super) struct ObjectStoreCursor {
     source: ObjectStoreSource,
     /// The offsets that were not returned yet.
@@ -41,16 +54,15 @@ pub(super) struct ObjectStoreCursor {
     read_committed: bool,
     /// The indexes of the segments that were not requested yet.
     segments: Range<usize>,
-    /// The index of the segment being requested, and the byte range that has not been requested yet.
-    unrequested: Option<(usize, Range<u64>)>,
+    /// The rest of the segment that is being requested.
+    unrequested: Option<SegmentByteRange>,
     /// The requests in flight, in order.
     pub(super) requests: VecDeque<RemoteSegmentRangeRead<JoinHandle<Result<Bytes, RemoteStorageError>>>>,
     /// The start of a batch that continues in the next part.
     partial_batch: Bytes,
     /// The rest of a part, after the bytes that completed `partial_batch`.
     unread_part: Option<RemoteSegmentRangeRead<Bytes>>,
-    /// The segment index and next offset of the last verified batch.
-    last_verified: Option<(usize, Offset)>,
+    last_verified: Option<VerifiedBatch>,
 }
 
 impl ObjectStoreCursor {
@@ -91,11 +103,11 @@ impl ObjectStoreCursor {
     /// Issues range requests until `MAX_IN_FLIGHT` are pending or none remain.
     pub(super) fn request(&mut self) -> Result<(), ScanError> {
         while self.requests.len() < MAX_IN_FLIGHT {
-            let (segment, bytes) = match self.unrequested.take() {
+            let SegmentByteRange { segment, bytes } = match self.unrequested.take() {
                 Some(remaining) => remaining,
                 None => {
                     let Some(index) = self.segments.next() else { return Ok(()) };
-                    (index, self.needed_bytes(self.segment(index))?)
+                    SegmentByteRange { segment: index, bytes: self.needed_bytes(self.segment(index))? }
                 }
             };
 
@@ -104,7 +116,7 @@ impl ObjectStoreCursor {
             let object = self.segment(segment).object.clone();
             let request = self.source.runtime.spawn(async move { files.read(&object, bytes.start..end).await });
             self.requests.push_back(RemoteSegmentRangeRead { segment, is_last: end == bytes.end, bytes: request });
-            self.unrequested = (end < bytes.end).then_some((segment, end..bytes.end));
+            self.unrequested = (end < bytes.end).then_some(SegmentByteRange { segment, bytes: end..bytes.end });
         }
         Ok(())
     }
@@ -146,8 +158,8 @@ impl ObjectStoreCursor {
     /// within the scan's range, and the offset after them.
     fn verify_and_select(&mut self, part: &RemoteSegmentRangeRead<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
         let segment = self.segment(part.segment);
-        let checked = self.last_verified.filter(|(index, _)| *index == part.segment);
-        let mut next = checked.map_or(segment.start, |(_, next)| next);
+        let checked = self.last_verified.filter(|verified| verified.segment == part.segment);
+        let mut next = checked.map_or(segment.start, |verified| verified.next_offset);
         let object_end = names::end_of(&segment.object).unwrap_or(Offset::MAX);
 
         let mut position = 0;
@@ -184,7 +196,7 @@ impl ObjectStoreCursor {
         }
 
         self.partial_batch = part.bytes.slice(position..);
-        self.last_verified = Some((part.segment, next));
+        self.last_verified = Some(VerifiedBatch { segment: part.segment, next_offset: next });
         Ok((part.bytes.slice(needed), needed_end))
     }
 
