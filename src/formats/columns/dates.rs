@@ -48,7 +48,7 @@ impl From<bool> for DateFields {
 
 impl Dates {
     /// Observes a JSON string literal, including its quotes.
-    pub(crate) fn see(&mut self, string: &[u8]) {
+    pub(crate) fn observe(&mut self, string: &[u8]) {
         self.has_other_text = self.has_other_text || self.add(string).is_none();
     }
 
@@ -56,7 +56,10 @@ impl Dates {
         let text = strandline_json::raw::string(string)?;
         let rest = after(text.as_bytes(), b"9999-99-99")?;
         if let [separator, time @ ..] = rest {
-            let zone = after_time(time).filter(|_| matches!(separator, b'T' | b' '))?;
+            if !matches!(separator, b'T' | b' ') {
+                return None;
+            }
+            let zone = after_time(time)?;
             self.has_time = true;
             self.has_zone |= !zone.is_empty();
             is_zone(zone).then_some(())?;

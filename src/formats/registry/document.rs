@@ -19,7 +19,7 @@ pub struct Document {
     /// Shared between clones, so that node addresses stay stable.
     root: Arc<Value>,
     /// The exact text of each number that is rounded in the tree, keyed by node address.
-    digits: HashMap<usize, String>,
+    exact_numbers: HashMap<usize, String>,
 }
 
 /// Members to add or replace in a document's objects, keyed by the object's [`address`].
@@ -43,12 +43,16 @@ impl Document {
     /// Fails if the text is not valid JSON or is nested too deeply.
     pub fn parse(text: &[u8]) -> Result<Document, SchemaParseError> {
         let mut parser = Parser::default();
-        let root = Arc::new(parser.whole(text)?);
+        let root = Arc::new(parser.parse_document(text)?);
         let mut digits = HashMap::new();
         if parser.has_rounded {
-            find_digits(&root, &Parser { quotes: true, ..Parser::default() }.whole(text)?, &mut digits);
+            find_digits(
+                &root,
+                &Parser { quotes_inexact_numbers: true, ..Parser::default() }.parse_document(text)?,
+                &mut digits,
+            );
         }
-        Ok(Document { root, digits })
+        Ok(Document { root, exact_numbers: digits })
     }
 
     /// Returns the tree.
@@ -58,13 +62,13 @@ impl Document {
 
     /// Returns whether no number was rounded by conversion to a double.
     pub(crate) fn has_only_doubles(&self) -> bool {
-        self.digits.is_empty()
+        self.exact_numbers.is_empty()
     }
 
     /// Returns a node's exact number, or `None` if the node is not a number.
     pub(crate) fn number(&self, value: &Value) -> Option<NumberParts> {
         let number = value.as_number()?;
-        self.digits.get(&address(value)).map_or_else(
+        self.exact_numbers.get(&address(value)).map_or_else(
             || NumberParts::parse(number.to_string().as_bytes()),
             |text| NumberParts::parse(text.as_bytes()),
         )
@@ -86,14 +90,14 @@ impl Document {
         }
     }
 
-    /// Serializes a node compactly with `edits` applied, sorting object keys if `sorts` is set.
-    pub(crate) fn text(&self, value: &Value, sorts: bool, edits: &DocumentEdits) -> String {
+    /// Serializes a node compactly with `edits` applied, and its object keys in `key_order`.
+    pub(crate) fn text(&self, value: &Value, key_order: KeyOrder, edits: &DocumentEdits) -> String {
         let mut out = String::new();
-        self.write(value, sorts, edits, &mut out);
+        self.write(value, key_order, edits, &mut out);
         out
     }
 
-    fn write(&self, value: &Value, sorts: bool, edits: &DocumentEdits, out: &mut String) {
+    fn write(&self, value: &Value, key_order: KeyOrder, edits: &DocumentEdits, out: &mut String) {
         match value {
             Value::Object(object) => {
                 let edit = edits.get(&address(value));
@@ -102,7 +106,7 @@ impl Document {
                     .map(|(name, value)| (name, edit.and_then(|changes| changes.get(name)).unwrap_or(value)));
                 let added = edit.into_iter().flatten().filter(|(name, _)| !object.contains_key(*name));
                 let mut members: Vec<_> = kept.chain(added).collect();
-                if sorts {
+                if key_order == KeyOrder::Sorted {
                     members.sort_by_key(|(name, _)| *name);
                 }
 
@@ -111,7 +115,7 @@ impl Document {
                     out.extend((index > 0).then_some(','));
                     out.push_str(&Value::from(name.as_str()).to_string());
                     out.push(':');
-                    self.write(value, sorts, edits, out);
+                    self.write(value, key_order, edits, out);
                 }
                 out.push('}');
             }
@@ -119,11 +123,11 @@ impl Document {
                 out.push('[');
                 for (index, item) in items.iter().enumerate() {
                     out.extend((index > 0).then_some(','));
-                    self.write(item, sorts, edits, out);
+                    self.write(item, key_order, edits, out);
                 }
                 out.push(']');
             }
-            _ => out.push_str(&self.digits.get(&address(value)).cloned().unwrap_or_else(|| value.to_string())),
+            _ => out.push_str(&self.exact_numbers.get(&address(value)).cloned().unwrap_or_else(|| value.to_string())),
         }
     }
 }
@@ -142,30 +146,46 @@ fn find_digits(own: &Value, quoted: &Value, digits: &mut HashMap<usize, String>)
     }
 }
 
+/// The order in which an object's keys are serialized.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyOrder {
+    AsWritten,
+    Sorted,
+}
+
 #[derive(Default)]
 struct Parser {
     /// Whether to parse a number that would be rounded as a string of its digits.
-    quotes: bool,
+    quotes_inexact_numbers: bool,
     has_rounded: bool,
-    is_deep: bool,
+    is_too_deep: bool,
 }
 
 impl Parser {
-    fn whole(&mut self, text: &[u8]) -> Result<Value, String> {
+    fn parse_document(&mut self, text: &[u8]) -> Result<Value, String> {
         let mut json = Reader::with(text, Strictness::Standard);
-        self.value(&mut json, 0).filter(|_| json.end().is_some()).ok_or_else(|| {
-            if self.is_deep {
-                format!("its JSON is nested more than {MAX_DEPTH} deep")
-            } else {
-                format!("it is not valid JSON: {}", json.error())
-            }
-        })
+        if let Some(value) = self.value(&mut json, 0)
+            && json.end().is_some()
+        {
+            return Ok(value);
+        }
+
+        if self.is_too_deep {
+            Err(format!("its JSON is nested more than {MAX_DEPTH} deep"))
+        } else {
+            Err(format!("it is not valid JSON: {}", json.error()))
+        }
     }
 
     fn value(&mut self, json: &mut Reader<'_>, depth: usize) -> Option<Value> {
-        self.is_deep = depth > MAX_DEPTH;
+        self.is_too_deep = depth > MAX_DEPTH;
         let utf8 = |bytes: Cow<'_, [u8]>| String::from_utf8(bytes.into_owned()).ok();
-        Some(match json.peek().filter(|_| !self.is_deep)? {
+        let first_byte = json.peek()?;
+        if self.is_too_deep {
+            return None;
+        }
+
+        Some(match first_byte {
             b'[' => {
                 let mut items = Vec::new();
                 let mut has_more = json.open(b']')?;
@@ -193,7 +213,7 @@ impl Parser {
                 let is_rounded = may_be_rounded
                     && NumberParts::parse(text.as_bytes()) != NumberParts::parse(value.to_string().as_bytes());
                 self.has_rounded |= is_rounded;
-                if is_rounded && self.quotes { text.into() } else { value }
+                if is_rounded && self.quotes_inexact_numbers { text.into() } else { value }
             }
         })
     }
@@ -207,7 +227,7 @@ mod tests {
     fn numbers_keep_their_digits() {
         let text = r#"{"b":[99999999999999999999.99,1.5,"\"1"],"a":123456789012345678901234567890}"#;
         let document = Document::parse(text.as_bytes()).unwrap();
-        assert_eq!(document.clone().text(document.root(), false, &DocumentEdits::new()), text);
+        assert_eq!(document.clone().text(document.root(), KeyOrder::AsWritten, &DocumentEdits::new()), text);
         assert_ne!(document, Document::parse(text.replace(".99", ".98").as_bytes()).unwrap());
     }
 

@@ -25,6 +25,13 @@ const CELLS_PER_CHUNK: usize = 1 << 23;
 /// Invalid rows, as `(row index, reason)`.
 pub(super) type InvalidRows = Vec<(u32, String)>;
 
+/// Objects are written again after the columns that the first attempt lacked have been added.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Last,
+}
+
 /// Writes one record batch, whose keys and values are raw bytes, to a table's data files.
 pub(super) struct BatchWriter<'a> {
     pub(super) files: &'a mut DataFileSet,
@@ -45,12 +52,16 @@ impl BatchWriter<'_> {
         match kind {
             ValueColumns::Bytes => {
                 let field = Field::new(ScanColumn::Value.name(), DataType::Binary, true);
-                self.typed(&(0..bytes.len() as u32).collect::<Vec<_>>(), &vec![field].into(), vec![values.clone()])?;
+                self.write_typed(
+                    &(0..bytes.len() as u32).collect::<Vec<_>>(),
+                    &vec![field].into(),
+                    vec![values.clone()],
+                )?;
             }
             ValueColumns::Json => {
                 let objects: Vec<_> =
                     (0..).zip(bytes.iter().map(|value| value.map_or(&b"{}"[..], json::data))).collect();
-                self.objects(&objects, &mut bad)?;
+                self.write_objects(&objects, &mut bad)?;
             }
             ValueColumns::WithSchemas(schemas) => {
                 let lists = list_depth_limit(&self.files.columns.schema.fields);
@@ -58,11 +69,11 @@ impl BatchWriter<'_> {
                 for group in groups {
                     match group {
                         Group::Bad(row, reason) => bad.push((row, reason)),
-                        Group::Typed(rows, fields, columns) => self.typed(&rows, &fields, columns)?,
+                        Group::Typed(rows, fields, columns) => self.write_typed(&rows, &fields, columns)?,
                         Group::Json(objects, declared) => {
                             self.columns_of(&declared);
                             let objects: Vec<_> = objects.iter().map(|(row, object)| (*row, &**object)).collect();
-                            self.objects(&objects, &mut bad)?;
+                            self.write_objects(&objects, &mut bad)?;
                         }
                     }
                 }
@@ -79,20 +90,21 @@ impl BatchWriter<'_> {
         fields.iter().map(|field| self.files.columns.column(field.name(), field.data_type())).collect()
     }
 
-    fn typed(&mut self, rows: &[u32], fields: &Fields, columns: Vec<ArrayRef>) -> Result<()> {
+    fn write_typed(&mut self, rows: &[u32], fields: &Fields, columns: Vec<ArrayRef>) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
         }
         let all = StructArray::try_new_with_length(fields.clone(), columns, None, rows.len());
         let (fields, columns, _) = all.and_then(|all| with_nanos(&all)).map_err(ScanError::from)?.into_parts();
         let found = self.columns_of(&fields).into_iter().zip(columns);
-        self.rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
+        self.write_rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
     }
 
-    fn objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
+    fn write_objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
         let mut router = Router::new(&self.files.columns);
         let mut out = Vec::new();
-        let mut write_all = |router: &mut Router, is_last: bool| -> Vec<_> {
+        let mut write_all = |router: &mut Router, attempt: Attempt| -> Vec<_> {
+            let is_last = attempt == Attempt::Last;
             out.clear();
             let write = |(_, json): &(u32, &[u8])| {
                 let start = out.len();
@@ -102,11 +114,11 @@ impl BatchWriter<'_> {
             objects.iter().map(write).collect()
         };
 
-        let mut written = write_all(&mut router, false);
+        let mut written = write_all(&mut router, Attempt::First);
         if written.contains(&Err(RouteError::NoColumn)) {
             let unrouted = objects.iter().zip(&written).filter(|(_, result)| **result == Err(RouteError::NoColumn));
             router.grow(unrouted.map(|(object, _)| object.1));
-            written = write_all(&mut router, true);
+            written = write_all(&mut router, Attempt::Last);
         }
 
         let schema = Arc::new(Schema::new(router.fields()));
@@ -142,14 +154,14 @@ impl BatchWriter<'_> {
             }
 
             let ids = schema.fields().iter().filter_map(|field| field.name().parse().ok());
-            self.rows(&chunk.drain(..).map(|(row, _)| row).collect::<Vec<_>>(), ids.zip(columns).collect())?;
+            self.write_rows(&chunk.drain(..).map(|(row, _)| row).collect::<Vec<_>>(), ids.zip(columns).collect())?;
             cells = 0;
         }
         Ok(())
     }
 
     /// Writes the given rows of the batch, combining their record metadata with the decoded value `columns`.
-    fn rows(&mut self, rows: &[u32], mut columns: Vec<(i32, ArrayRef)>) -> Result<()> {
+    fn write_rows(&mut self, rows: &[u32], mut columns: Vec<(i32, ArrayRef)>) -> Result<()> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -158,7 +170,7 @@ impl BatchWriter<'_> {
             (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
         for scan_column in ScanColumn::ALL.into_iter().filter(|scan_column| *scan_column != ScanColumn::Value) {
             if let (Some(id), Some(whole_column)) =
-                (self.files.own(scan_column.name()), self.batch.column_by_name(scan_column.name()))
+                (self.files.top_level_column_id(scan_column.name()), self.batch.column_by_name(scan_column.name()))
             {
                 let column =
                     selection.as_ref().map_or_else(|| Ok(whole_column.clone()), |rows| take(whole_column, rows, None));

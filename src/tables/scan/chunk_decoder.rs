@@ -15,7 +15,7 @@ use super::outgrown::OutgrownParts;
 use super::parallel::{self, BatchSizeEstimator, ParallelDecodeCapacity, PartitionBatchRange};
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::scan::{BATCH_ROWS, TopicScan};
-use super::schema::ScanSchema;
+use super::schema::{ScanSchema, UntypedFields};
 use super::schema_prefetch::prefetch_schemas;
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
@@ -73,7 +73,7 @@ impl ChunkDecoder {
         chunks: &mut ChunkReader,
         rows_left: u64,
     ) -> Result<Option<DecodedArrowRows>, ScanError> {
-        let rows = if self.is_parallel { self.next_part(chunks)? } else { self.collect(chunks, rows_left)? };
+        let rows = if self.is_parallel { self.next_part(chunks)? } else { self.decode_serially(chunks, rows_left)? };
         if self.may_outgrow && rows.as_ref().is_some_and(DecodedArrowRows::is_outgrown) {
             return Err(ScanError::Outgrown);
         }
@@ -87,11 +87,16 @@ impl ChunkDecoder {
     }
 
     /// Decodes the next chunks on the calling thread. Returns `None` if no rows remain.
-    fn collect(&mut self, chunks: &mut ChunkReader, rows_left: u64) -> Result<Option<DecodedArrowRows>, ScanError> {
+    fn decode_serially(
+        &mut self,
+        chunks: &mut ChunkReader,
+        rows_left: u64,
+    ) -> Result<Option<DecodedArrowRows>, ScanError> {
         let scan_schema = self.scan_schema.clone();
         let selection = self.selection.clone();
         let max_rows = usize::try_from(rows_left).unwrap_or(usize::MAX);
-        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.schema.clone(), max_rows, self.may_outgrow);
+        let untyped_fields = if self.may_outgrow { UntypedFields::AsNull } else { UntypedFields::AsText };
+        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.schema.clone(), max_rows, untyped_fields);
         rows.times = self.times;
         rows.selection = selection.as_ref();
         rows.use_buffers(&self.buffers);
@@ -111,7 +116,7 @@ impl ChunkDecoder {
             slice.add_to(&mut rows)?;
         }
         self.buffers.expected_bytes = rows.value_bytes();
-        (rows.len() > 0).then(|| rows.finish()).transpose()
+        if rows.len() > 0 { rows.finish().map(Some) } else { Ok(None) }
     }
 
     /// Returns the next decoded part that has rows or an error.
@@ -125,7 +130,7 @@ impl ChunkDecoder {
                 Some(outgrown) => outgrown.accept(slices, rows)?,
                 None => Some(rows),
             };
-            if rows.as_ref().is_some_and(|rows| rows.batch.num_rows() > 0 || rows.failed.is_some()) {
+            if rows.as_ref().is_some_and(|rows| rows.batch.num_rows() > 0 || rows.error.is_some()) {
                 return Ok(rows);
             }
         }
@@ -142,7 +147,7 @@ impl ChunkDecoder {
         let max_bytes = if chunks.source.is_local() { 2 * max_parts * PART_BYTES } else { REMOTE_BYTES - PART_BYTES };
         while error.is_none() && parts.len() < max_parts && bytes < max_bytes {
             let mut part = Vec::new();
-            error = self.fill(chunks, &mut part, &mut sizes).err();
+            error = self.fill_part(chunks, &mut part, &mut sizes).err();
             if part.is_empty() {
                 break;
             }
@@ -161,7 +166,8 @@ impl ChunkDecoder {
         let is_widening = self.outgrown.is_some();
         let selection = self.selection.as_ref();
         self.decoded.extend(parallel::map(parts, |part| {
-            let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, may_outgrow);
+            let untyped_fields = if may_outgrow { UntypedFields::AsNull } else { UntypedFields::AsText };
+            let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, untyped_fields);
             rows.times = times;
             rows.selection = selection;
             part.iter().try_for_each(|slice| slice.clone().add_to(&mut rows))?;
@@ -172,7 +178,7 @@ impl ChunkDecoder {
     }
 
     /// Adds the next record batches to a part, until it is full.
-    fn fill(
+    fn fill_part(
         &self,
         chunks: &mut ChunkReader,
         part: &mut Vec<PartitionBatchRange>,

@@ -24,7 +24,7 @@ use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::{HeaderValueBuilder, HeadersBuilder};
 use super::json_keys::JsonKeyColumnBuilder;
 use super::row_positions::RowPositions;
-use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin};
+use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin, UntypedFields};
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
@@ -55,10 +55,8 @@ pub(super) struct ArrowRowsBuilder<'a> {
     /// The builders of the projected header columns, by their index in [`ScanSchema::header_columns`].
     header_values: Vec<(usize, HeaderValueBuilder<'a>)>,
     tombstones: Option<BooleanBufferBuilder>,
-    /// The indices of the projected fields of JSON values, and their builder.
-    json: Option<(Vec<usize>, JsonBuilder)>,
-    /// The indices of the projected fields of schema-encoded values, and their builder.
-    schema_values: Option<(Vec<usize>, SchemaBuilder)>,
+    json_values: Option<ProjectedFields<JsonBuilder>>,
+    schema_values: Option<ProjectedFields<SchemaBuilder>>,
     /// The raw values, if the error column needs them for a cast that fails after decoding.
     uncast_values: Option<Vec<Vec<u8>>>,
     /// The builder for schema-encoded keys.
@@ -75,7 +73,7 @@ pub(super) struct ArrowRowsBuilder<'a> {
     /// The offset filter. `None` selects every offset.
     pub(super) selection: Option<&'a SelectedOffsetsByPartition>,
     /// The selected offsets that remain in the current chunk.
-    selected: Option<&'a [Offset]>,
+    selected_offsets: Option<&'a [Offset]>,
 }
 
 /// A decoded record batch, with its errors, warnings and row positions.
@@ -83,9 +81,9 @@ pub(super) struct DecodedArrowRows {
     /// The rows, truncated at the first decoding failure under [`DecodeErrorPolicy::Raise`].
     pub(super) batch: RecordBatch,
     /// The error that truncated the batch.
-    pub(super) failed: Option<ScanError>,
+    pub(super) error: Option<ScanError>,
     /// Whether any value does not match its inferred column type.
-    pub(super) misfits: bool,
+    pub(super) has_misfits: bool,
     /// See [`JsonBuilder::has_loose_values`].
     pub(super) has_loose_values: bool,
     pub(super) notices: DecodeWarnings,
@@ -95,8 +93,22 @@ pub(super) struct DecodedArrowRows {
 impl DecodedArrowRows {
     /// Returns whether the records have a field or a type that the inferred schema does not cover.
     pub(super) fn is_outgrown(&self) -> bool {
-        self.misfits || !self.notices.left_out.is_empty()
+        self.has_misfits || !self.notices.left_out.is_empty()
     }
+}
+
+/// The builder for the projected fields of a batch's values.
+struct ProjectedFields<B> {
+    /// The index of each projected field among the value's fields.
+    indexes: Vec<usize>,
+    builder: B,
+}
+
+/// The decoded fields of a batch's values.
+struct ValueColumns {
+    columns: Vec<ArrayRef>,
+    /// Whether any value does not match its inferred column type.
+    has_misfits: bool,
 }
 
 /// The decoded columns of a batch, before they are put in the order of the scan's schema.
@@ -108,17 +120,16 @@ struct FinishedColumns {
 }
 
 impl<'a> ArrowRowsBuilder<'a> {
-    /// Creates a builder for up to `max_rows` rows. With `strict_nulls`, a value in a field inferred as always null is
-    /// a type mismatch. Otherwise the field is read as text.
+    /// Creates a builder for up to `max_rows` rows.
     pub(super) fn new(
         scan_schema: &'a ScanSchema,
         schema: SchemaRef,
         max_rows: usize,
-        strict_nulls: bool,
+        untyped_fields: UntypedFields,
     ) -> ArrowRowsBuilder<'a> {
         let is_projected = |column| scan_schema.columns.iter().any(|(_, projected)| *projected == column);
         let mut uncast_values = None;
-        let (json, schema_values) = match (scan_schema.json_wanted(strict_nulls), &scan_schema.schemas) {
+        let (json, schema_values) = match (scan_schema.projected_value_fields(untyped_fields), &scan_schema.schemas) {
             (Some((projected, schema)), Some(schemas)) => {
                 let casts = scan_schema.inferred == SchemaOrigin::No
                     && schema.fields().iter().any(|field| declared_types::needs_cast(field));
@@ -131,13 +142,15 @@ impl<'a> ArrowRowsBuilder<'a> {
             }
         };
 
-        let schema_keys =
-            scan_schema.key_schemas.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(|(schemas, _)| {
+        let mut schema_keys = None;
+        let mut json_keys = None;
+        if is_projected(ScanColumn::Key) {
+            schema_keys = scan_schema.key_schemas.as_ref().map(|(schemas, _)| {
                 let wanted = Schema::new(vec![Field::new(KEY, scan_schema.key_type(), true)]);
                 SchemaBuilder::new(schemas, Arc::new(wanted), SchemaOrigin::Types)
             });
-        let json_keys =
-            scan_schema.key_json.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(JsonKeyColumnBuilder::new);
+            json_keys = scan_schema.key_json.as_ref().map(JsonKeyColumnBuilder::new);
+        }
 
         let header_values = scan_schema.header_columns.iter().enumerate();
         let header_values = header_values
@@ -158,8 +171,8 @@ impl<'a> ArrowRowsBuilder<'a> {
             headers: is_projected(ScanColumn::Headers).then(HeadersBuilder::new),
             header_values,
             tombstones: is_projected(ScanColumn::Tombstone).then(|| BooleanBufferBuilder::new(0)),
-            json,
-            schema_values,
+            json_values: json.map(|(indexes, builder)| ProjectedFields { indexes, builder }),
+            schema_values: schema_values.map(|(indexes, builder)| ProjectedFields { indexes, builder }),
             uncast_values,
             schema_keys,
             json_keys,
@@ -168,7 +181,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             max_rows,
             times: TimeRange::default(),
             selection: None,
-            selected: None,
+            selected_offsets: None,
         }
     }
 
@@ -184,17 +197,17 @@ impl<'a> ArrowRowsBuilder<'a> {
 
     /// Returns the number of bytes that were copied into the value column.
     pub(super) fn value_bytes(&self) -> usize {
-        self.value.as_ref().map_or(0, ColumnBuilder::copied)
+        self.value.as_ref().map_or(0, ColumnBuilder::copied_bytes)
     }
 
     /// Returns the approximate memory usage of blocks and copied values, in bytes.
     pub(super) fn buffered_bytes(&self) -> usize {
-        let column_bytes = self.key.iter().chain(&self.value).map(ColumnBuilder::copied).sum::<usize>();
-        let json_bytes = self.json.as_ref().map_or(0, |(_, json)| json.copied());
-        let schema_builders = self.schema_values.iter().map(|(_, values)| values).chain(&self.schema_keys);
+        let column_bytes = self.key.iter().chain(&self.value).map(ColumnBuilder::copied_bytes).sum::<usize>();
+        let json_bytes = self.json_values.as_ref().map_or(0, |json| json.builder.copied());
+        let schema_builders = self.schema_values.iter().map(|values| &values.builder).chain(&self.schema_keys);
         let schema_bytes = schema_builders.map(SchemaBuilder::size).sum::<usize>();
-        let header_bytes = self.headers.as_ref().map_or(0, HeadersBuilder::copied);
-        let header_value_bytes = self.header_values.iter().map(|(_, values)| values.copied()).sum::<usize>();
+        let header_bytes = self.headers.as_ref().map_or(0, HeadersBuilder::copied_bytes);
+        let header_value_bytes = self.header_values.iter().map(|(_, values)| values.copied_bytes()).sum::<usize>();
 
         self.block_bytes + column_bytes + json_bytes + schema_bytes + header_bytes + header_value_bytes
     }
@@ -212,7 +225,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut pending: Vec<(Batch<'_>, Range<usize>)> = Vec::new();
         let mut is_chunk_current = false;
         let mut position = 0;
-        self.selected = self.selection.map(|selection| selection.within(partition.partition, &range));
+        self.selected_offsets = self.selection.map(|selection| selection.within(partition.partition, &range));
 
         for batch in batches(bytes) {
             let batch = batch.map_err(batch_error)?;
@@ -300,13 +313,13 @@ impl<'a> ArrowRowsBuilder<'a> {
 
     /// Adds the records in `body`, which must be a slice of the current block.
     fn add_batch(&mut self, batch: &Batch<'_>, body: &[u8], range: &Range<Offset>) -> Result<(), BatchError> {
-        if let Some(selected) = &mut self.selected {
+        if let Some(selected) = &mut self.selected_offsets {
             *selected = &selected[selected.partition_point(|offset| *offset < batch.base_offset())..];
         }
 
         for record in batch.records(body) {
             let record = record?;
-            if let Some(selected) = &mut self.selected {
+            if let Some(selected) = &mut self.selected_offsets {
                 while selected.first().is_some_and(|offset| *offset < record.offset) {
                     *selected = &selected[1..];
                 }
@@ -347,10 +360,10 @@ impl<'a> ArrowRowsBuilder<'a> {
         if let Some(tombstones) = &mut self.tombstones {
             tombstones.append(record.value.is_none());
         }
-        if let Some((_, json)) = &mut self.json {
+        if let Some(ProjectedFields { builder: json, .. }) = &mut self.json_values {
             if self.scan_schema.is_json_list { json.push_list(record.value) } else { json.push(record.value) }
         }
-        if let Some((_, values)) = &mut self.schema_values {
+        if let Some(ProjectedFields { builder: values, .. }) = &mut self.schema_values {
             values.push(record.value, record.headers);
             if let Some(uncast) = &mut self.uncast_values {
                 uncast.push(record.value.unwrap_or_default().to_vec());
@@ -384,22 +397,24 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut misfits = false;
         let has_loose_values = self.json_keys.as_ref().is_some_and(JsonKeyColumnBuilder::has_loose_values)
             || (self.scan_schema.inferred != SchemaOrigin::No
-                && self.json.as_ref().is_some_and(|(_, json)| json.has_loose_values()));
+                && self.json_values.as_ref().is_some_and(|json| json.builder.has_loose_values()));
         let mut notices = DecodeWarnings::default();
 
-        if let Some((projected, json)) = self.json.take() {
-            let (columns, has_misfits) = self.finish_json_values(json, &mut problems, &mut notices)?;
+        if let Some(ProjectedFields { indexes: projected, builder: json }) = self.json_values.take() {
+            let ValueColumns { columns, has_misfits } = self.finish_json_values(json, &mut problems, &mut notices)?;
             fields = projected.into_iter().zip(columns).collect();
             misfits = has_misfits;
         }
-        if let Some((projected, values)) = self.schema_values.take() {
-            let (columns, has_misfits) = self.finish_schema_values(values, &mut problems, &mut notices)?;
+        if let Some(ProjectedFields { indexes: projected, builder: values }) = self.schema_values.take() {
+            let ValueColumns { columns, has_misfits } =
+                self.finish_schema_values(values, &mut problems, &mut notices)?;
             fields = projected.into_iter().zip(columns).collect();
             misfits = has_misfits;
         }
 
-        if let Some(declared) =
-            self.scan_schema.json.as_ref().filter(|_| self.has_values && self.scan_schema.inferred == SchemaOrigin::No)
+        if self.has_values
+            && self.scan_schema.inferred == SchemaOrigin::No
+            && let Some(declared) = &self.scan_schema.json
         {
             for (index, array) in &fields {
                 let field = declared.field(*index);
@@ -410,7 +425,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut keys = None;
         if let Some(builder) = self.schema_keys.take() {
             let decoded = builder.finish()?;
-            problems.note("key", "valid for its schema", decoded.bad);
+            problems.add_invalid_cells("key", "valid for its schema", decoded.bad);
             misfits |= decoded.outgrown || !decoded.left_out.is_empty();
             keys = decoded.columns.into_iter().next();
         }
@@ -442,7 +457,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         };
         let partition_runs = self.partition_runs.iter().map(|(name, end)| (name.partition, *end)).collect();
         let positions = RowPositions { partition_runs, offsets };
-        Ok(DecodedArrowRows { batch, failed, misfits, has_loose_values, notices, positions })
+        Ok(DecodedArrowRows { batch, error: failed, has_misfits: misfits, has_loose_values, notices, positions })
     }
 
     /// Returns the key and value columns that are read as bytes, text or numbers.
@@ -459,21 +474,21 @@ impl<'a> ArrowRowsBuilder<'a> {
                 Some(width) => format!("it must be {width} bytes long"),
                 None => "its bytes are not UTF-8".to_owned(),
             };
-            let bad = finished.iter_mut().flat_map(|finished| finished.bad.drain(..));
+            let bad = finished.iter_mut().flat_map(|finished| finished.invalid_rows.drain(..));
             let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
-            problems.note(column, decoding.name(), bad);
+            problems.add_invalid_cells(column, decoding.name(), bad);
         }
 
         Ok((key.map(|key| key.array), value.map(|value| value.array)))
     }
 
-    /// Returns the columns of the JSON values, and whether a value does not match its inferred type.
+    /// Returns the columns of the JSON values.
     fn finish_json_values(
         &self,
         json: JsonBuilder,
         problems: &mut DecodeFailures,
         notices: &mut DecodeWarnings,
-    ) -> Result<(Vec<ArrayRef>, bool), ScanError> {
+    ) -> Result<ValueColumns, ScanError> {
         let mut decoded = json.finish()?;
         notices.warnings.extend(decoded.warnings.into_iter().chain(self.scan_schema.text_warnings()));
 
@@ -496,21 +511,21 @@ impl<'a> ArrowRowsBuilder<'a> {
         }
 
         notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad));
-        problems.note("value", "json", decoded.bad);
+        problems.add_invalid_cells("value", "json", decoded.bad);
         notices.left_out = decoded.left_out;
-        Ok((decoded.columns, misfits))
+        Ok(ValueColumns { columns: decoded.columns, has_misfits: misfits })
     }
 
-    /// Returns the columns of the values that have a schema, and whether a value has outgrown its column.
+    /// Returns the columns of the values that have a schema.
     fn finish_schema_values(
         &self,
         values: SchemaBuilder,
         problems: &mut DecodeFailures,
         notices: &mut DecodeWarnings,
-    ) -> Result<(Vec<ArrayRef>, bool), ScanError> {
+    ) -> Result<ValueColumns, ScanError> {
         let mut decoded = values.finish()?;
         if self.scan_schema.inferred == SchemaOrigin::No
-            && let Some((_, declared)) = self.scan_schema.json_wanted(false)
+            && let Some((_, declared)) = self.scan_schema.projected_value_fields(UntypedFields::AsText)
         {
             for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
                 if declared_types::needs_cast(field) {
@@ -523,9 +538,9 @@ impl<'a> ArrowRowsBuilder<'a> {
             }
         }
 
-        problems.note("value", "valid for its schema", decoded.bad);
+        problems.add_invalid_cells("value", "valid for its schema", decoded.bad);
         notices.left_out = decoded.left_out;
-        Ok((decoded.columns, decoded.outgrown))
+        Ok(ValueColumns { columns: decoded.columns, has_misfits: decoded.outgrown })
     }
 
     /// Returns the arrays of the batch, in the order of the scan's schema.
@@ -599,7 +614,7 @@ impl<'a> ArrowRowsBuilder<'a> {
                 partition,
                 offset,
                 column: problem.column,
-                wanted: problem.wanted,
+                wanted: problem.expected_format,
                 reason: reason.clone(),
             },
         };

@@ -434,9 +434,9 @@ impl ScanSchema {
             }
         }
 
-        match self.json_wanted(false).filter(|_| self.schemas.is_none()) {
-            Some((_, fields)) => Ok(strandline_columns::check(&fields)?),
-            None => Ok(()),
+        match self.projected_value_fields(UntypedFields::AsText) {
+            Some((_, fields)) if self.schemas.is_none() => Ok(strandline_columns::check(&fields)?),
+            _ => Ok(()),
         }
     }
 
@@ -507,18 +507,24 @@ impl ScanSchema {
     }
 
     /// Returns whether the null-typed parts of `field`, for which inference saw no values, are exposed as text.
-    pub(super) fn settles(&self, field: &Field) -> bool {
+    pub(super) fn exposes_untyped_as_text(&self, field: &Field) -> bool {
         if self.schemas.is_some() { settles(field) } else { self.inferred != SchemaOrigin::No }
     }
 
     fn shown_type(&self, field: &Field, raw: bool) -> DataType {
-        let kind = if self.settles(field) && !raw { settled(field.data_type()) } else { field.data_type().clone() };
+        let kind = if self.exposes_untyped_as_text(field) && !raw {
+            settled(field.data_type())
+        } else {
+            field.data_type().clone()
+        };
         if self.schemas.is_some() { laid_out(&kind, self.binary) } else { kind }
     }
 
     /// Returns the indexes and the schema of the distinct value fields that the columns need. All fields are nullable,
-    /// because a value may omit them. Types are as in [`ScanSchema::schema`], or exactly as inferred if `raw` is set.
-    pub(super) fn json_wanted(&self, raw: bool) -> Option<(Vec<usize>, SchemaRef)> {
+    /// because a value may omit them. Types are as in [`ScanSchema::schema`], or exactly as inferred with
+    /// [`UntypedFields::AsNull`].
+    pub(super) fn projected_value_fields(&self, untyped_fields: UntypedFields) -> Option<(Vec<usize>, SchemaRef)> {
+        let raw = untyped_fields == UntypedFields::AsNull;
         let json = self.json.as_ref()?;
         let mut seen = HashSet::new();
         let shown = self.columns.iter().filter_map(|(_, column)| self.field_of(*column));
@@ -530,6 +536,15 @@ impl ScanSchema {
         let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
         Some((shown, schema))
     }
+}
+
+/// How to decode a field for which inference saw only nulls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum UntypedFields {
+    /// The field's values are read as text.
+    AsText,
+    /// The field keeps the null type, so any value is a type mismatch.
+    AsNull,
 }
 
 /// Inserts columns for `fields` at index `at`. A field whose name is already taken gets the prefix `value.`.

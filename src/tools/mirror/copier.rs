@@ -51,6 +51,13 @@ enum Slot {
     Metadata(Side),
 }
 
+/// Whether [`Run::copy`] writes to the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CopyMode {
+    Append,
+    DryRun,
+}
+
 /// The partitions that are ready for a request, grouped by leader.
 #[derive(Default)]
 struct Due {
@@ -64,16 +71,17 @@ struct Due {
 }
 
 impl Run {
-    /// Copies records until the future is dropped. If `is_dry` is set, it appends nothing and fetches each partition
+    /// Copies records until the future is dropped. A [`CopyMode::DryRun`] appends nothing and fetches each partition
     /// once.
-    pub(super) fn copy(&self, is_dry: bool) -> BoxFuture<'_, Infallible> {
+    pub(super) fn copy(&self, mode: CopyMode) -> BoxFuture<'_, Infallible> {
+        let is_dry = mode == CopyMode::DryRun;
         Box::pin(async move {
             let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
             let mut busy = HashSet::new();
             let mut rotation = 0usize;
 
             loop {
-                let due = self.due(&busy, is_dry);
+                let due = self.due_requests(&busy, is_dry);
                 // The closure is only `Send` if it borrows the futures mutably.
                 let requests = &mut in_flight;
                 let busy_slots = &mut busy;
@@ -114,7 +122,7 @@ impl Run {
         })
     }
 
-    fn due(&self, busy: &HashSet<Slot>, is_dry: bool) -> Due {
+    fn due_requests(&self, busy: &HashSet<Slot>, is_dry: bool) -> Due {
         let source = self.mirror.source.network().view();
         let target = self.mirror.target.network().view();
         let now = self.mirror.clock().monotonic();
@@ -130,8 +138,8 @@ impl Run {
         // Copy the schemas that existed at the start of the run before any other record.
         let schemas =
             progress.partition_copies.get(&TopicPartition::new(SCHEMAS, 0)).filter(|copy| copy.failure.is_none());
-        progress.has_schemas |=
-            is_dry || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.stable)));
+        progress.has_schemas |= is_dry
+            || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.last_stable_offset)));
 
         let failed_topics: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
         let ready_copies = progress
@@ -144,7 +152,7 @@ impl Run {
                 topic_id,
                 generation: copy.generation,
                 leader_epoch,
-                offset: copy.next().unwrap_or(-1),
+                offset: copy.fetch_offset().unwrap_or(-1),
             };
 
             let Some(target_leader) = target.leader(&id.topic, id.partition) else {
@@ -170,7 +178,8 @@ impl Run {
             }
 
             let has_buffer_space = !is_full && copy.buffered() < PARTITION_BYTES as usize;
-            let may_fetch = copy.next().is_some() && has_buffer_space && (progress.has_schemas || id.topic == SCHEMAS);
+            let may_fetch =
+                copy.fetch_offset().is_some() && has_buffer_space && (progress.has_schemas || id.topic == SCHEMAS);
             match copy.epoch_to_verify(source_leader) {
                 Some(epoch) => {
                     let (tickets, epochs) = due.epochs.entry(source_leader.0).or_default();
@@ -222,8 +231,9 @@ impl Run {
         let mut has_errors = false;
         for ticket in tickets {
             let response = responses.next().flatten();
-            let Some(copy) =
-                progress.copy_for(ticket).filter(|copy| side == Side::Target || copy.next() == Some(ticket.offset))
+            let Some(copy) = progress
+                .copy_for(ticket)
+                .filter(|copy| side == Side::Target || copy.fetch_offset() == Some(ticket.offset))
             else {
                 continue;
             };
@@ -290,7 +300,7 @@ impl Run {
             };
             match response.error_code {
                 ErrorCode::NONE => {
-                    copy.appended(start, end);
+                    copy.on_appended(start, end);
                     copied += counts.get(&ticket.id).copied().unwrap_or(0);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(start, end, response.mirror_epoch, now),
@@ -306,7 +316,7 @@ impl Run {
             Ok(())
         });
 
-        self.progress.lock().copied += copied;
+        self.progress.lock().copied_records += copied;
         if let Some(rejection) = rejection {
             self.warn_once(format!("{rejection}; trying again"));
         }
@@ -316,7 +326,7 @@ impl Run {
         let responses = requests::epoch_ends(self.mirror.source.network(), leader, &tickets, epochs).await;
         self.handle_responses(Side::Source, &tickets, responses, |copy, ticket, response| match response.error_code {
             ErrorCode::NONE => {
-                copy.verified(&ticket.id, ticket.leader_epoch, response.leader_epoch, response.end_offset);
+                copy.on_epoch_verified(&ticket.id, ticket.leader_epoch, response.leader_epoch, response.end_offset);
                 Ok(())
             }
             code => Err(code),
@@ -343,7 +353,7 @@ impl Run {
                     if is_response_empty && is_compacted && ticket.offset < data.last_stable_offset {
                         at_gap.push(ticket.clone());
                     }
-                    copy.fetched(&ticket.id, data, sent_at);
+                    copy.on_fetched(&ticket.id, data, sent_at);
                 }
                 ErrorCode::OFFSET_OUT_OF_RANGE => out_of_range.push(ticket.clone()),
                 // Copy the buffered intact batches before reporting the corruption.
@@ -369,7 +379,7 @@ impl Run {
             let ranges = requests::ranges(source, &out_of_range).await;
             self.handle_responses(Side::Source, &out_of_range, ranges, |copy, ticket, (start, end)| {
                 copy.out_of_range(&ticket.id, start, end, clock.now());
-                if copy.next() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
+                if copy.fetch_offset() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }
 

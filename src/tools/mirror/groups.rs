@@ -20,6 +20,7 @@ use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
 
 use super::configs::{self, Edits};
 use super::run::{POLL, Run};
+use super::topics::Isolation;
 use super::{CALL_TIMEOUT, Mirror, MirrorError, State};
 
 /// How long a round waits before it warns about the open transaction that blocks it.
@@ -119,7 +120,7 @@ impl Mirror {
 
 impl Run {
     /// Runs one round. `previous` holds the previous round's groups, and is updated to this round's.
-    pub(super) async fn round(&self, previous: &mut Groups) -> Result<(), MirrorError> {
+    pub(super) async fn sync_round(&self, previous: &mut Groups) -> Result<(), MirrorError> {
         let started_at = self.mirror.clock().now();
         self.mirror.copy_access(&mut *self.access.lock().await).await?;
         self.progress.lock().refused_groups.clear();
@@ -127,7 +128,7 @@ impl Run {
 
         // Survey after reading the groups, because a newly created topic or partition may contain their output.
         self.survey().await?;
-        let marks = self.mirror.source_offsets(&self.partitions(), LATEST, false).await?;
+        let marks = self.mirror.source_offsets(&self.partitions(), LATEST, Isolation::ReadUncommitted).await?;
         self.wait_until_copied(&marks).await;
 
         // The wait may have ended only because a failover stopped the topics, so check their state again.
@@ -209,7 +210,9 @@ impl Run {
         let clock = self.mirror.clock();
         let warn_at = clock.monotonic() + BLOCKED_WARNING_DELAY;
         while let Some((id, stable)) = self.first_behind(marks) {
-            if let Some(stable) = stable.filter(|_| clock.monotonic() >= warn_at) {
+            if let Some(stable) = stable
+                && clock.monotonic() >= warn_at
+            {
                 self.warn_once(format!(
                     "the mirror is waiting for an open transaction at offset {stable} of {id} in the source"
                 ));
@@ -232,9 +235,10 @@ impl Run {
             match progress.partition_copies.get(id) {
                 None => Some((id, None)),
                 Some(copy) if copy.has_reached(*mark) => None,
-                Some(copy) => {
-                    Some((id, copy.source.map(|ends| ends.stable).filter(|stable| copy.has_reached(*stable))))
-                }
+                Some(copy) => Some((
+                    id,
+                    copy.source.map(|ends| ends.last_stable_offset).filter(|stable| copy.has_reached(*stable)),
+                )),
             }
         });
 
@@ -249,7 +253,7 @@ impl Run {
             let progress = self.progress.lock();
             let partition_copies = progress.partition_copies.iter().filter(|(id, copy)| {
                 let is_old =
-                    copy.spec.tombstones_ms.is_some_and(|retention_ms| time - copy.spec.synced > retention_ms / 10);
+                    copy.spec.tombstones_ms.is_some_and(|retention_ms| time - copy.spec.synced_at > retention_ms / 10);
                 is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
             });
             let synced = configs::setting([(key::MIRROR_SYNCED_MS.name(), &time.to_string())]);

@@ -18,12 +18,19 @@ use strandline_protocol::messages::list_config_resources::ListConfigResourcesReq
 /// Kafka's config source code for a group-level override.
 const GROUP_CONFIG_SOURCE: i8 = 8;
 
+/// A config that a group overrides.
+#[derive(Debug)]
+struct GroupConfig {
+    group: String,
+    name: String,
+    value: String,
+}
+
 /// The groups of a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     pub(super) positions: ClusterGroupOffsets,
-    /// `(group, name, value)` for each config.
-    configs: Vec<(String, String, String)>,
+    configs: Vec<GroupConfig>,
     /// A message for each group or config that is omitted.
     pub(super) notes: Vec<String>,
 }
@@ -40,7 +47,7 @@ impl Groups {
         is_whole: bool,
     ) -> Result<Groups, ClientError> {
         let mut groups = Groups::default();
-        let mut configured = if is_whole { groups.configured(admin).await } else { BTreeSet::new() };
+        let mut configured = if is_whole { groups.groups_with_configs(admin).await } else { BTreeSet::new() };
         for group in admin.list_groups().await? {
             match groups.add_positions(admin, &group.id, group.is_share_group(), &is_copied).await {
                 Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => {}
@@ -63,7 +70,7 @@ impl Groups {
 
     /// Returns the groups that have configs, including groups that never had a member. Clusters before Kafka 4.1 cannot
     /// list them.
-    async fn configured(&mut self, admin: &Admin) -> BTreeSet<String> {
+    async fn groups_with_configs(&mut self, admin: &Admin) -> BTreeSet<String> {
         let groups = ResourceType::Group as i8;
         let metrics = ResourceType::ClientMetrics as i8;
         let request = ListConfigResourcesRequest { resource_types: vec![groups, metrics] };
@@ -113,14 +120,18 @@ impl Groups {
                 ));
             }
             let overrides = configs.into_iter().flatten().filter(|config| config.source == GROUP_CONFIG_SOURCE);
-            self.configs.extend(overrides.filter_map(|config| Some((id.to_owned(), config.name, config.value?))));
+            self.configs.extend(overrides.filter_map(|config| {
+                Some(GroupConfig { group: id.to_owned(), name: config.name, value: config.value? })
+            }));
         }
         Ok(())
     }
 
     /// Adds the configs of the groups to the metadata.
-    pub(super) fn configure(&self, image: &mut MetadataImage) -> Result<(), MetadataImageError> {
+    pub(super) fn apply_configs(&self, image: &mut MetadataImage) -> Result<(), MetadataImageError> {
         let mut configs = self.configs.iter();
-        configs.try_for_each(|(group, name, value)| image.set_config(ResourceType::Group, group, name, Some(value)))
+        configs.try_for_each(|GroupConfig { group, name, value }| {
+            image.set_config(ResourceType::Group, group, name, Some(value))
+        })
     }
 }

@@ -18,16 +18,23 @@ pub(super) fn replace(
     pseudonym: &dyn Fn(&[u8]) -> String,
     found: &mut BTreeSet<usize>,
 ) -> Result<Vec<u8>, String> {
-    let mut walk = Walk::through(text, fields, pseudonym, false)?;
-    found.append(&mut walk.found);
-    walk.masked.extend_from_slice(&text[walk.copied..]);
+    let mut walk = Walk::through(text, fields, pseudonym, Tokens::Discard)?;
+    found.append(&mut walk.matched_fields);
+    walk.masked.extend_from_slice(&text[walk.copied_up_to..]);
     Ok(walk.masked)
 }
 
 /// Returns the tokens (brackets, names and values) of `text`, omitting these fields. Returns `None` if `text` is not
 /// JSON.
 pub(super) fn tokens_without<'a>(text: &'a [u8], fields: &[Field<'_>]) -> Option<Vec<&'a [u8]>> {
-    Walk::through(text, fields, &|_| String::new(), true).ok()?.tokens
+    Walk::through(text, fields, &|_| String::new(), Tokens::Collect).ok()?.tokens
+}
+
+/// What a [`Walk`] does with the tokens outside the named fields.
+#[derive(Clone, Copy)]
+enum Tokens {
+    Collect,
+    Discard,
 }
 
 /// The state of a single pass over a JSON text.
@@ -35,12 +42,12 @@ struct Walk<'a, 'p> {
     json: Reader<'a>,
     masked: Vec<u8>,
     /// The input before this position has been written to `masked`.
-    copied: usize,
+    copied_up_to: usize,
     pseudonym: &'p dyn Fn(&[u8]) -> String,
-    found: BTreeSet<usize>,
+    matched_fields: BTreeSet<usize>,
     /// All tokens outside the named fields, if requested.
     tokens: Option<Vec<&'a [u8]>>,
-    is_deep: bool,
+    is_too_deep: bool,
 }
 
 impl<'a, 'p> Walk<'a, 'p> {
@@ -48,29 +55,48 @@ impl<'a, 'p> Walk<'a, 'p> {
         text: &'a [u8],
         fields: &[Field<'_>],
         pseudonym: &'p dyn Fn(&[u8]) -> String,
-        with_tokens: bool,
+        tokens: Tokens,
     ) -> Result<Walk<'a, 'p>, String> {
         let json = Reader::new(text);
         let masked = Vec::with_capacity(text.len());
-        let tokens = with_tokens.then(Vec::new);
-        let mut walk = Walk { json, masked, copied: 0, pseudonym, found: BTreeSet::new(), tokens, is_deep: false };
+        let tokens = match tokens {
+            Tokens::Collect => Some(Vec::new()),
+            Tokens::Discard => None,
+        };
+        let mut walk = Walk {
+            json,
+            masked,
+            copied_up_to: 0,
+            pseudonym,
+            matched_fields: BTreeSet::new(),
+            tokens,
+            is_too_deep: false,
+        };
 
-        match walk.value(fields, false, 0).and_then(|()| walk.json.end()) {
+        let is_named = false;
+        match walk.value(fields, is_named, 0).and_then(|()| walk.json.end()) {
             Some(()) => Ok(walk),
-            None if walk.is_deep => Err(format!("it is nested deeper than {MAX_DEPTH}")),
+            None if walk.is_too_deep => Err(format!("it is nested deeper than {MAX_DEPTH}")),
             None => Err(walk.json.error().to_string()),
         }
     }
 
     /// Records a token, unless it belongs to a named field.
     fn token(&mut self, token: &'a [u8], is_named: bool) {
-        self.tokens.iter_mut().filter(|_| !is_named).for_each(|tokens| tokens.push(token));
+        if !is_named && let Some(tokens) = &mut self.tokens {
+            tokens.push(token);
+        }
     }
 
     /// Reads a value. If `is_named` is set, every non-null scalar in it is replaced.
     fn value(&mut self, fields: &[Field<'_>], is_named: bool, depth: usize) -> Option<()> {
-        self.is_deep = depth > MAX_DEPTH;
-        let brackets = match self.json.peek().filter(|_| !self.is_deep)? {
+        self.is_too_deep = depth > MAX_DEPTH;
+        let first_byte = self.json.peek()?;
+        if self.is_too_deep {
+            return None;
+        }
+
+        let brackets = match first_byte {
             b'[' => b"[]",
             b'{' => b"{}",
             _ => return self.scalar(is_named),
@@ -98,9 +124,9 @@ impl<'a, 'p> Walk<'a, 'p> {
                 Some(content) => format!("\"{}\"", (self.pseudonym)(content.as_bytes())),
                 None => if matches!(value, b"true" | b"false") { "false" } else { "0" }.to_owned(),
             };
-            let read = self.json.since(self.copied);
+            let read = self.json.since(self.copied_up_to);
             self.masked.extend(read[..read.len() - value.len()].iter().chain(replacement.as_bytes()));
-            self.copied = self.json.position();
+            self.copied_up_to = self.json.position();
         }
         Some(())
     }
@@ -116,7 +142,7 @@ impl<'a, 'p> Walk<'a, 'p> {
             match field.strip_prefix(&*name) {
                 Some("") => {
                     is_named = true;
-                    self.found.insert(*index);
+                    self.matched_fields.insert(*index);
                 }
                 rest => inner.extend(rest.and_then(|rest| rest.strip_prefix('.')).map(|rest| (*index, rest))),
             }

@@ -81,14 +81,19 @@ pub trait OAuthTokenSource: Send + Sync + fmt::Debug {
 #[derive(Debug)]
 pub struct OAuthTokenCache {
     source: Arc<dyn OAuthTokenSource>,
-    /// The cached token, and when to refresh it.
-    kept: tokio::sync::Mutex<Option<(OAuthToken, Timestamp)>>,
+    cached: tokio::sync::Mutex<Option<CachedToken>>,
+}
+
+#[derive(Debug)]
+struct CachedToken {
+    token: OAuthToken,
+    renew_at: Timestamp,
 }
 
 impl OAuthTokenCache {
     /// Creates an empty cache of tokens from `source`.
     pub fn new(source: Arc<dyn OAuthTokenSource>) -> OAuthTokenCache {
-        OAuthTokenCache { source, kept: tokio::sync::Mutex::default() }
+        OAuthTokenCache { source, cached: tokio::sync::Mutex::default() }
     }
 
     /// Returns a valid token.
@@ -101,9 +106,9 @@ impl OAuthTokenCache {
         clock: &'a SharedClock,
     ) -> BoxFuture<'a, Result<OAuthToken, OAuthTokenError>> {
         Box::pin(async move {
-            let mut cached = self.kept.lock().await;
+            let mut cached = self.cached.lock().await;
             let now = clock.now();
-            if let Some((token, renew_at)) = &*cached
+            if let Some(CachedToken { token, renew_at }) = &*cached
                 && now < *renew_at
             {
                 return Ok(token.clone());
@@ -113,11 +118,13 @@ impl OAuthTokenCache {
                 Ok(token) => {
                     let lifetime = token.expires.map_or(0, |expires| expires.saturating_sub(now));
                     let renew_at = now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp);
-                    *cached = Some((token.clone(), renew_at));
+                    *cached = Some(CachedToken { token: token.clone(), renew_at });
                     Ok(token)
                 }
                 Err(error) => match &*cached {
-                    Some((token, _)) if token.expires.is_some_and(|expires| now < expires) => Ok(token.clone()),
+                    Some(CachedToken { token, .. }) if token.expires.is_some_and(|expires| now < expires) => {
+                        Ok(token.clone())
+                    }
                     _ => Err(error),
                 },
             }

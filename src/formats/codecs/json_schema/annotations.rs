@@ -148,7 +148,7 @@ pub(crate) struct Marks {
 
 impl Marks {
     /// Observes a sampled value.
-    pub(crate) fn see(&mut self, value: &[u8]) {
+    pub(crate) fn observe(&mut self, value: &[u8]) {
         let json = data(value).trim_ascii();
         if !json.starts_with(b"{") {
             self.has_whole |= json != b"null";
@@ -159,7 +159,7 @@ impl Marks {
 
     /// Returns `columns` with their marks added. `schemas` ends with the newest schema, and only its first `used`
     /// entries are used by sampled records.
-    pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
+    pub(crate) fn annotate(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
         let mut text_columns = HashSet::new();
         for schema in schemas {
             match described(schema) {
@@ -207,7 +207,9 @@ impl Marks {
 
 /// Returns an object's `value` property, if all other properties are null.
 pub(crate) fn only_value<'a>(members: &[raw::Member<'a>]) -> Option<&'a [u8]> {
-    raw::get(members, VALUE).filter(|_| members.iter().all(|(name, value)| name == VALUE || *value == b"null"))
+    let whole_value = raw::get(members, VALUE)?;
+    let are_others_null = members.iter().all(|(name, value)| name == VALUE || *value == b"null");
+    are_others_null.then_some(whole_value)
 }
 
 /// Returns whether a [`described`] type may contain, at any depth, a string that holds serialized JSON.

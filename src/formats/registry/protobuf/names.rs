@@ -20,9 +20,9 @@ pub struct ProtoSchema {
     /// The types, by their full names.
     types: HashMap<String, Location>,
     /// The root file as written. In `files`, repeated map entry fields have been converted to maps.
-    written: ProtoFile,
+    root_as_written: ProtoFile,
     /// The extension fields of each message, keyed by the message's full name. Their type names are fully qualified.
-    added: HashMap<String, Vec<Field>>,
+    extension_fields: HashMap<String, Vec<Field>>,
 }
 
 /// The location of a type definition.
@@ -96,14 +96,14 @@ impl ProtoSchema {
             collect(&mut types, index, &file.package, &file.messages, &file.enums, &mut path);
         }
 
-        let mut schema = ProtoSchema { files, types, written, added: HashMap::new() };
+        let mut schema = ProtoSchema { files, types, root_as_written: written, extension_fields: HashMap::new() };
         schema.check()?;
 
         let mut added = HashMap::new();
         for (_, file) in &schema.files {
             schema.add_extensions(&mut added, &file.package, &file.extensions, &file.messages);
         }
-        schema.added = added;
+        schema.extension_fields = added;
         Ok(schema)
     }
 
@@ -137,14 +137,14 @@ impl ProtoSchema {
 
     /// Returns a message's own fields, followed by its extension fields.
     pub fn fields<'a>(&'a self, name: &str, message: &'a Message) -> impl Iterator<Item = &'a Field> + use<'a> {
-        message.fields.iter().chain(self.added.get(name).into_iter().flatten())
+        message.fields.iter().chain(self.extension_fields.get(name).into_iter().flatten())
     }
 
     /// Returns the value of an editions feature for a field of the message `scope`, if the field or its file sets it.
     pub fn feature<'a>(&'a self, scope: &str, field: &'a Field, name: &str) -> Option<&'a str> {
         let file = self.file_of(scope);
         let is_edition = matches!(file.syntax, Syntax::Edition(_));
-        is_edition.then(|| feature(&field.options, name).or_else(|| feature(&file.options, name))).flatten()
+        if is_edition { feature(&field.options, name).or_else(|| feature(&file.options, name)) } else { None }
     }
 
     /// Returns whether a scalar field of the message `scope` tracks presence, so that an absent value differs from the
@@ -157,7 +157,7 @@ impl ProtoSchema {
 
     /// Returns the root file as written.
     pub fn written(&self) -> &ProtoFile {
-        &self.written
+        &self.root_as_written
     }
 
     /// Returns the root file's options that its descriptor omits, grouped by the name of the element that declares
@@ -240,7 +240,7 @@ impl ProtoSchema {
 
     /// Returns the text to store in the registry, normalized if `normalize` is set.
     pub fn text(&self, normalize: bool) -> String {
-        if normalize { self.written.clone().normalized().text() } else { self.written.text() }
+        if normalize { self.root_as_written.clone().normalized().text() } else { self.root_as_written.text() }
     }
 
     /// Returns the type with this full name.
@@ -451,13 +451,17 @@ fn collect(
     enums: &[Enum],
     path: &mut Vec<usize>,
 ) {
-    let place = |path: &[usize], index, is_enum| Location { file, path: [path, &[index]].concat(), is_enum };
+    let path_to = |path: &[usize], index| [path, &[index]].concat();
     for (index, enum_def) in enums.iter().enumerate() {
-        types.entry(full(scope, &enum_def.name)).or_insert_with(|| place(path, index, true));
+        types.entry(full(scope, &enum_def.name)).or_insert_with(|| Location {
+            file,
+            path: path_to(path, index),
+            is_enum: true,
+        });
     }
     for (index, message) in messages.iter().enumerate() {
         let name = full(scope, &message.name);
-        types.entry(name.clone()).or_insert_with(|| place(path, index, false));
+        types.entry(name.clone()).or_insert_with(|| Location { file, path: path_to(path, index), is_enum: false });
         path.push(index);
         collect(types, file, &name, &message.messages, &message.enums, path);
         path.pop();

@@ -18,18 +18,26 @@ use crate::source::PartitionOffsetRange;
 
 type OffsetsByPartition = HashMap<TopicPartition, Offset>;
 
+/// Each partition's offset for a timestamp.
+#[derive(Debug)]
+pub(super) struct OffsetsAtTime {
+    pub(super) timestamp: Timestamp,
+    pub(super) offsets: BTreeMap<i32, Offset>,
+}
+
 /// One topic's share of a batched offset lookup.
 #[derive(Debug)]
 pub(super) struct PrefetchedOffsets {
     /// The offset range of each partition, including uncommitted records.
     pub(super) bounds: Vec<PartitionOffsetRange>,
     /// A timestamp, and each partition's offset for it.
-    pub(super) by_time: Option<(Timestamp, BTreeMap<i32, Offset>)>,
+    pub(super) by_time: Option<OffsetsAtTime>,
 }
 
 impl KafkaFetchSource {
     async fn refresh(&self, topics: &[Arc<str>]) -> Result<Arc<MetadataSnapshot>> {
-        retrying(&self.network, self.within, || self.network.refresh(MetadataRequestScope::Topics(topics), false)).await
+        retrying(&self.network, self.timeout, || self.network.refresh(MetadataRequestScope::Topics(topics), false))
+            .await
     }
 
     /// Returns the topic's metadata from `view`, and caches the topic ID.
@@ -49,7 +57,7 @@ impl KafkaFetchSource {
     }
 
     fn partitions_of(&self, topic: &CachedTopicMetadata) -> Vec<TopicPartition> {
-        (0..topic.partitions.len() as i32).map(|partition| self.name(partition)).collect()
+        (0..topic.partitions.len() as i32).map(|partition| self.topic_partition(partition)).collect()
     }
 
     pub(super) async fn lookup_offsets(
@@ -58,8 +66,8 @@ impl KafkaFetchSource {
         timestamp: Timestamp,
         read_committed: bool,
     ) -> Result<BTreeMap<i32, Offset>> {
-        let wanted: HashMap<_, _> = partitions.iter().map(|index| (self.name(*index), timestamp)).collect();
-        let found = list_offsets(&self.network, &wanted, read_committed, self.within).await?;
+        let wanted: HashMap<_, _> = partitions.iter().map(|index| (self.topic_partition(*index), timestamp)).collect();
+        let found = list_offsets(&self.network, &wanted, read_committed, self.timeout).await?;
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
     }
 
@@ -147,7 +155,7 @@ impl KafkaFetchSource {
     /// Applies the source's timeout to a lookup. Time spent throttled by a quota does not count.
     async fn with_timeout<T>(&self, lookup: impl Future<Output = T>) -> Result<T> {
         let mut lookup = Some(lookup);
-        retrying(&self.network, self.within, || {
+        retrying(&self.network, self.timeout, || {
             let lookup = lookup.take();
             async move { Ok(lookup.ok_or(ClientError::Closed("scan"))?.await) }
         })
@@ -190,7 +198,9 @@ impl KafkaFetchSource {
                     && let Some(bounds) = to_ranges(&partitions, &bounds)
                 {
                     let offsets = partitions.iter().map(|name| Some((name.partition, *by_time.get(name)?))).collect();
-                    source.prefetched = Some(Arc::new(PrefetchedOffsets { bounds, by_time: timestamp.zip(offsets) }));
+                    let by_time =
+                        timestamp.zip(offsets).map(|(timestamp, offsets)| OffsetsAtTime { timestamp, offsets });
+                    source.prefetched = Some(Arc::new(PrefetchedOffsets { bounds, by_time }));
                 }
                 sources.push(source);
             }
