@@ -481,6 +481,9 @@ class Processor(Runner[Message]):
 
     async def is_committed(self, messages: list[Message]) -> bool:
         """Return whether the offsets that the handler of these messages sent to a transaction were committed."""
+        if not self.transacted:
+            return False
+
         # A transaction is atomic, so any one of its messages shows whether all are committed.
         samples = {TopicPartition(message.topic, message.partition): message for message in messages}
         names = [name for name in samples if self.transacted.get(name) is messages]

@@ -16,8 +16,8 @@ Messages move as slices of a list. A slice is examined message by message only i
 from __future__ import annotations
 
 import heapq
-from collections import deque
-from itertools import accumulate, islice
+from collections import Counter, deque
+from itertools import accumulate, compress, islice
 from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
 from strandline._strandline import _total_size
@@ -338,22 +338,20 @@ class Schedule(Generic[M]):
 
     def _split(self, task: Task[M]) -> list[Task[M]]:
         """Split a batch between two keys. If it has only one key, keep its first half and block the rest again."""
-        indexes_by_key: dict[object, list[int]] = {}
-        for index, key in enumerate(task.keys):
-            indexes_by_key.setdefault((index,) if key is None else key, []).append(index)
-        groups = list(indexes_by_key.values())
-        middle = (len(task.messages) + 1) // 2
+        keys = task.keys
+        middle = (len(keys) + 1) // 2
+        shared_keys = set(keys[:middle]).intersection(keys[middle:]) - {None}
+        if not shared_keys:
+            halves = [slice(middle), slice(middle, None)]
+            return [_part_of(task, task.messages[half], keys[half]) for half in halves if keys[half]]
 
-        if len(groups) > 1:
-            cuts = list(accumulate(map(len, groups[:-1])))
-            cut = min(cuts, key=lambda index: abs(index - middle))
-            order = [index for group in groups for index in group]
-            parts = [_part_of(task, sorted(order[:cut])), _part_of(task, sorted(order[cut:]))]
-        else:
-            parts = [_part_of(task, range(middle))]
-            if later := task.messages[middle:]:
-                self._blocked.setdefault(task.keys[0], deque()).extendleft(reversed(later))
-        return parts
+        if keys.count(keys[0]) == len(keys):
+            self._blocked.setdefault(keys[0], deque()).extendleft(reversed(task.messages[middle:]))
+            return [_part_of(task, task.messages[:middle], keys[:middle])]
+
+        is_first = _first_half_by_key(keys)
+        is_second = [not selected for selected in is_first]
+        return [_selection_of(task, is_first), _selection_of(task, is_second)]
 
     def _release(self, keys: Collection[OrderingKey]) -> None:
         """Free the keys of a task, and make their blocked messages available."""
@@ -365,10 +363,9 @@ class Schedule(Generic[M]):
 
     def _remove(self, task: Task[M], which: Callable[[M], bool]) -> int:
         """Remove the matching messages from a task that is not running, and return their size in bytes."""
-        kept = [index for index, message in enumerate(task.messages) if not which(message)]
-        remainder = _part_of(task, kept)
+        remainder = _selection_of(task, [not which(message) for message in task.messages])
         removed_size = task.size - remainder.size
-        self.size -= len(task.messages) - len(kept)
+        self.size -= len(task.messages) - len(remainder.messages)
         self._release(set(task.keys).difference(remainder.keys))
 
         task.messages = remainder.messages
@@ -388,10 +385,26 @@ def _task_of(messages: list[M], keys: list[OrderingKey]) -> Task[M]:
     return Task(messages, keys, _total_size(messages))
 
 
-def _part_of(task: Task[M], indexes: Sequence[int]) -> Task[M]:
+def _part_of(task: Task[M], messages: list[M], keys: list[OrderingKey]) -> Task[M]:
     """Return a task with some messages of another. A single message gets its own attempts."""
-    part = _task_of([task.messages[index] for index in indexes], [task.keys[index] for index in indexes])
+    part = _task_of(messages, keys)
     part.is_part = True
-    if len(indexes) > 1:
+    if len(messages) > 1:
         part.failures = task.failures
     return part
+
+
+def _selection_of(task: Task[M], is_selected: list[bool]) -> Task[M]:
+    return _part_of(task, list(compress(task.messages, is_selected)), list(compress(task.keys, is_selected)))
+
+
+def _first_half_by_key(keys: list[OrderingKey]) -> list[bool]:
+    """Select about half of the messages, without separating those of one key. There must be more than one key."""
+    groups = [(index,) if key is None else key for index, key in enumerate(keys)]
+    group_sizes = Counter(groups)
+
+    # The last group is never selected, so neither half is empty.
+    selected_counts = list(accumulate(group_sizes.values()))[:-1]
+    distances = [abs(2 * count - len(keys)) for count in selected_counts]
+    selected_groups = set(islice(group_sizes, distances.index(min(distances)) + 1))
+    return [group in selected_groups for group in groups]
