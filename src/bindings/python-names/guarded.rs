@@ -10,6 +10,7 @@ use pyo3::types::{PyDict, PyTuple};
 use pyo3::{IntoPyObjectExt, ffi};
 
 type Object = *mut ffi::PyObject;
+// SAFETY: both types are the signature of `PyObject_Call`, whose requirements `call` meets.
 type ObjectCall = unsafe extern "C" fn(Object, Object, Object) -> Object;
 type UnwindingObjectCall = unsafe extern "C-unwind" fn(Object, Object, Object) -> Object;
 

@@ -6,7 +6,7 @@ mod transactions;
 
 use std::collections::HashMap;
 
-use strandline_common::clock::{Clock, ManualClock};
+use strandline_common::clock::{Clock, ManualClock, SystemClock};
 use strandline_config::ConfigScope;
 use strandline_connection::testing::{
     FakeBroker, ScriptedResponse, TOPIC_ID, connector, metadata, values, while_time_passes,
@@ -225,7 +225,11 @@ async fn waiting_for_a_record_skips_only_the_default_linger() {
     let second = send_many(&clock, &default, 1).await.remove(0);
     second.skip_default_linger();
     // The producer's clock is stopped, so a lingering batch would never be sent.
-    tokio::time::timeout(Duration::from_secs(60), second).await.unwrap().unwrap();
+    let real_time = SystemClock::shared();
+    tokio::select! {
+        delivered = second => assert!(delivered.is_ok()),
+        () = real_time.sleep(Duration::from_secs(60)) => panic!("the batch still lingers"),
+    }
 
     let explicit = producer(&connector, &[("linger.ms", "1000")]);
     let third = send_many(&clock, &explicit, 1).await.remove(0);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use strandline_common::clock::SystemClock;
 use strandline_common::ids::NodeId;
 use strandline_common::soak::seed_range;
-use tokio::time::Instant;
 
 use super::wires::{Wires, pass};
 use super::{Cluster, NodeConfig, simulate};
@@ -18,14 +18,15 @@ const LONG_SESSION: NodeConfig = &[("broker.session.timeout.ms", "9000"), ("brok
 impl Cluster {
     /// Pauses a node, and returns the time until another broker has elected new leaders for all its partitions.
     async fn time_failover(&self, silent: NodeId) -> Duration {
-        let began = Instant::now();
+        let clock = SystemClock::shared();
+        let began = clock.monotonic();
         self.wires.paused.set(&[silent]);
         let witness = (silent as usize + 1) % 3;
         while self.views()[witness].iter().any(|partition| partition.isr.contains(&silent)) {
             pass(10).await;
         }
         self.wires.paused.set(&[]);
-        began.elapsed()
+        clock.monotonic() - began
     }
 
     /// Pauses nodes, and checks that no broker is fenced, which would change the partition metadata.

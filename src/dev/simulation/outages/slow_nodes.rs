@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use strandline_common::clock::SystemClock;
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
-use tokio::time::Instant;
 
 use super::clients::Client;
 use super::wires::{Link, Wires, pass};
@@ -26,15 +26,16 @@ struct WriteHistory {
 impl Cluster {
     /// Writes to a partition with acks=all for `seconds`, and checks that no partition loses its leader or minimum ISR.
     async fn keep_writing(&self, index: usize, seconds: u64) -> WriteHistory {
-        let began = Instant::now();
+        let clock = SystemClock::shared();
+        let began = clock.monotonic();
         let mut history = WriteHistory::default();
         let mut previous = self.partition_at(0, index);
 
-        while began.elapsed() < Duration::from_secs(seconds) {
+        while clock.monotonic() - began < Duration::from_secs(seconds) {
             let mut producer = Client::connect(&self.wires, previous.leader).await;
-            let sent_at = Instant::now();
-            if producer.produce(index as i32, -1).await != ErrorCode::NONE || sent_at.elapsed() > FAST_WRITE {
-                history.delayed_until.push(began.elapsed());
+            let sent_at = clock.monotonic();
+            if producer.produce(index as i32, -1).await != ErrorCode::NONE || clock.monotonic() - sent_at > FAST_WRITE {
+                history.delayed_until.push(clock.monotonic() - began);
             }
             pass(500).await;
 
