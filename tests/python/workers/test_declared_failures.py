@@ -185,22 +185,23 @@ def test_dead_mapping_stops_the_worker(cluster: sl.Cluster, new_topic: NewTopic)
     assert dead.record_count == 0
 
 
+@pytest.mark.parametrize("kind", ["consumer", "queue"])
 def test_closing_the_client_does_not_fail_a_handler_that_uses_its_producer(
-    cluster: sl.Cluster, new_topic: NewTopic
+    cluster: sl.Cluster, new_topic: NewTopic, kind: str
 ) -> None:
     topic = new_topic()
     output = new_topic()
     fill(cluster, topic, 1)
     client: Any = sl.connect(cluster.bootstrap_servers)
     producer = client.producer()
-    consumer = reader(client, topic)
+    worker = getattr(client, kind)(topic.name, group_id=topic.name, start="earliest")
     closing = threading.Thread(target=client.close)
 
     def handle(_message: object) -> None:
         closing.start()
         until("the producer is closed", lambda: producer.send(output, "invoice") is None)
 
-    assert consumer.process(handle) == (0, 0)
+    assert worker.process(handle) == (0, 0)
     closing.join()
 
 

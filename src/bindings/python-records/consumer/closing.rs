@@ -128,7 +128,12 @@ impl Inner {
 
 impl Close for Inner {
     fn begin_close(self: Arc<Self>, py: Python<'_>, cause: CloseCause) -> PyResult<Option<LastCallback>> {
-        if self.processing.borrow().is_some() || self.is_ending.load(Ordering::Acquire) {
+        if let Some(processing) = &*self.processing.borrow() {
+            // The client closes its producers next, and a handler that then fails must find the close under way.
+            processing.must_close.store(true, Ordering::Release);
+            return Ok(None);
+        }
+        if self.is_ending.load(Ordering::Acquire) {
             return Ok(None);
         }
         runtime::handlers::end_interrupted_waits(py);

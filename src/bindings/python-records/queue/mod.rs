@@ -33,6 +33,7 @@ use crate::slow_close::SlowClose;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::RunningFuture;
 use strandline_python_runtime::call::{Call, nothing};
+use strandline_python_runtime::closing::{CloseCause, LastCallback};
 use strandline_python_runtime::coroutine::{Coroutine, CoroutineStep};
 use strandline_python_runtime::{Close, CloseFuture, ProcessLocal, arg, convert, errors};
 use strandline_python_source::ClusterSource;
@@ -140,6 +141,14 @@ impl Opened {
 }
 
 impl Close for Opened {
+    /// Stops `process` before the client closes its producers, so that a handler that then fails is not an error.
+    fn begin_close(self: Arc<Self>, _py: Python<'_>, _cause: CloseCause) -> PyResult<Option<LastCallback>> {
+        if *self.is_running.borrow() {
+            self.queue.stop();
+        }
+        Ok(None)
+    }
+
     /// Closes the queue when its client closes, after waiting for the messages that `run` is processing.
     fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
