@@ -108,7 +108,7 @@ def benchmark_pages() -> str:
         (r"starts in (\S+) ms", r"Time from startup to first response \(ms\) \|[^|]+"),
         (r"idles in (\S+) MiB", r"Idle resident memory \(MiB\) \|[^|]+"),
         (r"killed leader in (\S+) s", r"Killed \| Strandline "),
-        (r"unplugged one in (\S+) s", r"Unplugged \| Strandline "),
+        (r"unplugged leader takes (\S+) s", r"Unplugged \| Strandline "),
         (r"reads a topic \[\S+ to (\S+) times", r"Read a topic into Arrow \|[^|]+\|[^|]+"),
         (r"hung disk takes (\S+) s", r"Hung disk \| Strandline "),
         (r"against Kafka's (\S+) s", r"Hung disk \| Kafka "),
