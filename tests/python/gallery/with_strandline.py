@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 import strandline as sl
-from shop import database, save
+from shop import database, save, three_orders
 from strandline.explore import Run
 
 
@@ -90,7 +90,7 @@ def process_batches_in_transactions(run: Run) -> None:
 
 
 def process_with_declared_failures(run: Run) -> None:
-    """Every instance starts during an outage, and must end up billing each order exactly once."""
+    """Every instance starts during an outage, and must bill each readable order exactly once."""
     outage = iter([True, True])
 
     def bill(batch: list[sl.Message]) -> None:
@@ -107,8 +107,23 @@ def process_with_declared_failures(run: Run) -> None:
         sl.Consumer(group_id="billing", enable_auto_commit=False, **run.consumer_config("strandline")) as consumer,
     ):
         consumer.subscribe(["orders"])
-        declared = {"pause_on": ConnectionRefusedError, "reject_on": UnicodeDecodeError}
-        consumer.process_batches(bill, max_records=2, max_wait="10ms", retries=0, **declared)
+        # The explorer injects arbitrary exceptions, none of which is the fault of an order.
+        declared = {"pause_on": Exception, "reject_on": UnicodeDecodeError}
+        consumer.process_batches(bill, max_records=2, max_wait="10ms", retries=0, dead_letter="failed", **declared)
+
+
+def orders_and_an_unreadable_one(cluster: sl.Cluster) -> None:
+    three_orders(cluster)
+    cluster.create_topic("failed")
+    with cluster.producer() as producer:
+        producer.send("orders", b"\xff", key="unreadable")
+
+
+def invoices_and_dead_letters(run: Run) -> list[str]:
+    """Return each invoice, and each distinct dead letter, because a crash can write one twice."""
+    invoices = [f"billed {message.value!r}" for message in run.messages("invoices")]
+    dead_letters = {f"failed {message.value!r}" for message in run.messages("failed")}
+    return [*invoices, *dead_letters]
 
 
 def queue_batches(run: Run) -> None:

@@ -129,7 +129,14 @@ OWN = {
     "process_in_transactions": (with_strandline.process_in_transactions, {"expect": "exactly_once"}),
     "process_batches": (with_strandline.process_batches, {"outcome": shop.saved}),
     "process_batches_in_transactions": (with_strandline.process_batches_in_transactions, {"expect": "exactly_once"}),
-    "process_with_declared_failures": (with_strandline.process_with_declared_failures, {"expect": "exactly_once"}),
+    "process_with_declared_failures": (
+        with_strandline.process_with_declared_failures,
+        {
+            "expect": "exactly_once",
+            "seed": with_strandline.orders_and_an_unreadable_one,
+            "outcome": with_strandline.invoices_and_dead_letters,
+        },
+    ),
     "queue_batches": (with_strandline.queue_batches, {"outcome": shop.saved}),
     "queue_run": (with_strandline.queue_run, {"outcome": shop.saved}),
     "pipeline": (
