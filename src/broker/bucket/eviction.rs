@@ -115,16 +115,20 @@ impl ObjectStoreFsState {
             let count = in_use.entry(dir_and_suffix(name)).or_default();
             if *used_at >= recent_since && inode.was_used.load(Relaxed) && *count < MAX_FILES_IN_USE {
                 *count += 1;
-                busy.push(inode);
+                busy.push((inode, *used_at));
             } else {
-                idle.push(inode);
+                idle.push((inode, *used_at));
             }
         }
 
         for (mut inodes, limit) in [(idle, limit), (busy, disk_limit)] {
             while self.cache.bytes.load(Relaxed) > limit
-                && let Some(inode) = inodes.pop()
+                && let Some((inode, used_at)) = inodes.pop()
             {
+                // A file that was prefetched or read since the sort is among the most recently used.
+                if inode.used_at.load(Relaxed) != used_at {
+                    continue;
+                }
                 if let Err(error) = self.evict_file(inode) {
                     tracing::debug!(url = self.url, %error, "could not shrink a cached file");
                 }
