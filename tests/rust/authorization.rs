@@ -85,11 +85,11 @@ impl Server {
             transport: TcpTransport::shared(),
             metrics: Metrics::default(),
             file_system: Arc::new(fs.clone()),
-            durable: false,
+            sync_metadata: false,
             cluster_id: None,
             controller_listener: None,
             voters: Vec::new(),
-            tables: None,
+            iceberg_sink_factory: None,
             object_store: None,
         };
         let broker = Broker::open(options).await.unwrap();
@@ -382,7 +382,7 @@ impl ForRequest for Sample {
 async fn apis_that_declare_permissions_reject_clients_without_acls() {
     let server = Server::with_authorizer().await;
     let client = server.client("nobody");
-    for api in ApiKey::ALL.iter().filter(|api| !api.is_internal() && !api.spec().needs.is_empty()) {
+    for api in ApiKey::ALL.iter().filter(|api| !api.is_internal() && !api.spec().required_permissions.is_empty()) {
         let version = api.spec().served.max;
         let codes = for_api(*api, Sample(version))(&client).await;
         // An unknown topic ID cannot be resolved to a name, so its permissions cannot be checked.

@@ -205,7 +205,7 @@ fn dump_log_prints_snapshots_and_checkpoints() {
         first_offset: 100,
         last_offset: 104,
         timestamp: 1_700_000_000_000,
-        transactional: true,
+        is_transactional: true,
         leader_epoch: 0,
     });
     let aborted = AbortedTxn { producer_id: 9, first_offset: 1, last_offset: 5, last_stable_offset: 6 };

@@ -79,7 +79,7 @@ impl Opening {
         let running = RunningBroker::start(settings).await.unwrap();
         let opening = Opening { running, fs, release };
         opening.change(creation("tide", OLD)).await;
-        opening.running.broker().published().await;
+        opening.running.broker().wait_until_published().await;
         tokio::select! {
             opened = opening.running.broker().open_partition("tide", 0) => panic!("the disk did not hold up {opened:?}"),
             reached = is_reached => reached.unwrap(),
@@ -96,7 +96,7 @@ impl Opening {
     /// Unblocks the disk, and waits until the log is open and the changes are applied.
     async fn release(&self) {
         self.release.send(()).unwrap();
-        self.running.broker().published().await;
+        self.running.broker().wait_until_published().await;
     }
 }
 
@@ -141,7 +141,7 @@ async fn isr_shrink_while_the_log_opens_is_applied() {
     // The request must find the partition already open, instead of opening it.
     until("the log exists", || opening.fs.stat(Path::new("/data/tide-0/partition.metadata")).unwrap().is_some());
     opening.change(creation("other", NEW)).await;
-    opening.running.broker().published().await;
+    opening.running.broker().wait_until_published().await;
     assert_eq!(opening.running.broker().open_partition("tide", 0).await.unwrap().isr(), [1]);
     opening.running.stop().await.unwrap();
 }

@@ -24,8 +24,8 @@ fn start(runtime: &Runtime, fs: &MemoryFs) -> RunningBroker {
 }
 
 /// Makes all subsequent writes fail. The first failed write still stores `written` bytes.
-fn fail(fs: &MemoryFs, kind: io::ErrorKind, written: usize) {
-    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written }));
+fn fail(fs: &MemoryFs, kind: io::ErrorKind, partial_write_bytes: usize) {
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, is_permanent: true, partial_write_bytes }));
 }
 
 fn check_write_failure_and_recovery(kind: io::ErrorKind, written: usize) {

@@ -89,7 +89,7 @@ struct PooledBuffer {
     /// Whether the map has never been used, so that it has no pages yet.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     is_new: bool,
-    home: Weak<Mutex<BufferFreeLists>>,
+    free_lists: Weak<Mutex<BufferFreeLists>>,
 }
 
 impl AsRef<[u8]> for PooledBuffer {
@@ -100,7 +100,7 @@ impl AsRef<[u8]> for PooledBuffer {
 
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
-        if let (Some(map), Some(home)) = (self.map.take(), self.home.upgrade()) {
+        if let (Some(map), Some(home)) = (self.map.take(), self.free_lists.upgrade()) {
             let evicted = home.lock().put(map);
             // Unmap outside the lock.
             drop(evicted);
@@ -112,8 +112,8 @@ impl Drop for PooledBuffer {
 #[derive(Debug)]
 struct BufferFreeLists {
     classes: Vec<Vec<MmapMut>>,
-    kept: usize,
-    limit: usize,
+    pooled_bytes: usize,
+    max_pooled_bytes: usize,
 }
 
 impl BufferFreeLists {
@@ -122,15 +122,15 @@ impl BufferFreeLists {
     fn put(&mut self, map: MmapMut) -> Vec<MmapMut> {
         let len = map.len();
         let class = class_of(len);
-        if self.classes.get(class).is_none_or(|unused| (unused.len() + 1) * len > self.limit) {
+        if self.classes.get(class).is_none_or(|unused| (unused.len() + 1) * len > self.max_pooled_bytes) {
             return vec![map];
         }
-        self.kept += len;
+        self.pooled_bytes += len;
         self.classes[class].push(map);
 
         let mut evicted = Vec::new();
         for other in (0..self.classes.len()).rev().filter(|other| *other != class) {
-            while self.kept > self.limit
+            while self.pooled_bytes > self.max_pooled_bytes
                 && let Some(unused) = self.take(other)
             {
                 evicted.push(unused);
@@ -141,7 +141,7 @@ impl BufferFreeLists {
 
     fn take(&mut self, class: usize) -> Option<MmapMut> {
         let map = self.classes[class].pop()?;
-        self.kept -= map.len();
+        self.pooled_bytes -= map.len();
         Some(map)
     }
 }
@@ -154,7 +154,7 @@ fn class_of(len: usize) -> usize {
 /// A pool of large buffers. Clones share it.
 #[derive(Debug, Clone)]
 pub struct BufferPool {
-    shelf: Arc<Mutex<BufferFreeLists>>,
+    free_lists: Arc<Mutex<BufferFreeLists>>,
     max_buffer: usize,
 }
 
@@ -165,11 +165,11 @@ impl BufferPool {
     }
 
     /// Like [`BufferPool::new`], but keeps buffers of up to `max_buffer` bytes, which must be a power of two.
-    pub fn with_max_buffer(limit: usize, max_buffer: usize) -> BufferPool {
+    pub fn with_max_buffer(max_pooled_bytes: usize, max_buffer: usize) -> BufferPool {
         debug_assert!(max_buffer.is_power_of_two());
         let classes = (0..=class_of(max_buffer)).map(|_| Vec::new()).collect();
-        let shelf = BufferFreeLists { classes, kept: 0, limit };
-        BufferPool { shelf: Arc::new(Mutex::new(shelf)), max_buffer }
+        let shelf = BufferFreeLists { classes, pooled_bytes: 0, max_pooled_bytes };
+        BufferPool { free_lists: Arc::new(Mutex::new(shelf)), max_buffer }
     }
 
     /// Returns a buffer of `len` bytes. Fails if the memory cannot be mapped.
@@ -180,19 +180,19 @@ impl BufferPool {
 
         let (unused, capacity) = if len <= self.max_buffer {
             let class = class_of(len);
-            (self.shelf.lock().take(class), POOLED_FROM << class)
+            (self.free_lists.lock().take(class), POOLED_FROM << class)
         } else {
             (None, len.next_multiple_of(HUGE_PAGE))
         };
         let is_new = unused.is_none();
         let map = unused.map_or_else(|| MmapMut::map_anon(capacity), Ok)?;
-        let pooled = PooledBuffer { map: Some(map), is_new, home: Arc::downgrade(&self.shelf) };
+        let pooled = PooledBuffer { map: Some(map), is_new, free_lists: Arc::downgrade(&self.free_lists) };
         Ok(PoolableBytesMut { memory: PoolableBytesStorage::Pooled(pooled), len })
     }
 
     /// Returns the number of unused bytes in the pool.
-    pub fn kept(&self) -> usize {
-        self.shelf.lock().kept
+    pub fn pooled_bytes(&self) -> usize {
+        self.free_lists.lock().pooled_bytes
     }
 }
 
@@ -209,11 +209,11 @@ mod tests {
         let bytes = buffer.freeze();
         let slice = bytes.slice(99_999..);
         drop(bytes);
-        assert_eq!((slice[0], pool.kept()), (7, 0));
+        assert_eq!((slice[0], pool.pooled_bytes()), (7, 0));
         drop(slice);
-        assert_eq!(pool.kept(), 128 << 10);
+        assert_eq!(pool.pooled_bytes(), 128 << 10);
         drop(pool.take(70_000).unwrap());
-        assert_eq!(pool.kept(), 128 << 10, "the same map served again");
+        assert_eq!(pool.pooled_bytes(), 128 << 10, "the same map served again");
     }
 
     #[test]
@@ -222,9 +222,9 @@ mod tests {
         drop(pool.take(128 << 10).unwrap());
         drop(pool.take(64 << 20).unwrap());
         drop(pool.take(10).unwrap());
-        assert_eq!(pool.kept(), 0);
+        assert_eq!(pool.pooled_bytes(), 0);
         drop(pool.take(64 << 10).unwrap());
-        assert_eq!(pool.kept(), 64 << 10);
+        assert_eq!(pool.pooled_bytes(), 64 << 10);
     }
 
     #[test]
@@ -239,9 +239,9 @@ mod tests {
     fn a_full_pool_evicts_buffers_of_other_sizes() {
         let pool = BufferPool::new(1 << 20);
         drop(pool.take(1 << 20).unwrap());
-        assert_eq!(pool.kept(), 1 << 20);
+        assert_eq!(pool.pooled_bytes(), 1 << 20);
         drop(pool.take(POOLED_FROM).unwrap());
-        assert_eq!(pool.kept(), POOLED_FROM);
+        assert_eq!(pool.pooled_bytes(), POOLED_FROM);
     }
 
     #[test]
@@ -259,14 +259,14 @@ mod tests {
                         });
                         for bytes in held {
                             assert_eq!(bytes[0], user);
-                            assert!(pool.kept() <= LIMIT);
+                            assert!(pool.pooled_bytes() <= LIMIT);
                         }
                     }
                 });
             }
         });
 
-        let pooled: usize = pool.shelf.lock().classes.iter().flatten().map(|map| map.len()).sum();
-        assert_eq!(pool.kept(), pooled);
+        let pooled: usize = pool.free_lists.lock().classes.iter().flatten().map(|map| map.len()).sum();
+        assert_eq!(pool.pooled_bytes(), pooled);
     }
 }

@@ -33,19 +33,19 @@ pub type ClockWorkGuardFuture = Pin<Box<dyn Future<Output = ClockWorkGuard> + Se
 #[derive(Debug, Default)]
 pub struct ClockWorkGuard {
     /// The number of live guards, if the clock counts them.
-    turns: Option<watch::Sender<usize>>,
+    guard_count: Option<watch::Sender<usize>>,
 }
 
 impl ClockWorkGuard {
     fn new(turns: &watch::Sender<usize>) -> ClockWorkGuard {
         turns.send_modify(|count| *count += 1);
-        ClockWorkGuard { turns: Some(turns.clone()) }
+        ClockWorkGuard { guard_count: Some(turns.clone()) }
     }
 }
 
 impl Drop for ClockWorkGuard {
     fn drop(&mut self) {
-        if let Some(turns) = &self.turns {
+        if let Some(turns) = &self.guard_count {
             turns.send_modify(|count| *count -= 1);
         }
     }
@@ -117,22 +117,22 @@ impl Clock for SystemClock {
 #[derive(Debug)]
 pub struct WallClockOverride {
     /// The source of wall clock time.
-    pub day: SharedClock,
+    pub wall_clock: SharedClock,
     /// The source of monotonic time and timers.
-    pub waits: SharedClock,
+    pub timer_clock: SharedClock,
 }
 
 impl Clock for WallClockOverride {
     fn now(&self) -> Timestamp {
-        self.day.now()
+        self.wall_clock.now()
     }
 
     fn monotonic(&self) -> Duration {
-        self.waits.monotonic()
+        self.timer_clock.monotonic()
     }
 
     fn sleep(&self, duration: Duration) -> SleepFuture {
-        self.waits.sleep(duration)
+        self.timer_clock.sleep(duration)
     }
 }
 
@@ -140,7 +140,7 @@ impl Clock for WallClockOverride {
 #[derive(Debug)]
 pub struct ManualClock {
     state: Mutex<ManualClockState>,
-    turns: watch::Sender<usize>,
+    guard_count: watch::Sender<usize>,
 }
 
 #[derive(Debug)]
@@ -148,14 +148,15 @@ struct ManualClockState {
     start: Timestamp,
     elapsed: Duration,
     sleepers: BTreeMap<(Duration, u64), oneshot::Sender<ClockWorkGuard>>,
-    next: u64,
+    next_sleeper_id: u64,
 }
 
 impl ManualClock {
     /// Creates a clock that returns `now` until it is advanced.
     pub fn new(now: Timestamp) -> Arc<ManualClock> {
-        let state = ManualClockState { start: now, elapsed: Duration::ZERO, sleepers: BTreeMap::new(), next: 0 };
-        Arc::new(ManualClock { state: Mutex::new(state), turns: watch::Sender::new(0) })
+        let state =
+            ManualClockState { start: now, elapsed: Duration::ZERO, sleepers: BTreeMap::new(), next_sleeper_id: 0 };
+        Arc::new(ManualClock { state: Mutex::new(state), guard_count: watch::Sender::new(0) })
     }
 
     /// Advances the time by `duration` and wakes all sleepers that are due, in deadline order.
@@ -169,7 +170,7 @@ impl ManualClock {
         let due = std::mem::replace(&mut state.sleepers, later);
         drop(state);
         // Create all guards before sending the first one. Otherwise the clock could appear settled in between.
-        let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, ClockWorkGuard::new(&self.turns))).collect();
+        let due: Vec<_> = due.into_values().map(|sleeper| (sleeper, ClockWorkGuard::new(&self.guard_count))).collect();
         for (sleeper, turn) in due {
             // A sleeper that was dropped no longer waits.
             let _ = sleeper.send(turn);
@@ -179,7 +180,7 @@ impl ManualClock {
     /// Waits until all guards are dropped: the due work is done, and all upcoming timers are registered.
     pub async fn settled(&self) {
         // This cannot fail, because `self` owns the sender.
-        let _ = self.turns.subscribe().wait_for(|count| *count == 0).await;
+        let _ = self.guard_count.subscribe().wait_for(|count| *count == 0).await;
     }
 
     /// Advances the time by `duration`, and waits until the due work is done.
@@ -221,8 +222,8 @@ impl Clock for ManualClock {
 
         let (sender, receiver) = oneshot::channel();
         // A deadline that saturates is never due.
-        let key = (state.elapsed.saturating_add(duration), state.next);
-        state.next += 1;
+        let key = (state.elapsed.saturating_add(duration), state.next_sleeper_id);
+        state.next_sleeper_id += 1;
         state.sleepers.insert(key, sender);
 
         Box::pin(async move {
@@ -232,7 +233,7 @@ impl Clock for ManualClock {
     }
 
     fn busy(&self) -> ClockWorkGuard {
-        ClockWorkGuard::new(&self.turns)
+        ClockWorkGuard::new(&self.guard_count)
     }
 }
 
@@ -341,7 +342,7 @@ mod tests {
     async fn wall_clock_override_takes_time_and_timers_from_different_clocks() {
         let day = ManualClock::new(5);
         let waits = ManualClock::new(0);
-        let clock = WallClockOverride { day: day.clone(), waits: waits.clone() };
+        let clock = WallClockOverride { wall_clock: day.clone(), timer_clock: waits.clone() };
         let sleep = clock.sleep(Duration::from_secs(1));
         day.advance(Duration::from_secs(9));
         assert_eq!((clock.now(), clock.monotonic(), waits.sleepers()), (9_005, Duration::ZERO, 1));

@@ -132,7 +132,7 @@ pub fn parse_duration_nanos(text: &str) -> Option<i128> {
     for (mut rest, units) in [(days, &date_units[..]), (time.unwrap_or(""), &time_units[..])] {
         for (letter, seconds) in units {
             if let Some((number, after)) = rest.split_once([*letter, letter.to_ascii_lowercase()]) {
-                total += billionths(number)? * seconds;
+                total += parse_billionths(number)? * seconds;
                 rest = after;
             }
         }
@@ -151,7 +151,7 @@ pub fn parse_duration_millis(text: &str) -> Option<i64> {
 }
 
 /// Parses a decimal number and multiplies it by one billion.
-fn billionths(text: &str) -> Option<i128> {
+fn parse_billionths(text: &str) -> Option<i128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if !is_number(whole) || !is_number(fraction) || fraction.trim_end_matches('0').len() > 9 {

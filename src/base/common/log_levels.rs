@@ -127,9 +127,9 @@ impl LoggerLevel {
 /// The log level configuration of one subscriber.
 struct LogLevels {
     /// The directives with which the process was started.
-    given: String,
+    startup_directives: String,
     /// The levels that were set at runtime.
-    set: Mutex<BTreeMap<String, LoggerLevel>>,
+    overrides: Mutex<BTreeMap<String, LoggerLevel>>,
     /// The effective filter: the startup directives plus the runtime overrides.
     filter: RwLock<Targets>,
 }
@@ -195,8 +195,12 @@ pub fn set(changes: Vec<(String, Option<LoggerLevel>)>) {
 
 impl LogLevels {
     fn new(directives: &str) -> Result<Arc<LogLevels>, ParseError> {
-        let given = format!("{QUIET},{directives}");
-        Ok(Arc::new(LogLevels { filter: RwLock::new(parse(&given)?), given, set: Mutex::default() }))
+        let startup_directives = format!("{QUIET},{directives}");
+        Ok(Arc::new(LogLevels {
+            filter: RwLock::new(parse(&startup_directives)?),
+            startup_directives,
+            overrides: Mutex::default(),
+        }))
     }
 
     /// Returns a subscriber that filters by these levels.
@@ -216,8 +220,10 @@ impl LogLevels {
 
     fn all(&self) -> BTreeMap<String, LoggerLevel> {
         // Skip span filters, which are not loggers.
-        let directives =
-            self.given.split(',').filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
+        let directives = self
+            .startup_directives
+            .split(',')
+            .filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
         let given = directives.filter_map(|part| match part.trim().split_once('=') {
             Some((path, level)) => Some((path.to_owned(), LoggerLevel::from_filter(level.parse().ok()?))),
             None => match part.trim().parse::<LevelFilter>() {
@@ -229,7 +235,7 @@ impl LogLevels {
         let mut configured: BTreeMap<String, LoggerLevel> =
             BTreeMap::from([(ROOT.to_owned(), LoggerLevel::from_filter(LevelFilter::ERROR))]);
         configured.extend(given.filter(|(path, _)| !path.is_empty()));
-        configured.extend(self.set.lock().iter().map(|(path, level)| (path.clone(), *level)));
+        configured.extend(self.overrides.lock().iter().map(|(path, level)| (path.clone(), *level)));
 
         let parts = PARTS.iter().map(|part| format!("strandline::{part}"));
         let mut levels = configured.clone();
@@ -242,7 +248,7 @@ impl LogLevels {
     }
 
     fn change(&self, changes: Vec<(String, Option<LoggerLevel>)>) {
-        let mut set = self.set.lock();
+        let mut set = self.overrides.lock();
         for (logger, level) in changes {
             match level {
                 Some(level) => set.insert(logger, level),
@@ -257,7 +263,7 @@ impl LogLevels {
         let directives: String = set.iter().map(directive).collect();
 
         // Parsing should succeed: each directive was validated earlier, or consists of a known logger and level.
-        if let Ok(filter) = parse(&format!("{}{directives}", self.given)) {
+        if let Ok(filter) = parse(&format!("{}{directives}", self.startup_directives)) {
             *self.filter.write() = filter;
             tracing::callsite::rebuild_interest_cache();
         }

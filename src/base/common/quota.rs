@@ -43,7 +43,7 @@ impl QuotaWindows {
 struct QuotaWindowSample {
     start: Duration,
     /// When bytes were last added.
-    last: Duration,
+    last_recorded_at: Duration,
     bytes: u64,
 }
 
@@ -54,13 +54,13 @@ pub struct ByteRateQuota {
     rate: u64,
     windows: QuotaWindows,
     /// The samples, oldest first.
-    counted: VecDeque<QuotaWindowSample>,
+    samples: VecDeque<QuotaWindowSample>,
 }
 
 impl Default for ByteRateQuota {
     /// Returns an unlimited quota.
     fn default() -> ByteRateQuota {
-        ByteRateQuota { rate: u64::MAX, windows: QuotaWindows::default(), counted: VecDeque::new() }
+        ByteRateQuota { rate: u64::MAX, windows: QuotaWindows::default(), samples: VecDeque::new() }
     }
 }
 
@@ -82,19 +82,19 @@ impl ByteRateQuota {
         }
 
         let retention = self.windows.retention();
-        self.counted.retain(|window| now < window.last + retention);
+        self.samples.retain(|window| now < window.last_recorded_at + retention);
 
-        match self.counted.back_mut().filter(|window| now < window.start + self.windows.length) {
+        match self.samples.back_mut().filter(|window| now < window.start + self.windows.length) {
             Some(window) => {
                 window.bytes = window.bytes.saturating_add(bytes);
-                window.last = now;
+                window.last_recorded_at = now;
             }
             None => {
                 // One window more than configured is kept, because the oldest may partly overlap the measured range.
-                if self.counted.len() > self.windows.number as usize {
-                    self.counted.pop_front();
+                if self.samples.len() > self.windows.number as usize {
+                    self.samples.pop_front();
                 }
-                self.counted.push_back(QuotaWindowSample { start: now, last: now, bytes });
+                self.samples.push_back(QuotaWindowSample { start: now, last_recorded_at: now, bytes });
             }
         }
     }
@@ -102,7 +102,7 @@ impl ByteRateQuota {
     /// Returns when the rate will be within the limit if no more bytes are counted, or `None` if it already is.
     pub fn free_at(&self, now: Duration) -> Option<Duration> {
         let retention = self.windows.retention();
-        let live = self.counted.iter().filter(|window| now < window.last + retention);
+        let live = self.samples.iter().filter(|window| now < window.last_recorded_at + retention);
         let mut bytes = live.clone().fold(0u64, |sum, window| sum.saturating_add(window.bytes));
 
         let mut at = now;
@@ -111,7 +111,7 @@ impl ByteRateQuota {
                 time if time <= self.windows.length => at,
                 time => at.max(oldest.start.saturating_add(time)),
             };
-            let expires_at = oldest.last + retention;
+            let expires_at = oldest.last_recorded_at + retention;
             if within_quota_at < expires_at {
                 return (within_quota_at > now).then_some(within_quota_at);
             }
@@ -240,6 +240,6 @@ mod tests {
             }
         }
         assert!((5_900_000..=6_200_000).contains(&sent), "{sent} bytes in 600 s at 10,000 a second");
-        assert!(quota.counted.len() <= 12);
+        assert!(quota.samples.len() <= 12);
     }
 }

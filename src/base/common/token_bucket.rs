@@ -1,6 +1,6 @@
 //! A token bucket: a rate limit that allows a burst after an idle period. This is a state machine without I/O.
 //!
-//! The bucket refills at `rate` tokens per second and holds at most `burst` seconds' worth. Spending more tokens than
+//! The bucket refills at `rate` tokens per second and holds at most `burst_seconds` seconds' worth. Spending more tokens than
 //! are available makes the balance negative, and the caller must wait until it is back at zero. A large request is
 //! therefore served immediately, and the delay comes afterwards.
 
@@ -14,44 +14,49 @@ pub struct TokenBucket {
     /// Tokens per second.
     rate: f64,
     /// The capacity, in seconds' worth of tokens.
-    burst: f64,
+    burst_seconds: f64,
     /// When `tokens` was last updated.
-    at: Duration,
+    updated_at: Duration,
 }
 
 impl TokenBucket {
-    /// Returns a full bucket. `burst` is in seconds.
-    pub fn new(rate: f64, burst: f64, now: Duration) -> TokenBucket {
-        TokenBucket { tokens: rate * burst, rate, burst, at: now }
+    /// Returns a full bucket. `burst_seconds` is in seconds.
+    pub fn new(rate: f64, burst_seconds: f64, now: Duration) -> TokenBucket {
+        TokenBucket { tokens: rate * burst_seconds, rate, burst_seconds, updated_at: now }
     }
 
     /// Changes the rate. Tokens beyond the new capacity are discarded.
     pub fn set_rate(&mut self, rate: f64, now: Duration) {
-        *self = TokenBucket { tokens: self.tokens_at(now).min(rate * self.burst), rate, burst: self.burst, at: now };
+        *self = TokenBucket {
+            tokens: self.tokens_at(now).min(rate * self.burst_seconds),
+            rate,
+            burst_seconds: self.burst_seconds,
+            updated_at: now,
+        };
     }
 
     /// Returns whether the bucket is full, and therefore equivalent to a new bucket.
     pub fn is_full(&self, now: Duration) -> bool {
-        self.tokens_at(now) >= self.rate * self.burst
+        self.tokens_at(now) >= self.rate * self.burst_seconds
     }
 
     /// Returns how long it will take until the balance is no longer negative.
-    pub fn wait(&self, now: Duration) -> Duration {
+    pub fn wait_time(&self, now: Duration) -> Duration {
         self.time_for(-self.tokens_at(now))
     }
 
     /// Spends tokens, even if that makes the balance negative. Returns how long the caller must wait.
     pub fn spend(&mut self, tokens: f64, now: Duration) -> Duration {
         self.tokens = self.tokens_at(now) - tokens;
-        self.at = now;
-        self.wait(now)
+        self.updated_at = now;
+        self.wait_time(now)
     }
 
-    /// Like [`TokenBucket::spend`], but caps the debt so that the wait never exceeds `burst` seconds.
+    /// Like [`TokenBucket::spend`], but caps the debt so that the wait never exceeds `burst_seconds` seconds.
     pub fn spend_and_forget(&mut self, tokens: f64, now: Duration) -> Duration {
-        self.tokens = (self.tokens_at(now) - tokens).max(-self.rate * self.burst);
-        self.at = now;
-        self.wait(now)
+        self.tokens = (self.tokens_at(now) - tokens).max(-self.rate * self.burst_seconds);
+        self.updated_at = now;
+        self.wait_time(now)
     }
 
     /// Spends tokens if enough are available. A full bucket always suffices, because it cannot accumulate more.
@@ -59,7 +64,7 @@ impl TokenBucket {
     /// # Errors
     /// Returns how long it will take until enough tokens are available.
     pub fn try_spend(&mut self, tokens: f64, now: Duration) -> Result<(), Duration> {
-        let missing = tokens.min(self.rate * self.burst) - self.tokens_at(now);
+        let missing = tokens.min(self.rate * self.burst_seconds) - self.tokens_at(now);
         match self.time_for(missing) {
             Duration::ZERO => {
                 self.spend(tokens, now);
@@ -70,8 +75,8 @@ impl TokenBucket {
     }
 
     fn tokens_at(&self, now: Duration) -> f64 {
-        let elapsed = now.saturating_sub(self.at).as_secs_f64();
-        (self.tokens + self.rate * elapsed).min(self.rate * self.burst)
+        let elapsed = now.saturating_sub(self.updated_at).as_secs_f64();
+        (self.tokens + self.rate * elapsed).min(self.rate * self.burst_seconds)
     }
 
     fn time_for(&self, tokens: f64) -> Duration {
@@ -95,7 +100,7 @@ mod tests {
         assert_eq!(bucket.spend(10_000.0, START), Duration::ZERO);
         assert_eq!(bucket.spend(500.0, START), Duration::from_millis(500));
         let later = START + Duration::from_millis(500);
-        assert_eq!(bucket.wait(later), Duration::ZERO);
+        assert_eq!(bucket.wait_time(later), Duration::ZERO);
         assert_eq!(bucket.spend(2000.0, later), Duration::from_secs(2));
         assert!(!bucket.is_full(later + Duration::from_secs(11)));
         assert!(bucket.is_full(later + Duration::from_secs(12)));
@@ -122,7 +127,7 @@ mod tests {
         let later = START + Duration::from_millis(10_500);
         assert_eq!(bucket.try_spend(100.0, later - Duration::from_secs(1)), Err(Duration::from_secs(1)));
         assert_eq!(bucket.try_spend(100.0, later), Ok(()));
-        assert_eq!(bucket.wait(later), Duration::from_secs(40));
+        assert_eq!(bucket.wait_time(later), Duration::from_secs(40));
     }
 
     #[test]

@@ -22,8 +22,8 @@ const WINDOW: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Histogram {
     buckets: [MonotonicCounter; BUCKETS],
-    micros: MonotonicCounter,
-    earlier: Mutex<HistogramHistory>,
+    sum_micros: MonotonicCounter,
+    history: Mutex<HistogramHistory>,
 }
 
 /// The bucket counts at two earlier reads. An empty vector means all zeros.
@@ -38,8 +38,8 @@ impl Default for Histogram {
     fn default() -> Histogram {
         Histogram {
             buckets: array::from_fn(|_| MonotonicCounter::default()),
-            micros: MonotonicCounter::default(),
-            earlier: Mutex::default(),
+            sum_micros: MonotonicCounter::default(),
+            history: Mutex::default(),
         }
     }
 }
@@ -49,20 +49,20 @@ impl Histogram {
     pub fn record(&self, duration: Duration) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.buckets[bucket_of(micros)].add(1);
-        self.micros.add(micros);
+        self.sum_micros.add(micros);
     }
 
     /// Takes a snapshot of the histogram. `now` comes from a monotonic clock.
     pub fn read(&self, now: Duration) -> HistogramSnapshot {
         let buckets: Vec<u64> = self.buckets.iter().map(MonotonicCounter::get).collect();
-        let mut earlier = self.earlier.lock();
+        let mut earlier = self.history.lock();
         if now.saturating_sub(earlier.newer_at) >= WINDOW {
             earlier.older = std::mem::replace(&mut earlier.newer, buckets.clone());
             earlier.newer_at = now;
         }
         let before = earlier.older.iter().copied().chain(std::iter::repeat(0));
         let recent = buckets.iter().zip(before).map(|(count, before)| count.saturating_sub(before)).collect();
-        HistogramSnapshot { buckets, recent, micros: self.micros.get() }
+        HistogramSnapshot { buckets, recent, sum_micros: self.sum_micros.get() }
     }
 }
 
@@ -72,7 +72,7 @@ pub struct HistogramSnapshot {
     buckets: Vec<u64>,
     /// The bucket counts for the recent window, which quantiles are based on.
     recent: Vec<u64>,
-    micros: u64,
+    sum_micros: u64,
 }
 
 impl HistogramSnapshot {
@@ -83,7 +83,7 @@ impl HistogramSnapshot {
 
     /// Returns the sum of all durations.
     pub fn sum(&self) -> Duration {
-        Duration::from_micros(self.micros)
+        Duration::from_micros(self.sum_micros)
     }
 
     /// Returns the quantile `rank` (0 to 1) of the recent durations, or `None` if there are none.
@@ -103,7 +103,7 @@ impl HistogramSnapshot {
     }
 
     /// Returns how many durations are shorter than 2 to the power of `exponent` microseconds.
-    pub fn below(&self, exponent: u32) -> u64 {
+    pub fn count_below(&self, exponent: u32) -> u64 {
         self.buckets.iter().take(bucket_of(1 << exponent)).sum()
     }
 
@@ -113,7 +113,7 @@ impl HistogramSnapshot {
             ours.resize(ours.len().max(theirs.len()), 0);
             ours.iter_mut().zip(theirs).for_each(|(count, other)| *count += other);
         }
-        self.micros += other.micros;
+        self.sum_micros += other.sum_micros;
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
             assert!((found / rank - 1.0).abs() < 0.125, "{found} s is not the quantile {rank}");
         }
         // 2^19 microseconds are 524.288 ms.
-        assert_eq!((read.below(19), read.below(30)), (524, 1000));
+        assert_eq!((read.count_below(19), read.count_below(30)), (524, 1000));
     }
 
     #[test]

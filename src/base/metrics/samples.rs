@@ -70,7 +70,7 @@ impl Value {
         let bucket = |bound: String, count| ("_bucket", Some(("le", bound)), count);
         let bounded = BOUNDS.into_iter().map(|exponent| {
             let bound = f64::from(1 << exponent) / 1e6;
-            bucket(bound.to_string(), distribution.below(exponent) as f64)
+            bucket(bound.to_string(), distribution.count_below(exponent) as f64)
         });
         let mut numbers: Vec<_> = bounded.collect();
         numbers.push(bucket("+Inf".to_owned(), count));
@@ -137,7 +137,7 @@ struct CompactMetricSample {
     /// All label values, concatenated.
     labels: Box<str>,
     /// The end position of each value in `labels`.
-    ends: [u32; MAX_LABELS],
+    label_ends: [u32; MAX_LABELS],
     value: Value,
 }
 
@@ -156,8 +156,10 @@ impl CompactMetricSample {
 
     /// Returns the values of the labels.
     fn labels(&self) -> impl Iterator<Item = &str> {
-        let starts = std::iter::once(0).chain(self.ends);
-        starts.zip(self.ends).map(|(start, end)| self.labels.get(start as usize..end as usize).unwrap_or_default())
+        let starts = std::iter::once(0).chain(self.label_ends);
+        starts
+            .zip(self.label_ends)
+            .map(|(start, end)| self.labels.get(start as usize..end as usize).unwrap_or_default())
     }
 }
 
@@ -172,13 +174,13 @@ impl MetricSamples {
     /// from the output.
     pub fn add(&mut self, metric: Metric, labels: &[&str], value: impl Into<Value>) {
         debug_assert_eq!(labels.len(), metric.row().labels.len(), "the labels of {metric:?}");
-        let mut ends = [0; MAX_LABELS];
+        let mut label_ends = [0; MAX_LABELS];
         let mut length = 0;
-        for (index, end) in ends.iter_mut().enumerate() {
+        for (index, end) in label_ends.iter_mut().enumerate() {
             length += labels.get(index).map_or(0, |label| label.len());
             *end = u32::try_from(length).unwrap_or(u32::MAX);
         }
-        let entry = CompactMetricSample { labels: labels.concat().into_boxed_str(), ends, value: value.into() };
+        let entry = CompactMetricSample { labels: labels.concat().into_boxed_str(), label_ends, value: value.into() };
         self.metrics[metric as usize].push(entry);
     }
 

@@ -43,7 +43,7 @@ pub struct MetricDef {
     /// The label names.
     pub labels: &'static [&'static str],
     /// The help text.
-    pub text: &'static str,
+    pub help: &'static str,
 }
 
 macro_rules! metrics {
@@ -62,7 +62,7 @@ macro_rules! metrics {
             pub const fn row(self) -> &'static MetricDef {
                 match self {
                     $(Metric::$metric => {
-                        &MetricDef { name: $name, kind: MetricType::$kind, labels: &[$(stringify!($label)),*], text: $text }
+                        &MetricDef { name: $name, kind: MetricType::$kind, labels: &[$(stringify!($label)),*], help: $text }
                     })+
                 }
             }
@@ -312,7 +312,7 @@ metrics! {
 pub fn markdown() -> String {
     let mut page = String::from("| Metric | Type | Labels | Description |\n|---|---|---|---|\n");
     for metric in Metric::ALL {
-        let MetricDef { name, kind, labels, text } = metric.row();
+        let MetricDef { name, kind, labels, help: text } = metric.row();
         let suffix = if *kind == MetricType::Counter { "_total" } else { "" };
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
         page.push_str(&format!("| `{name}{suffix}` | {kind} | {} | {text} |\n", labels.join(", ")));
@@ -330,7 +330,7 @@ mod tests {
     fn names_are_unique_and_valid() {
         let mut names = BTreeSet::new();
         for metric in Metric::ALL {
-            let MetricDef { name, labels, text, .. } = metric.row();
+            let MetricDef { name, labels, help: text, .. } = metric.row();
             let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
             assert!(names.insert(name), "{name} is in the table twice");
             assert!(is_word(name) && labels.iter().all(|label| is_word(label)), "{name} {labels:?}");

@@ -67,7 +67,7 @@ pub fn encode(samples: &MetricSamples, format: ExpositionFormat) -> String {
             continue;
         }
 
-        let MetricDef { name, kind, text: help, .. } = metric.row();
+        let MetricDef { name, kind, help, .. } = metric.row();
         // In the older format, the suffix of counters is part of the name.
         let suffix = if format == ExpositionFormat::Prometheus && *kind == MetricType::Counter { "_total" } else { "" };
         write_header(&mut text, name, suffix, *kind, help);

@@ -74,17 +74,17 @@ impl TopicTrafficCounters {
 /// The counters of all topics.
 #[derive(Debug, Default)]
 pub struct TopicMetrics {
-    open: Mutex<BTreeMap<String, Arc<TopicTrafficCounters>>>,
+    by_topic: Mutex<BTreeMap<String, Arc<TopicTrafficCounters>>>,
     /// The accumulated counts of topics that are no longer reported.
-    closed: TopicTrafficCounters,
-    /// The size of `open` that triggers the next sweep of closed topics.
+    closed_totals: TopicTrafficCounters,
+    /// The size of `by_topic` that triggers the next sweep of closed topics.
     sweep_at: AtomicUsize,
 }
 
 impl TopicMetrics {
     /// Returns the counters of a topic.
     pub fn for_topic(&self, topic: &str) -> Arc<TopicTrafficCounters> {
-        let mut open = self.open.lock();
+        let mut open = self.by_topic.lock();
         // Without this sweep, deleted topics would accumulate until the metrics are read. The amortized cost per new
         // topic is constant.
         if open.len() >= self.sweep_at.load(Ordering::Relaxed) {
@@ -94,13 +94,13 @@ impl TopicMetrics {
         open.entry(topic.to_owned()).or_default().clone()
     }
 
-    /// Removes the topics that have no open partition, and adds their counts to `closed`.
+    /// Removes the topics that have no open partition, and adds their counts to `closed_totals`.
     fn remove_closed(&self, open: &mut BTreeMap<String, Arc<TopicTrafficCounters>>) {
         open.retain(|_, traffic| {
             // New references are only made under this lock.
             let is_open = Arc::strong_count(traffic) > 1;
             if !is_open {
-                self.closed.add_all(traffic);
+                self.closed_totals.add_all(traffic);
             }
             is_open
         });
@@ -108,10 +108,10 @@ impl TopicMetrics {
 
     /// Returns the topics with an open partition, and the sum of all topics.
     pub fn all(&self) -> (Vec<(String, Arc<TopicTrafficCounters>)>, TopicTrafficCounters) {
-        let mut open = self.open.lock();
+        let mut open = self.by_topic.lock();
         self.remove_closed(&mut open);
         let sum = TopicTrafficCounters::default();
-        sum.add_all(&self.closed);
+        sum.add_all(&self.closed_totals);
         open.values().for_each(|traffic| sum.add_all(traffic));
         (open.iter().map(|(topic, traffic)| (topic.clone(), traffic.clone())).collect(), sum)
     }
@@ -142,7 +142,7 @@ mod tests {
     fn deleted_topics_are_swept_even_if_metrics_are_never_read() {
         let topics = TopicMetrics::default();
         (0..1_000).for_each(|number| topics.for_topic(&number.to_string()).add(TopicCounterKind::BytesIn, 1));
-        assert!(topics.open.lock().len() < 3);
+        assert!(topics.by_topic.lock().len() < 3);
         assert_eq!(topics.all().1.get(TopicCounterKind::BytesIn), 1_000);
     }
 

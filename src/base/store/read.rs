@@ -81,6 +81,6 @@ mod tests {
             let missing = read(&*store.objects(), &Path::from("a/c"), 0..1, &buffers).await.unwrap_err();
             assert!(matches!(missing, object_store::Error::NotFound { .. }), "{url}: {missing}");
         }
-        assert!(buffers.kept() > 0, "the buffers were returned");
+        assert!(buffers.pooled_bytes() > 0, "the buffers were returned");
     }
 }

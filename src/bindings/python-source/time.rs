@@ -38,7 +38,7 @@ impl ClusterTime {
         match self {
             ClusterTime::System => SystemClock::shared(),
             ClusterTime::Manual(clock) => {
-                Arc::new(WallClockOverride { day: clock.clone(), waits: SystemClock::shared() })
+                Arc::new(WallClockOverride { wall_clock: clock.clone(), timer_clock: SystemClock::shared() })
             }
         }
     }

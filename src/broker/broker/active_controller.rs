@@ -80,8 +80,8 @@ pub(super) struct ActiveController {
     /// The reported log ends of leaderless partitions. Lock this after the metadata image, never before it.
     pub(super) log_ends: Arc<Mutex<ReportedReplicaLogEnds>>,
     /// The reported corrupt replicas. Lock this after the metadata image, never before it.
-    damage: Arc<Mutex<CorruptReplicaReports>>,
-    pub(super) clocks: Mutex<ClockSkewTracker>,
+    corrupt_replicas: Arc<Mutex<CorruptReplicaReports>>,
+    pub(super) clock_skew: Mutex<ClockSkewTracker>,
     pub(super) slow_brokers: Arc<SlowBrokerHandover>,
 }
 
@@ -117,14 +117,14 @@ impl ActiveController {
             heartbeat_sources: Mutex::default(),
             deadline: Notify::new(),
             log_ends: Arc::default(),
-            damage: Arc::default(),
-            clocks: Mutex::default(),
+            corrupt_replicas: Arc::default(),
+            clock_skew: Mutex::default(),
         }
     }
 
     /// Runs the active controller's background tasks until the future is dropped.
     async fn run_while_active(self: &Arc<Self>) {
-        *self.damage.lock() = CorruptReplicaReports::default();
+        *self.corrupt_replicas.lock() = CorruptReplicaReports::default();
         self.heartbeat_sources.lock().clear();
         self.slow_brokers.begin_term();
 
@@ -154,12 +154,12 @@ impl ActiveController {
             while let Ok(applied) = updates.try_recv() {
                 may_need_election |= may_need_elections(&applied);
             }
-            while may_need_election && self.elect_unclean().await {}
+            while may_need_election && self.run_unclean_elections().await {}
         }
     }
 
     /// Runs one batch of unclean elections. Returns whether more may be needed.
-    async fn elect_unclean(&self) -> bool {
+    async fn run_unclean_elections(&self) -> bool {
         let values = self.node.values();
         let decide = move |image: &MetadataImage| {
             let allows = |topic: &str| allows_unclean_election(image, &values, topic);
@@ -220,7 +220,7 @@ impl ActiveController {
         id: NodeId,
         reports: Vec<CorruptReplicaReport>,
     ) -> Vec<ReplicaRepairAction> {
-        let damage = self.damage.clone();
+        let damage = self.corrupt_replicas.clone();
         damage.lock().update(id, &reports);
 
         let (actions, records) = self.metadata.read(|image| damage.lock().plan(image, id, &reports));
@@ -263,12 +263,12 @@ impl ActiveController {
         loop {
             self.node.socket_clock.sleep(interval).await;
             // Leadership must not return to a slow broker that has stayed in an ISR.
-            while self.slow_brokers.current().is_none() && self.prefer_leaders().await {}
+            while self.slow_brokers.current_handover().is_none() && self.elect_preferred_leaders().await {}
         }
     }
 
     /// Runs one batch of preferred leader elections. Returns whether more may be needed.
-    async fn prefer_leaders(&self) -> bool {
+    async fn elect_preferred_leaders(&self) -> bool {
         let decide = |image: &MetadataImage| {
             let records = plan::prefer_leaders(image, MAX_ELECTIONS_PER_BATCH);
             Ok((records.len(), records))
@@ -364,7 +364,7 @@ impl ActiveController {
         if id == self.node.id {
             return;
         }
-        connection.broker.store(id, std::sync::atomic::Ordering::Relaxed);
+        connection.heartbeat_broker_id.store(id, std::sync::atomic::Ordering::Relaxed);
         self.heartbeat_sources.lock().insert(id, connection.peer.ip());
         let timeout = self.session_timeout(id);
         self.sessions.lock().renew(id, timeout, self.node.socket_clock.monotonic());
@@ -374,7 +374,7 @@ impl ActiveController {
     /// Returns the median of this node's clock and the reported clocks, or `None` if no other node has reported one.
     pub(super) fn cluster_time(&self) -> Option<Timestamp> {
         let now = self.node.socket_clock.monotonic();
-        let mut clocks = self.clocks.lock();
+        let mut clocks = self.clock_skew.lock();
         clocks.report(self.node.id, self.node.socket_clock.now(), now);
         clocks.median(now)
     }
@@ -390,8 +390,8 @@ impl ActiveController {
     }
 
     /// Handles a closed connection. If it carried a broker's heartbeats, probes whether that broker is dead.
-    pub(super) fn disconnected(self: &Arc<Self>, connection: &Connection) {
-        let id = connection.broker.load(std::sync::atomic::Ordering::Relaxed);
+    pub(super) fn handle_disconnect(self: &Arc<Self>, connection: &Connection) {
+        let id = connection.heartbeat_broker_id.load(std::sync::atomic::Ordering::Relaxed);
         if id >= 0 && id != self.node.id && self.metadata.is_active_controller() && !self.node.shutdown.has_begun() {
             self.sessions.lock().broke(id);
             self.probe_soon(id, false);
@@ -407,7 +407,7 @@ impl ActiveController {
         let missed_heartbeat_time = BrokerTimers::conservative(&self.node.values()).missed_heartbeat_time();
         let overdue_at = if is_predecessor { started_at } else { started_at + missed_heartbeat_time };
         self.node.shutdown.spawn(async move {
-            while !controller.is_gone(id, overdue_at).await {
+            while !controller.is_broker_down(id, overdue_at).await {
                 let is_silent = controller.sessions.lock().is_silent_since(id, started_at);
                 if !is_silent || !controller.metadata.is_active_controller() || controller.node.shutdown.has_begun() {
                     return;
@@ -431,14 +431,14 @@ impl ActiveController {
 
     /// Returns whether a broker's port is closed. Until its heartbeat is overdue, the address must also be verified as
     /// the broker's current address.
-    async fn is_gone(&self, id: NodeId, overdue_at: Duration) -> bool {
+    async fn is_broker_down(&self, id: NodeId, overdue_at: Duration) -> bool {
         let Some(HostPort { host, port }) = self.broker_channel.address_of(id) else { return false };
         let dialer = self.broker_channel.dialer();
         let source = self.heartbeat_sources.lock().get(&id).copied();
         let is_overdue = self.node.socket_clock.monotonic() >= overdue_at;
 
         let probing = async {
-            probe::is_gone(dialer, id, &host, port).await
+            probe::is_port_closed(dialer, id, &host, port).await
                 && (is_overdue || probe::is_current_host(dialer, &host, source).await)
         };
         self.node.shutdown.unless_begun(probing).await.unwrap_or(false)

@@ -40,7 +40,7 @@ impl NodeWallClockSample {
 /// One node's view of the cluster's median time.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterTime {
-    reading: Option<NodeWallClockSample>,
+    sample: Option<NodeWallClockSample>,
     /// When the current run of skewed readings started, on the monotonic clock.
     skewed_since: Option<Duration>,
     is_skew_confirmed: bool,
@@ -49,7 +49,7 @@ pub(crate) struct ClusterTime {
 impl ClusterTime {
     /// Stores the latest reading. `wall_time` is this node's time when the reading arrived.
     pub(crate) fn update(&mut self, reading: Option<NodeWallClockSample>, wall_time: Timestamp, interval: Duration) {
-        self.reading = reading;
+        self.sample = reading;
         let skewed = reading.filter(|reading| wall_time.abs_diff(reading.time) > MAX_SKEW_MS.unsigned_abs());
         self.skewed_since = skewed.map(|reading| self.skewed_since.unwrap_or(reading.received_at));
         self.is_skew_confirmed =
@@ -58,7 +58,7 @@ impl ClusterTime {
 
     /// Returns how far `wall_time` is ahead of the cluster's time, in milliseconds, or 0 if that is unknown.
     pub(crate) fn skew_ms(&self, wall_time: Timestamp, now: Duration) -> i64 {
-        self.reading.map_or(0, |reading| wall_time.saturating_sub(reading.at(now)))
+        self.sample.map_or(0, |reading| wall_time.saturating_sub(reading.at(now)))
     }
 
     /// Returns whether the skew has outlasted two heartbeat intervals, so that every peer has reported its time since.
@@ -71,18 +71,18 @@ impl ClusterTime {
 /// The active controller's latest clock reading from each node.
 #[derive(Debug, Default)]
 pub(crate) struct ClockSkewTracker {
-    readings: HashMap<NodeId, NodeWallClockSample>,
+    samples: HashMap<NodeId, NodeWallClockSample>,
 }
 
 impl ClockSkewTracker {
     pub(crate) fn report(&mut self, node: NodeId, time: Timestamp, now: Duration) {
-        self.readings.retain(|_, reading| now < reading.received_at + MAX_READING_AGE);
-        self.readings.extend(NodeWallClockSample::new(time, now).map(|reading| (node, reading)));
+        self.samples.retain(|_, reading| now < reading.received_at + MAX_READING_AGE);
+        self.samples.extend(NodeWallClockSample::new(time, now).map(|reading| (node, reading)));
     }
 
     /// Returns the median of at least two clocks. A tie goes to the earlier time, which never expires records early.
     pub(crate) fn median(&self, now: Duration) -> Option<Timestamp> {
-        let mut times: Vec<Timestamp> = self.readings.values().map(|reading| reading.at(now)).collect();
+        let mut times: Vec<Timestamp> = self.samples.values().map(|reading| reading.at(now)).collect();
         times.sort_unstable();
         (times.len() > 1).then(|| times[(times.len() - 1) / 2])
     }

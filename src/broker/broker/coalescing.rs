@@ -100,14 +100,14 @@ pub struct ProduceCoalescingGuard<'a>(&'a Connection);
 
 impl Drop for ProduceCoalescingGuard<'_> {
     fn drop(&mut self) {
-        *self.0.burst.lock() = None;
+        *self.0.produce_burst.lock() = None;
     }
 }
 
 impl Connection {
     /// Opens a burst, which closes when the returned guard is dropped.
     pub fn begin_burst(&self) -> ProduceCoalescingGuard<'_> {
-        *self.burst.lock() = Some(Arc::default());
+        *self.produce_burst.lock() = Some(Arc::default());
         ProduceCoalescingGuard(self)
     }
 
@@ -122,11 +122,11 @@ impl Connection {
         &self,
         collect_batches: impl FnOnce() -> Option<CoalescibleProduceRequest>,
     ) -> Option<Arc<Mutex<ProduceCoalescer>>> {
-        let burst = self.burst.lock().clone()?;
+        let burst = self.produce_burst.lock().clone()?;
         let is_added = collect_batches().is_some_and(|request| burst.lock().try_add(request));
         if !is_added {
             // Start a new burst so that no later batch overtakes this request.
-            *self.burst.lock() = Some(Arc::default());
+            *self.produce_burst.lock() = Some(Arc::default());
         }
 
         // Yield once. Unlike tokio's `yield_now`, this does not leave a deferred wakeup in the runtime.

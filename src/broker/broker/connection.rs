@@ -53,36 +53,36 @@ pub struct Connection {
     /// connection did not come from a listener.
     pub listener_name: Str,
     /// The login, if the listener requires one.
-    pub login: Option<SaslSession>,
+    pub sasl_session: Option<SaslSession>,
     /// When the connection was opened, on the socket clock.
-    pub(super) since: Duration,
+    pub(super) opened_at: Duration,
     /// The client's principal, or `None` if the client is anonymous.
     pub(super) principal: RwLock<Option<Arc<Principal>>>,
     /// Whether the client logged in with a delegation token.
     pub(super) is_delegated: AtomicBool,
     /// Whether this is the broker's internal connection to itself.
-    pub(super) is_own: bool,
+    pub(super) is_from_self: bool,
     /// The name and version of the client library, if the client has sent them.
-    pub(super) software: OnceLock<(Str, Str)>,
+    pub(super) client_software: OnceLock<(Str, Str)>,
     /// The id of the broker that sends heartbeats on this connection, or -1.
-    pub(super) broker: AtomicI32,
+    pub(super) heartbeat_broker_id: AtomicI32,
     /// How long the next request has been queued behind earlier requests, in microseconds. Used only for metrics.
-    pub(super) waited: AtomicU64,
+    pub(super) queue_time_micros: AtomicU64,
     /// Keeps this connection in the count of open connections.
-    pub(super) _counted: Option<ConnectionCountGuard>,
+    pub(super) _count_guard: Option<ConnectionCountGuard>,
     /// The open burst of produce requests, if any.
-    pub(super) burst: Mutex<Option<Arc<Mutex<ProduceCoalescer>>>>,
+    pub(super) produce_burst: Mutex<Option<Arc<Mutex<ProduceCoalescer>>>>,
     /// Held by the request that is appending. Requests start in order and this lock is fair, so a connection's writes
     /// are appended in the order sent, even if the first write must open a log.
     pub(super) append_lock: tokio::sync::Mutex<RejectedProduceBatches>,
     /// Held by a fetch until its response is ready, so that a later fetch never returns an older state.
-    pub(super) reading: tokio::sync::Mutex<()>,
+    pub(super) fetch_lock: tokio::sync::Mutex<()>,
     pub(super) fetch_config: FetchConfigCache,
     pub(super) queued_lookups: QueuedLookups,
-    /// Whether an injected fault has held or delayed a request on this connection. Later requests then wait for `held`.
+    /// Whether an injected fault has held or delayed a request on this connection. Later requests then wait for `hold_lock`.
     pub(super) was_held: AtomicBool,
     /// Locked by a held or delayed request, so that later requests cannot overtake it.
-    pub(super) held: tokio::sync::Mutex<()>,
+    pub(super) hold_lock: tokio::sync::Mutex<()>,
 }
 
 impl Connection {
@@ -113,5 +113,5 @@ pub struct ClientIdentity {
     /// The user name from the client's certificate.
     pub user: Option<String>,
     /// The listener's SASL settings, if it requires a login.
-    pub logins: Option<Arc<SaslSettings>>,
+    pub sasl_settings: Option<Arc<SaslSettings>>,
 }

@@ -35,14 +35,14 @@ async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<
     match groups.read(id, kind).await? {
         (true, _) => {
             let leave = ShareHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };
-            let reply = groups.ask(id, |shard, token, now| {
+            let reply = groups.send_request(id, |shard, token, now| {
                 groups.metadata.read(|image| shard.share_heartbeat(token, leave, image, now))
             });
             reply.await?.0.map(drop).map_err(|error| error.code)
         }
         (_, true) => {
             let leave = StreamsHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };
-            let reply = groups.ask(id, |shard, token, now| {
+            let reply = groups.send_request(id, |shard, token, now| {
                 groups.metadata.read(|image| shard.streams_heartbeat(token, &leave, image, now))
             });
             reply.await?.0.map(drop).map_err(|error| error.code)
@@ -51,7 +51,7 @@ async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<
         _ => {
             let members = vec![LeavingMember { member_id, group_instance_id: None, reason: None }];
             let leave = ClassicLeaveRequest { group_id, members };
-            let reply = groups.ask(id, |shard, token, now| shard.leave(token, leave, now)).await?;
+            let reply = groups.send_request(id, |shard, token, now| shard.leave(token, leave, now)).await?;
             reply.members.first().map_or(reply.error, |member| member.error).ok()
         }
     }

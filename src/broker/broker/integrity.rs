@@ -41,7 +41,7 @@ async fn watch_for_damage(partitions: Arc<LocalPartitions>, lifecycle: Arc<Broke
         }
 
         if !replicas.damaged().is_empty() {
-            lifecycle.hurry_heartbeat();
+            lifecycle.trigger_heartbeat();
         }
         // A slow disk must not stop the ticks.
         if let Ok(permit) = repair_lock.clone().try_lock_owned() {

@@ -110,7 +110,7 @@ pub use coalescing::ProduceCoalescingGuard;
 pub use connection::{ClientIdentity, Connection, ResponseAction, ResponseActionFuture};
 pub use coordinators::copy_finalizer::{
     ClusterGroupOffsets, PointInTimeRestore, SnapshotRecoveryError, SnapshotRecoveryInput, SnapshotRecoveryReport,
-    expiring_groups, settle, write_positions,
+    expiring_groups, finalize, write_positions,
 };
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
 pub use node::LocalNode;
@@ -139,8 +139,8 @@ pub struct Broker {
     coordinators: Coordinators,
     shares: Arc<SharePartitionManager>,
     access: Arc<AccessControl>,
-    to_controller: Arc<ControllerChannel>,
-    other_brokers: Arc<InterBrokerChannel>,
+    controller_channel: Arc<ControllerChannel>,
+    broker_channel: Arc<InterBrokerChannel>,
     schemas: Arc<SchemaRegistry>,
     tables: Option<Arc<dyn IcebergSinkService>>,
     lifecycle: Arc<BrokerLifecycle>,
@@ -149,15 +149,15 @@ pub struct Broker {
     fetch_sessions: FetchSessions,
     follower_sessions: FollowerFetchSessions,
     /// The consumer group lags from the last metrics collection.
-    lags: tokio::sync::Mutex<Arc<GroupLags>>,
+    group_lags: tokio::sync::Mutex<Arc<GroupLags>>,
     disk_failures: LogDirFailureChannel,
     /// `None` if the data directory is temporary or in an object store.
     disk_probe: Option<DiskLatencyProbe>,
     request_faults: RequestFaults,
     request_log: RequestLog,
-    release: AdvertisedKafkaRelease,
+    advertised_release: AdvertisedKafkaRelease,
     telemetry: Arc<ClientMetricsManager>,
-    connections: AtomicU64,
+    next_connection_id: AtomicU64,
     /// Whether [`Broker::drain`] was called.
     is_drained: AtomicBool,
 }
@@ -176,10 +176,10 @@ impl Broker {
         listener: Listener,
         listener_name: Str,
     ) -> Arc<Connection> {
-        let login = identity.logins.map(SaslSession::new);
+        let login = identity.sasl_settings.map(SaslSession::new);
         let connection = self.open_connection(peer, listener, listener_name, login, false);
         // A SASL login takes precedence over the certificate's identity.
-        if let Some(user) = identity.user.filter(|_| connection.login.is_none()) {
+        if let Some(user) = identity.user.filter(|_| connection.sasl_session.is_none()) {
             connection.authenticate(Principal::user(user));
         }
         connection
@@ -190,11 +190,11 @@ impl Broker {
         peer: SocketAddr,
         listener: Listener,
         listener_name: Str,
-        login: Option<SaslSession>,
-        is_own: bool,
+        sasl_session: Option<SaslSession>,
+        is_from_self: bool,
     ) -> Arc<Connection> {
-        let id = self.connections.fetch_add(1, Ordering::Relaxed);
-        let since = self.node.socket_clock.monotonic();
+        let id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
+        let opened_at = self.node.socket_clock.monotonic();
         // Forwarded requests have no listener, so they are not counted.
         let counters = self.node.metrics.counters().filter(|_| !listener_name.is_empty());
         let counted = counters.map(|counters| counters.connections.open(&listener_name));
@@ -203,22 +203,22 @@ impl Broker {
             peer,
             listener,
             listener_name,
-            login,
-            since,
+            sasl_session,
+            opened_at,
             principal: RwLock::default(),
             is_delegated: AtomicBool::new(false),
-            is_own,
-            software: OnceLock::new(),
-            broker: AtomicI32::new(-1),
-            waited: AtomicU64::new(0),
-            _counted: counted,
-            burst: parking_lot::Mutex::default(),
+            is_from_self,
+            client_software: OnceLock::new(),
+            heartbeat_broker_id: AtomicI32::new(-1),
+            queue_time_micros: AtomicU64::new(0),
+            _count_guard: counted,
+            produce_burst: parking_lot::Mutex::default(),
             append_lock: tokio::sync::Mutex::default(),
-            reading: tokio::sync::Mutex::default(),
+            fetch_lock: tokio::sync::Mutex::default(),
             fetch_config: Default::default(),
             queued_lookups: Default::default(),
             was_held: AtomicBool::new(false),
-            held: tokio::sync::Mutex::default(),
+            hold_lock: tokio::sync::Mutex::default(),
         })
     }
 
@@ -230,7 +230,7 @@ impl Broker {
 
     /// Handles one request.
     pub fn handle(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
-        self.begin(connection, frame, Duration::ZERO)
+        self.begin_request(connection, frame, Duration::ZERO)
     }
 
     /// Accepts a request that must wait for earlier requests. Handling starts when the returned future is first polled.
@@ -248,13 +248,18 @@ impl Broker {
         Box::pin(async move {
             drop(queued_lookup);
             let now = broker.node.metrics.counters().map(|_| broker.node.socket_clock.monotonic());
-            broker.begin(&connection, frame, now.unwrap_or_default().saturating_sub(arrived)).await
+            broker.begin_request(&connection, frame, now.unwrap_or_default().saturating_sub(arrived)).await
         })
     }
 
-    fn begin(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes, waited: Duration) -> ResponseActionFuture {
-        connection.waited.store(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
-        if let Some(login) = &connection.login
+    fn begin_request(
+        self: &Arc<Self>,
+        connection: &Arc<Connection>,
+        frame: Bytes,
+        waited: Duration,
+    ) -> ResponseActionFuture {
+        connection.queue_time_micros.store(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        if let Some(login) = &connection.sasl_session
             && let Some(reply) = self.access.before_login(login, connection, &frame)
         {
             return reply;
@@ -273,8 +278,8 @@ impl Broker {
     }
 
     /// Waits until this broker has applied all changes in its current metadata to its partitions.
-    pub async fn published(&self) {
-        self.metadata.published().await;
+    pub async fn wait_until_published(&self) {
+        self.metadata.wait_until_published().await;
     }
 
     /// Returns how many bytes of deleted segments are still referenced, either by tables read from them or by responses
@@ -288,7 +293,7 @@ impl Broker {
     /// # Errors
     /// A message that names the config key.
     pub fn check_certificates(&self) -> Result<(), SecurityConfigError> {
-        nodes::check(&self.other_brokers.connector().security)
+        nodes::check(&self.broker_channel.connector().security)
     }
 
     /// Authenticates an HTTP request from its `Authorization` header. Returns `None` if the login fails.
@@ -318,7 +323,7 @@ impl Broker {
 
     /// Returns the Apache Kafka release whose API versions are advertised to clients, for tests.
     pub fn advertised_release(&self) -> &AdvertisedKafkaRelease {
-        &self.release
+        &self.advertised_release
     }
 
     /// Returns this broker's replica of partition `index` of `topic`, opening it if necessary.
@@ -336,16 +341,16 @@ impl Broker {
     }
 
     /// Handles a closed connection. If it belonged to another broker, that broker may be dead.
-    pub fn disconnected(&self, connection: &Connection) {
-        self.active_controller.disconnected(connection);
-        self.telemetry.disconnected(connection.id);
-        self.shares.disconnected(connection.id);
+    pub fn handle_disconnect(&self, connection: &Connection) {
+        self.active_controller.handle_disconnect(connection);
+        self.telemetry.handle_disconnect(connection.id);
+        self.shares.handle_disconnect(connection.id);
     }
 }
 
 impl LocalController for Weak<Broker> {
     fn answer(&self, frame: Bytes) -> Option<ResponseActionFuture> {
         let broker = self.upgrade()?;
-        Some(handlers::answer_here(&broker, &broker.connect_self(), frame))
+        Some(handlers::handle_locally(&broker, &broker.connect_self(), frame))
     }
 }

@@ -61,18 +61,18 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct BrokerLifecycle {
     node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
-    to_controller: Arc<ControllerChannel>,
+    controller_channel: Arc<ControllerChannel>,
     replicas: Arc<ReplicaManager>,
     partitions: LocalPartitions,
     /// Held while repair decisions for damaged replicas are being applied.
-    repairing: Arc<tokio::sync::Mutex<()>>,
+    repair_lock: Arc<tokio::sync::Mutex<()>>,
     incarnation_id: Uuid,
     /// Notified when the next heartbeat must be sent immediately.
-    hurry: Notify,
+    heartbeat_trigger: Notify,
     /// Whether this broker is stopping. Once set, every heartbeat requests a controlled shutdown.
     is_leaving: AtomicBool,
     /// Whether heartbeats report that the disk is full.
-    is_full: AtomicBool,
+    is_disk_full: AtomicBool,
     /// Whether a partition needed recovery at the last heartbeat.
     is_recovering: AtomicBool,
     /// Whether the last response showed a handover that this broker has not applied yet.
@@ -99,10 +99,10 @@ impl Broker {
             // The image is now at least as new as this incarnation's registration.
             self.partitions.detect_lost_records();
             self.partitions.set_strays_aside().await;
-            self.metadata.joined();
+            self.metadata.mark_joined();
 
             // This also removes partitions that were reassigned before this startup.
-            self.metadata.published().await;
+            self.metadata.wait_until_published().await;
             self.partitions.recreate_lost_logs().await;
             self.health.count_strays().await;
 
@@ -114,18 +114,18 @@ impl Broker {
 }
 
 impl BrokerLifecycle {
-    pub(super) fn new(partitions: &LocalPartitions, to_controller: Arc<ControllerChannel>) -> BrokerLifecycle {
+    pub(super) fn new(partitions: &LocalPartitions, controller_channel: Arc<ControllerChannel>) -> BrokerLifecycle {
         BrokerLifecycle {
             node: partitions.node.clone(),
             metadata: partitions.metadata.clone(),
-            to_controller,
+            controller_channel,
             replicas: partitions.replicas.clone(),
             partitions: partitions.clone(),
-            repairing: Arc::default(),
+            repair_lock: Arc::default(),
             incarnation_id: Uuid::random(),
-            hurry: Notify::new(),
+            heartbeat_trigger: Notify::new(),
             is_leaving: AtomicBool::new(false),
-            is_full: AtomicBool::new(partitions.disk_space.was_full()),
+            is_disk_full: AtomicBool::new(partitions.disk_space.was_full()),
             is_recovering: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
             awaited_offset: Mutex::default(),
@@ -150,7 +150,7 @@ impl BrokerLifecycle {
         tokio::select! {
             joined = joining => joined,
             () = self.node.socket_clock.sleep(within) => {
-                let cause = self.to_controller.last_failure().map(|error| format!(" ({error})")).unwrap_or_default();
+                let cause = self.controller_channel.last_failure().map(|error| format!(" ({error})")).unwrap_or_default();
                 let message = format!("no controller registered broker {} within {within:?}: check whether a majority \
                                         of the voters is running and reachable{cause}", self.node.id);
                 Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, message))
@@ -166,11 +166,11 @@ impl BrokerLifecycle {
         let mut is_logged = false;
 
         loop {
-            match self.to_controller.ask_or_report(&request, is_not_controller).await {
+            match self.controller_channel.send_or_report(&request, is_not_controller).await {
                 Ok(response) => match response.error_code {
                     ErrorCode::NONE => {
                         self.node.epoch.store(response.broker_epoch, Ordering::Release);
-                        self.replicas.registered(response.broker_epoch);
+                        self.replicas.set_broker_epoch(response.broker_epoch);
                         return Ok(());
                     }
                     // The controller may not know yet that this broker's previous incarnation has exited.
@@ -279,7 +279,7 @@ impl BrokerLifecycle {
             broker_id: id,
             broker_epoch: epoch,
             current_metadata_offset: self.metadata.published_offset(),
-            want_fence: !has_own_registration || self.disk_hangs() || self.reports_full() && self.is_behind(),
+            want_fence: !has_own_registration || self.is_disk_hung() || self.reports_full() && self.is_behind(),
             is_full: self.reports_full(),
             want_shut_down,
             damaged_replicas: damaged.iter().map(|replica| integrity::encode_report(replica.report())).collect(),
@@ -291,7 +291,7 @@ impl BrokerLifecycle {
             } else {
                 0
             },
-            slowness: self.node.slowness.lock().clone(),
+            slowness: self.node.slowness_reason.lock().clone(),
             ..Default::default()
         };
 
@@ -302,7 +302,7 @@ impl BrokerLifecycle {
         let is_local = self.metadata.is_active_controller();
         let sent_at = self.node.socket_clock.monotonic();
         let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let response = self.to_controller.ask_or_report(&request, is_not_controller).await;
+        let response = self.controller_channel.send_or_report(&request, is_not_controller).await;
         let response = response.map_err(|code| ApiError::new(code, "no controller responded to a heartbeat"))?;
 
         match response.error_code {
@@ -331,7 +331,7 @@ impl BrokerLifecycle {
         if damaged.is_empty() {
             return;
         }
-        let Ok(permit) = self.repairing.clone().try_lock_owned() else { return };
+        let Ok(permit) = self.repair_lock.clone().try_lock_owned() else { return };
 
         let partitions = self.partitions.clone();
         let repairs = repairs.to_vec();
@@ -383,7 +383,7 @@ impl BrokerLifecycle {
         let remaining = self.session_timeout().saturating_sub(contact.metadata_age);
         self.node.lease.renew(sent_at + remaining);
         if self.node.has_lease() {
-            *self.node.referrals.lock() = LeaderRedirects::default();
+            *self.node.leader_redirects.lock() = LeaderRedirects::default();
         }
     }
 
@@ -421,12 +421,13 @@ impl BrokerLifecycle {
     }
 
     fn update_client_release(&self) {
-        let releases = *self.node.disk_hangs.borrow() || self.is_handing_over.load(Ordering::Relaxed) && self.is_slow();
+        let releases =
+            *self.node.is_disk_hung.borrow() || self.is_handing_over.load(Ordering::Relaxed) && self.is_slow();
         self.node.releases_clients.send_if_modified(|current| std::mem::replace(current, releases) != releases);
     }
 
     fn is_slow(&self) -> bool {
-        self.node.slowness.lock().is_some()
+        self.node.slowness_reason.lock().is_some()
     }
 
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
@@ -438,13 +439,13 @@ impl BrokerLifecycle {
 
     /// Returns whether heartbeats report that the disk is full.
     pub(super) fn reports_full(&self) -> bool {
-        self.is_full.load(Ordering::Relaxed)
+        self.is_disk_full.load(Ordering::Relaxed)
     }
 
     /// Sets whether the disk is full, and reports any change immediately.
     pub(super) fn report_full(&self, is_full: bool) {
-        if self.is_full.swap(is_full, Ordering::Relaxed) != is_full {
-            self.hurry_heartbeat();
+        if self.is_disk_full.swap(is_full, Ordering::Relaxed) != is_full {
+            self.trigger_heartbeat();
         }
     }
 
@@ -456,7 +457,7 @@ impl BrokerLifecycle {
 
     /// Returns whether a disk write has stalled. A stalled metadata log write is ignored on the active controller,
     /// which could not record its own fencing.
-    fn disk_hangs(&self) -> bool {
+    fn is_disk_hung(&self) -> bool {
         let now = self.node.socket_clock.monotonic();
         let write = self.metadata.controller.awaited_write();
         let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
@@ -469,7 +470,7 @@ impl BrokerLifecycle {
             awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller();
         let hangs = is_metadata_stalled || (has_others && disk::has_hung_write(&self.node, &self.replicas));
 
-        let has_changed = self.node.disk_hangs.send_if_modified(|hung| std::mem::replace(hung, hangs) != hangs);
+        let has_changed = self.node.is_disk_hung.send_if_modified(|hung| std::mem::replace(hung, hangs) != hangs);
         if has_changed && hangs {
             let seconds = STALL_THRESHOLD.as_secs();
             tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");
@@ -510,7 +511,7 @@ impl BrokerLifecycle {
             leader.mark_unchanged();
             tokio::select! {
                 () = self.node.socket_clock.sleep(interval) => {}
-                () = self.hurry.notified() => {}
+                () = self.heartbeat_trigger.notified() => {}
                 // Send a heartbeat to a new controller immediately. This also gives it a connection whose loss it can
                 // detect.
                 changed = leader.changed() => if changed.is_err() { return },
@@ -524,8 +525,8 @@ impl BrokerLifecycle {
     }
 
     /// Triggers the next heartbeat immediately, to report a change to the controller.
-    pub(super) fn hurry_heartbeat(&self) {
-        self.hurry.notify_one();
+    pub(super) fn trigger_heartbeat(&self) {
+        self.heartbeat_trigger.notify_one();
     }
 
     /// Performs a controlled shutdown: asks the controller to move this broker's leaderships, and waits until other

@@ -43,19 +43,19 @@ pub struct LocalNode {
     /// The epoch of this broker's registration, or -1 before it is registered.
     pub(super) epoch: AtomicI64,
     /// Whether the disk was stalled at the last heartbeat.
-    pub(super) disk_hangs: watch::Sender<bool>,
+    pub(super) is_disk_hung: watch::Sender<bool>,
     /// Whether this broker's disk is stalled, or it is slow and has yet to apply its own handover.
     pub(super) releases_clients: watch::Sender<bool>,
     /// Why this broker is slow, as of the last check.
-    pub(super) slowness: Mutex<Option<Str>>,
+    pub(super) slowness_reason: Mutex<Option<Str>>,
     pub(super) lease: LeaderLease,
-    pub(super) referrals: Mutex<LeaderRedirects>,
+    pub(super) leader_redirects: Mutex<LeaderRedirects>,
     /// The median time of the cluster's nodes, from the last heartbeat that returned one.
     pub(super) cluster_time: Mutex<ClusterTime>,
     /// The endpoints of this broker, once it has joined.
     pub(super) endpoints: OnceLock<Vec<BrokerEndpoint>>,
     /// The listener for connections between brokers.
-    pub(super) inter_broker: String,
+    pub(super) inter_broker_listener: String,
     /// The static properties that the node was started with.
     pub(super) properties: Arc<ConfigValues>,
     /// The same properties with the dynamic configs applied on top.
@@ -67,7 +67,7 @@ pub struct LocalNode {
     pub(super) metrics: Metrics,
     /// The signal that stops this node's tasks.
     pub shutdown: Shutdown,
-    pub(super) tables: Option<IcebergSinkServiceFactory>,
+    pub(super) iceberg_sink_factory: Option<IcebergSinkServiceFactory>,
     /// The data directory's file system, if it is in an object store.
     pub bucket: Option<Arc<ObjectStoreFs>>,
 }
@@ -129,6 +129,6 @@ impl LocalNode {
     /// Returns whether a listener serves clients, rather than being dedicated to traffic between nodes.
     pub fn is_for_clients(&self, listener: Listener, name: &str) -> bool {
         let has_others = || self.endpoints.get().is_some_and(|endpoints| endpoints.len() > 1);
-        listener == Listener::Client && !(name.eq_ignore_ascii_case(&self.inter_broker) && has_others())
+        listener == Listener::Client && !(name.eq_ignore_ascii_case(&self.inter_broker_listener) && has_others())
     }
 }

@@ -136,7 +136,7 @@ impl PartitionOffsets {
     ) -> Result<TimestampLookup, OffsetLookupError> {
         let end = self.end_offset(isolation);
         let found = self.search(timestamp, deadline).await?;
-        Ok(TimestampLookup { record: self.if_visible(found.record, end, isolation)?, ..found })
+        Ok(TimestampLookup { record: self.record_if_visible(found.record, end, isolation)?, ..found })
     }
 
     async fn search(&self, timestamp: Timestamp, deadline: Duration) -> Result<TimestampLookup, OffsetLookupError> {
@@ -177,11 +177,11 @@ impl PartitionOffsets {
             (Some(remote), Some(local)) if local.timestamp > remote.timestamp => Some(local),
             _ => remote.or(local),
         };
-        Ok(self.if_visible(largest, end, isolation)?)
+        Ok(self.record_if_visible(largest, end, isolation)?)
     }
 
     /// Treats a record that is not committed yet as missing. `end` is the end offset from before the search.
-    fn if_visible(
+    fn record_if_visible(
         &self,
         record: Option<TimestampAndOffset>,
         end: Result<Offset, ErrorCode>,

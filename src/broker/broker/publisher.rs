@@ -2,7 +2,7 @@
 //!
 //! A single task processes the controller's updates in order. Readers of the image see a change immediately, and this
 //! module then applies its effects. The caller that made a change waits until that work is done
-//! ([`ClusterMetadata::published`]).
+//! ([`ClusterMetadata::wait_until_published`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,12 +34,12 @@ struct MetadataDelta {
     topics: BTreeSet<Uuid>,
     /// Topic ids and partition indexes.
     partitions: BTreeSet<(Uuid, i32)>,
-    removed: BTreeSet<Uuid>,
+    removed_topics: BTreeSet<Uuid>,
     configs: BTreeSet<(i8, String)>,
-    brokers: bool,
-    features: bool,
+    has_broker_changes: bool,
+    has_feature_changes: bool,
     /// Whether users, tokens, ACLs or quotas changed. These take effect as soon as they are in the image.
-    access: bool,
+    has_access_changes: bool,
 }
 
 impl MetadataDelta {
@@ -55,21 +55,21 @@ impl MetadataDelta {
                 MetadataRecord::PartitionChange(change) => {
                     delta.partitions.insert((change.topic_id, change.partition_id));
                 }
-                MetadataRecord::RemoveTopic(topic) => drop(delta.removed.insert(topic.topic_id)),
+                MetadataRecord::RemoveTopic(topic) => drop(delta.removed_topics.insert(topic.topic_id)),
                 MetadataRecord::Config(config) => {
                     delta.configs.insert((config.resource_type, config.resource_name.to_string()));
                 }
                 MetadataRecord::RegisterBroker(_)
                 | MetadataRecord::UnregisterBroker(_)
-                | MetadataRecord::BrokerRegistrationChange(_) => delta.brokers = true,
-                MetadataRecord::FeatureLevel(_) => delta.features = true,
+                | MetadataRecord::BrokerRegistrationChange(_) => delta.has_broker_changes = true,
+                MetadataRecord::FeatureLevel(_) => delta.has_feature_changes = true,
                 MetadataRecord::AccessControlEntry(_)
                 | MetadataRecord::ClientQuota(_)
                 | MetadataRecord::RemoveAccessControlEntry(_)
                 | MetadataRecord::UserScram(_)
                 | MetadataRecord::RemoveUserScram(_)
                 | MetadataRecord::DelegationToken(_)
-                | MetadataRecord::RemoveDelegationToken(_) => delta.access = true,
+                | MetadataRecord::RemoveDelegationToken(_) => delta.has_access_changes = true,
                 MetadataRecord::ProducerIds(_) | MetadataRecord::Other { .. } => {}
             }
         }
@@ -78,8 +78,8 @@ impl MetadataDelta {
 
     /// Returns whether a client may have made the change. Such a client waits until all brokers have applied it.
     fn may_be_from_a_client(&self) -> bool {
-        let topics = !self.topics.is_empty() || !self.removed.is_empty();
-        topics || !self.configs.is_empty() || self.features || self.access
+        let topics = !self.topics.is_empty() || !self.removed_topics.is_empty();
+        topics || !self.configs.is_empty() || self.has_feature_changes || self.has_access_changes
     }
 }
 
@@ -94,7 +94,7 @@ pub(super) struct MetadataPublisher {
     pub(super) coordinators: Coordinators,
     pub(super) lifecycle: Arc<BrokerLifecycle>,
     pub(super) telemetry: Arc<ClientMetricsManager>,
-    pub(super) other_brokers: Arc<InterBrokerChannel>,
+    pub(super) broker_channel: Arc<InterBrokerChannel>,
     pub(super) object_store: Option<Store>,
 }
 
@@ -102,7 +102,7 @@ impl MetadataPublisher {
     /// Starts the task that applies metadata changes.
     pub(super) fn start(self) {
         let (sender, waiting) = mpsc::unbounded_channel();
-        *self.metadata.published.waiting.lock() = Some(sender);
+        *self.metadata.publish_progress.waiter_sender.lock() = Some(sender);
         let applied = self.metadata.controller.subscribe();
         self.node.shutdown.clone().spawn(self.run(applied, waiting));
     }
@@ -175,13 +175,13 @@ impl MetadataPublisher {
             }
         };
         let may_be_from_a_client = delta.may_be_from_a_client();
-        if delta.brokers {
+        if delta.has_broker_changes {
             self.note_full_disks();
         }
 
         self.partitions.until_opened().await;
-        if !delta.removed.is_empty() {
-            self.topics_removed(delta.removed, known).await;
+        if !delta.removed_topics.is_empty() {
+            self.topics_removed(delta.removed_topics, known).await;
         }
         self.metadata.read(|image| delta.topics.iter().for_each(|id| record_topic(image, *id, known)));
 
@@ -195,18 +195,18 @@ impl MetadataPublisher {
                 self.configs_changed(kind, &name).await;
             }
         }
-        if delta.brokers {
+        if delta.has_broker_changes {
             // This broker may be fenced, or may need a shorter session because it has gained its first peer.
-            self.lifecycle.hurry_heartbeat();
+            self.lifecycle.trigger_heartbeat();
         }
-        if delta.features {
+        if delta.has_feature_changes {
             self.coordinators.features_changed();
         }
 
-        self.metadata.published.offset.store(offset, Ordering::Release);
+        self.metadata.publish_progress.offset.store(offset, Ordering::Release);
         if may_be_from_a_client && !self.metadata.is_active_controller() {
             // The client that made the change waits for this heartbeat.
-            self.lifecycle.hurry_heartbeat();
+            self.lifecycle.trigger_heartbeat();
         }
     }
 
@@ -234,7 +234,7 @@ impl MetadataPublisher {
         self.configs_changed(ResourceType::Broker, "").await;
         self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
-        self.metadata.published.image_offset.store(image_offset, Ordering::Release);
+        self.metadata.publish_progress.image_offset.store(image_offset, Ordering::Release);
     }
 
     /// Applies the configs of topics that have stopped mirroring. This must happen before a replica becomes the leader.
@@ -268,7 +268,7 @@ impl MetadataPublisher {
                 let Some(partition) = usize::try_from(index).ok().and_then(|index| topic.partitions.get(index)) else {
                     continue;
                 };
-                if let Some(internal) = InternalTopic::named(&topic.name) {
+                if let Some(internal) = InternalTopic::find_by_name(&topic.name) {
                     coordinated.entry(internal.name).or_default().push(index);
                 }
 
@@ -303,7 +303,7 @@ impl MetadataPublisher {
             self.node.shutdown.blocking(move || replicas.apply(specs)).await;
         }
         if needs_heartbeat {
-            self.lifecycle.hurry_heartbeat();
+            self.lifecycle.trigger_heartbeat();
         }
 
         for (topic, indexes) in coordinated {
@@ -404,7 +404,7 @@ impl MetadataPublisher {
         warn_of_refused(&refused);
         values.without_effect().for_each(|notice| tracing::info!("{notice}"));
 
-        self.other_brokers.follow(&values);
+        self.broker_channel.reload_security(&values);
         remote_store::offer_credentials(&self.node, &values);
         if let Some(store) = &self.object_store {
             remote_store::configure(store, &values);

@@ -22,8 +22,8 @@ pub(super) type ProducePartitionKey = (Str, Uuid, i32);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ProducerSequenceRange {
     producer: (ProducerId, ProducerEpoch),
-    first: i32,
-    last: i32,
+    first_sequence: i32,
+    last_sequence: i32,
 }
 
 impl ProducerSequenceRange {
@@ -32,8 +32,8 @@ impl ProducerSequenceRange {
         let producer = (batch.producer_id(), batch.producer_epoch());
         (producer.0 >= 0).then(|| ProducerSequenceRange {
             producer,
-            first: batch.base_sequence(),
-            last: batch.last_sequence(),
+            first_sequence: batch.base_sequence(),
+            last_sequence: batch.last_sequence(),
         })
     }
 }
@@ -56,8 +56,8 @@ impl RejectedProduceBatches {
 
         let (refused, code) = self.0.remove(partition)?;
         // Sequence numbers wrap from `i32::MAX` to 0.
-        let next_sequence = refused.last.wrapping_add(1) & i32::MAX;
-        let is_successor = refused.producer == batch.producer && next_sequence == batch.first;
+        let next_sequence = refused.last_sequence.wrapping_add(1) & i32::MAX;
+        let is_successor = refused.producer == batch.producer && next_sequence == batch.first_sequence;
         is_successor.then_some(code)
     }
 
@@ -91,11 +91,11 @@ mod tests {
     fn send(
         refused: &mut RejectedProduceBatches,
         index: i32,
-        (epoch, first): (i16, i32),
+        (epoch, first_sequence): (i16, i32),
         code: ErrorCode,
     ) -> ErrorCode {
         let partition = (Str::from("flights"), Uuid::ZERO, index);
-        let batch = ProducerSequenceRange { producer: (7, epoch), first, last: first };
+        let batch = ProducerSequenceRange { producer: (7, epoch), first_sequence, last_sequence: first_sequence };
         let code = refused.take_inherited_error(&partition, batch).unwrap_or(code);
         refused.record_result(partition, batch, code);
         code

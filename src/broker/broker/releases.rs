@@ -124,7 +124,7 @@ impl KafkaRelease {
     }
 
     /// Returns the release with a name such as "2.8" or "2.8.1".
-    pub fn named(name: &str) -> Option<KafkaRelease> {
+    pub fn find_by_name(name: &str) -> Option<KafkaRelease> {
         let is_patch = |rest: &str| rest.strip_prefix('.').is_some_and(|patch| patch.parse::<u8>().is_ok());
         KafkaRelease::all().find(|release| {
             name.strip_prefix(&release.to_string()).is_some_and(|rest| rest.is_empty() || is_patch(rest))
@@ -186,9 +186,9 @@ mod tests {
 
     #[test]
     fn release_inherits_api_versions_from_earlier_releases() {
-        let release = KafkaRelease::named("3.2.3").unwrap();
+        let release = KafkaRelease::find_by_name("3.2.3").unwrap();
         let highest = [ApiKey::Produce, ApiKey::Fetch, ApiKey::ConsumerGroupHeartbeat].map(|api| release.highest(api));
         assert_eq!(highest, [Some(9), Some(13), None]);
-        assert_eq!(["2.0", "2.10", "3", "3.2.x"].map(KafkaRelease::named), [None; 4]);
+        assert_eq!(["2.0", "2.10", "3", "3.2.x"].map(KafkaRelease::find_by_name), [None; 4]);
     }
 }

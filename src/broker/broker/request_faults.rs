@@ -107,7 +107,7 @@ impl RequestFault {
 /// The injected faults of one broker.
 #[derive(Debug, Default)]
 pub struct RequestFaults {
-    any: AtomicBool,
+    has_faults: AtomicBool,
     faults: Mutex<Vec<RequestFault>>,
     /// One fault id for each request that has been counted, but on which the fault has not taken effect yet.
     in_progress: Mutex<Vec<u64>>,
@@ -118,16 +118,16 @@ impl RequestFaults {
     /// Adds a fault. If two faults target the same API, the older fault is exhausted first. Topic faults apply after
     /// whole-request faults.
     pub fn add(&self, fault: RequestFault) {
-        self.change(|faults| faults.push(fault));
+        self.update_faults(|faults| faults.push(fault));
     }
 
     /// Removes a fault.
     pub fn end(&self, id: u64) {
-        self.change(|faults| faults.retain(|fault| fault.id != id));
+        self.update_faults(|faults| faults.retain(|fault| fault.id != id));
     }
 
     /// Returns how many more requests a fault affects (`Some(None)` for no limit), or `None` if there is no such fault.
-    pub fn left(&self, id: u64) -> Option<Option<u64>> {
+    pub fn remaining_count(&self, id: u64) -> Option<Option<u64>> {
         self.faults.lock().iter().find(|fault| fault.id == id).map(|fault| fault.left)
     }
 
@@ -135,7 +135,7 @@ impl RequestFaults {
     pub async fn until_used(&self, id: u64) -> bool {
         let mut changes = self.changed.subscribe();
         loop {
-            match self.left(id) {
+            match self.remaining_count(id) {
                 Some(Some(0)) if !self.in_progress.lock().contains(&id) => return true,
                 None => return false,
                 // This cannot fail, because `self` owns the sender.
@@ -147,26 +147,26 @@ impl RequestFaults {
     /// Waits until a fault is removed.
     pub(super) async fn until_ended(&self, id: u64) {
         let mut changes = self.changed.subscribe();
-        while self.left(id).is_some() {
+        while self.remaining_count(id).is_some() {
             // This cannot fail, because `self` owns the sender.
             drop(changes.changed().await);
         }
     }
 
     /// Returns the transport fault that matches a request with these parts, and counts the request against it. Call
-    /// [`RequestFaults::applied`] once the fault has taken effect.
+    /// [`RequestFaults::mark_applied`] once the fault has taken effect.
     pub(super) fn interrupt(
         &self,
         api: ApiKey,
         client_id: &str,
         parts: &[RequestLogPartitionEntry],
     ) -> Option<(u64, TransportFault)> {
-        if !self.is_any() {
+        if !self.has_faults() {
             return None;
         }
 
         let mut triggered = None;
-        self.change(|faults| {
+        self.update_faults(|faults| {
             for fault in faults.iter_mut().filter(|fault| fault.is_due(api, client_id)) {
                 let RequestFaultEffect::Interrupt(interruption, selection) = &mut fault.effect else { continue };
                 if !selection.matches(fault.topic.as_deref(), parts) {
@@ -188,8 +188,8 @@ impl RequestFaults {
     }
 
     /// Records that a fault has taken effect on a request, or that the request was dropped.
-    pub(super) fn applied(&self, id: u64) {
-        self.change(|_| {
+    pub(super) fn mark_applied(&self, id: u64) {
+        self.update_faults(|_| {
             let mut in_progress = self.in_progress.lock();
             if let Some(at) = in_progress.iter().position(|fault| *fault == id) {
                 in_progress.swap_remove(at);
@@ -199,13 +199,13 @@ impl RequestFaults {
 
     /// Returns the fault id and error code if the whole request must be rejected, and counts the request against that
     /// fault.
-    pub(super) fn take(&self, api: ApiKey, client_id: &str) -> Option<(u64, ErrorCode)> {
-        if !self.is_any() {
+    pub(super) fn take_request_error(&self, api: ApiKey, client_id: &str) -> Option<(u64, ErrorCode)> {
+        if !self.has_faults() {
             return None;
         }
 
         let mut taken = None;
-        self.change(|faults| {
+        self.update_faults(|faults| {
             let mut due = faults.iter_mut().filter(|fault| fault.topic.is_none() && fault.is_due(api, client_id));
             if let Some((code, fault)) = due.find_map(|fault| Some((fault.code()?, fault))) {
                 fault.left = fault.left.map(|left| left - 1);
@@ -217,7 +217,7 @@ impl RequestFaults {
 
     /// Returns the fault id, topic and error code for each topic to reject in a request to `api`. Does not count the
     /// request yet.
-    pub(super) fn topics(&self, api: ApiKey, client_id: &str) -> Vec<(u64, String, ErrorCode)> {
+    pub(super) fn due_topic_errors(&self, api: ApiKey, client_id: &str) -> Vec<(u64, String, ErrorCode)> {
         let faults = self.faults.lock();
         let due = faults.iter().filter(|fault| fault.is_due(api, client_id));
         due.filter_map(|fault| Some((fault.id, fault.topic.clone()?, fault.code()?))).collect()
@@ -226,7 +226,7 @@ impl RequestFaults {
     /// Counts one rejected request against a fault. Returns `false` if the fault has since been exhausted or removed.
     pub(super) fn take_one(&self, id: u64) -> bool {
         let mut is_taken = false;
-        self.change(|faults| {
+        self.update_faults(|faults| {
             if let Some(fault) = faults.iter_mut().find(|fault| fault.id == id && fault.left != Some(0)) {
                 fault.left = fault.left.map(|left| left - 1);
                 is_taken = true;
@@ -237,7 +237,7 @@ impl RequestFaults {
 
     /// Undoes the count for a request that could not be rejected.
     pub(super) fn give_back(&self, id: u64) {
-        self.change(|faults| {
+        self.update_faults(|faults| {
             if let Some(fault) = faults.iter_mut().find(|fault| fault.id == id) {
                 fault.left = fault.left.map(|left| left + 1);
             }
@@ -246,14 +246,14 @@ impl RequestFaults {
 
     /// Returns whether any fault is active.
     #[inline]
-    pub(super) fn is_any(&self) -> bool {
-        self.any.load(Ordering::Relaxed)
+    pub(super) fn has_faults(&self) -> bool {
+        self.has_faults.load(Ordering::Relaxed)
     }
 
-    fn change(&self, change: impl FnOnce(&mut Vec<RequestFault>)) {
+    fn update_faults(&self, change: impl FnOnce(&mut Vec<RequestFault>)) {
         let mut faults = self.faults.lock();
         change(&mut faults);
-        self.any.store(faults.iter().any(|fault| fault.left != Some(0)), Ordering::Relaxed);
+        self.has_faults.store(faults.iter().any(|fault| fault.left != Some(0)), Ordering::Relaxed);
         drop(faults);
         self.changed.send_replace(());
     }
@@ -282,7 +282,10 @@ mod tests {
         let faults = RequestFaults::default();
         let selection = RequestFaultFilter { partition: Some(1), min_offset: Some(5), skip: 1 };
         faults.add(RequestFault { topic: Some("t".into()), ..interruption(1, TransportFault::HoldRequest, selection) });
-        assert_eq!((faults.take(ApiKey::Produce, ""), faults.topics(ApiKey::Produce, "")), (None, Vec::new()));
+        assert_eq!(
+            (faults.take_request_error(ApiKey::Produce, ""), faults.due_topic_errors(ApiKey::Produce, "")),
+            (None, Vec::new())
+        );
         let taken = |topic: &str, partition, offset| {
             let topic = Some(topic.to_owned());
             let partition = Some(partition);
@@ -303,7 +306,7 @@ mod tests {
         faults.add(interruption(1, TransportFault::LoseResponse, RequestFaultFilter::default()));
         assert!(faults.interrupt(ApiKey::Produce, "", &[]).is_some());
         assert!(faults.until_used(1).now_or_never().is_none());
-        faults.applied(1);
+        faults.mark_applied(1);
         assert!(faults.until_used(1).await);
     }
 
@@ -312,14 +315,14 @@ mod tests {
         let faults = RequestFaults::default();
         faults.add(fault(1, ErrorCode::NOT_LEADER_OR_FOLLOWER, Some(2)));
         faults.add(fault(2, ErrorCode::REQUEST_TIMED_OUT, None));
-        let taken = || faults.take(ApiKey::Produce, "").map(|(_, code)| code);
+        let taken = || faults.take_request_error(ApiKey::Produce, "").map(|(_, code)| code);
         assert_eq!([taken(), taken()], [Some(ErrorCode::NOT_LEADER_OR_FOLLOWER); 2]);
         assert_eq!([taken(), taken()], [Some(ErrorCode::REQUEST_TIMED_OUT); 2]);
-        assert_eq!(faults.take(ApiKey::Fetch, ""), None);
+        assert_eq!(faults.take_request_error(ApiKey::Fetch, ""), None);
         faults.end(2);
-        assert_eq!(faults.take(ApiKey::Produce, ""), None);
-        assert!(!faults.is_any());
-        assert_eq!((faults.left(1), faults.left(2)), (Some(Some(0)), None));
+        assert_eq!(faults.take_request_error(ApiKey::Produce, ""), None);
+        assert!(!faults.has_faults());
+        assert_eq!((faults.remaining_count(1), faults.remaining_count(2)), (Some(Some(0)), None));
     }
 
     #[test]
@@ -328,12 +331,12 @@ mod tests {
         let code = ErrorCode::REQUEST_TIMED_OUT;
         faults.add(RequestFault { client_id: Some("gull".into()), ..fault(1, code, Some(1)) });
         faults.add(RequestFault { topic: Some("t".into()), ..fault(2, code, Some(1)) });
-        assert_eq!(faults.take(ApiKey::Produce, "tern"), None);
-        assert_eq!(faults.take(ApiKey::Produce, "gull"), Some((1, code)));
-        assert_eq!(faults.topics(ApiKey::Fetch, "gull"), []);
-        assert_eq!(faults.topics(ApiKey::Produce, "gull"), [(2, "t".to_owned(), code)]);
+        assert_eq!(faults.take_request_error(ApiKey::Produce, "tern"), None);
+        assert_eq!(faults.take_request_error(ApiKey::Produce, "gull"), Some((1, code)));
+        assert_eq!(faults.due_topic_errors(ApiKey::Fetch, "gull"), []);
+        assert_eq!(faults.due_topic_errors(ApiKey::Produce, "gull"), [(2, "t".to_owned(), code)]);
         assert!(faults.take_one(2) && !faults.take_one(2) && !faults.take_one(7));
-        assert_eq!(faults.topics(ApiKey::Produce, "gull"), []);
+        assert_eq!(faults.due_topic_errors(ApiKey::Produce, "gull"), []);
     }
 
     #[tokio::test]
@@ -342,10 +345,10 @@ mod tests {
         faults.add(fault(1, ErrorCode::REQUEST_TIMED_OUT, Some(1)));
         let mut waiting = Box::pin(faults.until_used(1));
         assert!((&mut waiting).now_or_never().is_none());
-        let (id, _) = faults.take(ApiKey::Produce, "").unwrap();
+        let (id, _) = faults.take_request_error(ApiKey::Produce, "").unwrap();
         faults.give_back(id);
         assert!((&mut waiting).now_or_never().is_none());
-        faults.take(ApiKey::Produce, "");
+        faults.take_request_error(ApiKey::Produce, "");
         assert!(waiting.await);
         assert!(!faults.until_used(7).await);
     }

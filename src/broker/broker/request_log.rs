@@ -161,7 +161,7 @@ impl RequestLogEntry {
     }
 
     /// Merges the response's data into this entry.
-    fn complete(&mut self, response: RequestLogEntry) {
+    fn merge_response(&mut self, response: RequestLogEntry) {
         self.error = response.error;
 
         let request_part_count = self.parts.len();
@@ -197,14 +197,14 @@ fn count(records: &Records) -> i64 {
 /// The recorded requests of one broker.
 #[derive(Debug, Default)]
 pub struct RequestLog {
-    is_on: AtomicBool,
+    is_recording: AtomicBool,
     recording: Mutex<RequestLogBuffer>,
 }
 
 #[derive(Debug, Default)]
 struct RequestLogBuffer {
     /// How many recordings have been started.
-    count: u64,
+    recording_count: u64,
     requests: VecDeque<RequestLogEntry>,
 }
 
@@ -227,44 +227,45 @@ impl RequestLog {
     pub fn record(&self, is_on: bool) {
         let mut recording = self.recording.lock();
         if is_on {
-            *recording = RequestLogBuffer { count: recording.count + 1, requests: VecDeque::new() };
+            *recording = RequestLogBuffer { recording_count: recording.recording_count + 1, requests: VecDeque::new() };
         }
-        self.is_on.store(is_on, Ordering::Relaxed);
+        self.is_recording.store(is_on, Ordering::Relaxed);
     }
 
     /// Returns the requests numbered `start` or higher, or `None` if no recording has been started.
     pub fn since(&self, start: u64) -> Option<Vec<RequestLogEntry>> {
         let recording = self.recording.lock();
-        (recording.count > 0).then(|| recording.requests.range(recording.position(start)..).cloned().collect())
+        (recording.recording_count > 0)
+            .then(|| recording.requests.range(recording.position(start)..).cloned().collect())
     }
 
     #[inline]
-    pub(crate) fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
+    pub(crate) fn is_recording(&self) -> bool {
+        self.is_recording.load(Ordering::Relaxed)
     }
 
     /// Appends a request, if recording is enabled.
     pub(crate) fn add(&self, request: RequestLogEntry) -> Option<RequestLogEntryId> {
-        let mut recording = self.is_on().then(|| self.recording.lock())?;
+        let mut recording = self.is_recording().then(|| self.recording.lock())?;
         let number = recording.requests.back().map_or(0, |last| last.number + 1);
         if recording.requests.len() == MAX_ENTRIES {
             recording.requests.pop_front();
         }
         recording.requests.push_back(RequestLogEntry { number, ..request });
-        Some(RequestLogEntryId { recording: recording.count, number })
+        Some(RequestLogEntryId { recording: recording.recording_count, number })
     }
 
     /// Marks a request as done, and merges in its response.
     pub(crate) fn finish(&self, id: RequestLogEntryId, response: Option<RequestLogEntry>) {
         let mut recording = self.recording.lock();
-        let is_current = recording.count == id.recording;
+        let is_current = recording.recording_count == id.recording;
         let position = recording.position(id.number);
         if is_current
             && let Some(request) = recording.requests.get_mut(position)
             && request.number == id.number
         {
             request.is_done = true;
-            request.complete(response.unwrap_or_default());
+            request.merge_response(response.unwrap_or_default());
         }
     }
 }

@@ -74,7 +74,11 @@ impl BrokerSnapshot {
     /// # Errors
     /// A file system error, or a corrupt batch.
     pub fn verify(&self, topics: Option<&[String]>) -> Result<(), StorageError> {
-        self.0.led.iter().filter(|cut| is_copied(&cut.id.topic, topics)).try_for_each(|cut| cut.log.verify())
+        self.0
+            .leader_partitions
+            .iter()
+            .filter(|cut| is_copied(&cut.id.topic, topics))
+            .try_for_each(|cut| cut.log.verify())
     }
 
     /// Writes the partitions of `topics` and of the internal topics to `dir`. If `topics` is `None`, writes all topics.
@@ -90,7 +94,7 @@ impl BrokerSnapshot {
         earlier: Option<&Path>,
     ) -> Result<Vec<BrokerSnapshotPartition>, StorageError> {
         let mut written = Vec::new();
-        for partition in self.0.led.iter().filter(|partition| is_copied(&partition.id.topic, topics)) {
+        for partition in self.0.leader_partitions.iter().filter(|partition| is_copied(&partition.id.topic, topics)) {
             let name = partition.id.to_string();
             let earlier = earlier.map(|earlier| earlier.join(&name));
             partition.log.write(fs, &dir.join(&name), partition.topic_id, earlier.as_deref())?;
@@ -109,14 +113,14 @@ impl BrokerSnapshot {
     }
 
     /// Returns the non-empty partitions that the broker did not lead.
-    pub fn followed(&self) -> &[TopicPartition] {
-        &self.0.followed
+    pub fn followed_partitions(&self) -> &[TopicPartition] {
+        &self.0.follower_partitions
     }
 }
 
 /// Returns whether a snapshot of `topics` includes `topic`. Internal topics are always included.
 pub fn is_copied(topic: &str, topics: Option<&[String]>) -> bool {
-    let is_internal = || InternalTopic::named(topic).is_some() || topic == SCHEMAS.name;
+    let is_internal = || InternalTopic::find_by_name(topic).is_some() || topic == SCHEMAS.name;
     topics.is_none_or(|topics| topics.iter().any(|wanted| wanted == topic) || is_internal())
 }
 

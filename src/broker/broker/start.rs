@@ -97,11 +97,11 @@ pub struct BrokerOptions {
     pub voters: Vec<QuorumNode>,
     /// Whether metadata changes are synced to disk before they take effect. This is unnecessary if the data is deleted
     /// when the broker stops.
-    pub durable: bool,
+    pub sync_metadata: bool,
     /// Overrides `object.store.url` as the store for remote segments and tables.
     pub object_store: Option<Store>,
     /// The factory for the service that writes Iceberg tables. If `None`, no tables are written.
-    pub tables: Option<IcebergSinkServiceFactory>,
+    pub iceberg_sink_factory: Option<IcebergSinkServiceFactory>,
 }
 
 /// Why a broker could not start or stop.
@@ -147,7 +147,7 @@ impl Broker {
             let claim_options = options.clone();
             let bucket = blocking(move || takeover::claim(&url, &claim_options, cancel)).await?;
 
-            let options = BrokerOptions { file_system: bucket.clone(), durable: true, ..options };
+            let options = BrokerOptions { file_system: bucket.clone(), sync_metadata: true, ..options };
             let broker = Broker::open_in(options, config, Some(bucket.clone())).await.map_err(|error| {
                 bucket.kill();
                 bucket.failure().map_or(error, BrokerStartError::Bucket)
@@ -213,15 +213,15 @@ impl Broker {
         let node = partitions.node.clone();
         let metadata = partitions.metadata.clone();
         let broker_dialer = dialer.with_security(config.broker_security.clone());
-        let other_brokers = Arc::new(InterBrokerChannel::new(node.clone(), metadata.clone(), broker_dialer));
+        let broker_channel = Arc::new(InterBrokerChannel::new(node.clone(), metadata.clone(), broker_dialer));
         let access = Arc::new(AccessControl::new(metadata.clone(), authorizer));
 
         let handle = BrokerHandle {
             partitions: partitions.clone(),
-            broker_channel: other_brokers.clone(),
+            broker_channel: broker_channel.clone(),
             access: access.clone(),
         };
-        let tables = options.tables.map(|factory| (factory.create)(handle, object_store));
+        let tables = options.iceberg_sink_factory.map(|factory| (factory.create)(handle, object_store));
         let tables = tables.transpose().map_err(BrokerStartError::Unsupported)?;
 
         let session_slots = node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS);
@@ -231,35 +231,35 @@ impl Broker {
 
         Ok(Arc::new_cyclic(|broker| {
             let connection = ControllerConnection::new(dialer, config.other_controllers(&options.voters));
-            let to_controller =
+            let controller_channel =
                 Arc::new(ControllerChannel::new(broker.clone(), node.clone(), metadata.clone(), connection));
             let telemetry = Arc::new(ClientMetricsManager::new(metadata.clone()));
-            let coordinators = Coordinators::new(&partitions, &to_controller, &other_brokers);
+            let coordinators = Coordinators::new(&partitions, &controller_channel, &broker_channel);
 
             Broker {
-                schemas: Arc::new(SchemaRegistry::new(&partitions, &to_controller, &other_brokers, &access)),
+                schemas: Arc::new(SchemaRegistry::new(&partitions, &controller_channel, &broker_channel, &access)),
                 tables,
-                shares: SharePartitionManager::new(&partitions, &coordinators, &to_controller, &other_brokers),
+                shares: SharePartitionManager::new(&partitions, &coordinators, &controller_channel, &broker_channel),
                 coordinators,
                 fetch_sessions: FetchSessions::new(session_slots),
                 follower_sessions: FollowerFetchSessions::new(session_slots),
                 access,
-                active_controller: Arc::new(ActiveController::new(metadata.clone(), other_brokers.clone())),
+                active_controller: Arc::new(ActiveController::new(metadata.clone(), broker_channel.clone())),
                 health: Arc::new(HealthMonitor::new(partitions.clone())),
                 disk_probe,
-                lifecycle: Arc::new(BrokerLifecycle::new(&partitions, to_controller.clone())),
+                lifecycle: Arc::new(BrokerLifecycle::new(&partitions, controller_channel.clone())),
                 node,
                 metadata,
                 partitions,
-                to_controller,
-                other_brokers,
-                lags: tokio::sync::Mutex::default(),
+                controller_channel,
+                broker_channel,
+                group_lags: tokio::sync::Mutex::default(),
                 disk_failures,
                 request_faults: RequestFaults::default(),
                 request_log: RequestLog::default(),
-                release: AdvertisedKafkaRelease::default(),
+                advertised_release: AdvertisedKafkaRelease::default(),
                 telemetry,
-                connections: AtomicU64::new(0),
+                next_connection_id: AtomicU64::new(0),
                 is_drained: false.into(),
             }
         }))
@@ -267,7 +267,7 @@ impl Broker {
 
     /// Starts replication, the metadata publisher and the periodic jobs.
     fn start_tasks(&self, config: &StartupConfig, object_store: Option<Store>) {
-        replication::start(&self.partitions, &self.to_controller, &self.other_brokers);
+        replication::start(&self.partitions, &self.controller_channel, &self.broker_channel);
 
         let publisher = MetadataPublisher {
             node: self.node.clone(),
@@ -276,10 +276,10 @@ impl Broker {
             coordinators: self.coordinators.clone(),
             lifecycle: self.lifecycle.clone(),
             telemetry: self.telemetry.clone(),
-            other_brokers: self.other_brokers.clone(),
+            broker_channel: self.broker_channel.clone(),
             object_store,
         };
-        self.other_brokers.follow(&self.node.values());
+        self.broker_channel.reload_security(&self.node.values());
         publisher.start();
 
         active_controller::start(&self.active_controller);
@@ -363,7 +363,7 @@ impl Broker {
             let deadline = self.node.socket_clock.monotonic() + CLOSE_TIMEOUT;
             let task_deadline = self.node.socket_clock.monotonic() + TASK_SHUTDOWN_TIMEOUT;
             // Tasks that do not stop in time are aborted when the future is dropped. The logs can still be closed.
-            let _ = self.step("running tasks", task_deadline, self.node.shutdown.finish()).await;
+            let _ = self.await_shutdown_step("running tasks", task_deadline, self.node.shutdown.finish()).await;
 
             // The state in memory cannot be trusted after a panic, so the next startup must recover the logs.
             if let Some(cause) = self.node.shutdown.supervisor().failure() {
@@ -372,24 +372,24 @@ impl Broker {
             }
 
             // Close the metadata first, because closing the logs marks the shutdown as clean.
-            self.step("the quorum", deadline, self.metadata.controller.close()).await??;
+            self.await_shutdown_step("the quorum", deadline, self.metadata.controller.close()).await??;
 
             let partitions = self.partitions.clone();
             let closing = blocking(move || {
                 partitions.store_checkpoint.iter().for_each(|checkpoint| checkpoint.save());
                 Ok(partitions.replicas.close(partitions.node.clock.now())?)
             });
-            self.step("the logs", deadline, closing).await??;
+            self.await_shutdown_step("the logs", deadline, closing).await??;
 
             if let Some(bucket) = &self.node.bucket {
-                self.step("the object store", deadline, bucket.close()).await??;
+                self.await_shutdown_step("the object store", deadline, bucket.close()).await??;
             }
             Ok(())
         })
     }
 
     /// Waits until `deadline` for one shutdown step, logging a warning while it is slow.
-    async fn step<T>(
+    async fn await_shutdown_step<T>(
         &self,
         what: &'static str,
         deadline: Duration,
@@ -433,7 +433,7 @@ struct WatchedDisk {
 impl WatchedDisk {
     fn new(options: &BrokerOptions, config: &StartupConfig, is_in_object_store: bool) -> WatchedDisk {
         let inner = &options.file_system;
-        let is_durable_disk = options.durable && !is_in_object_store;
+        let is_durable_disk = options.sync_metadata && !is_in_object_store;
         let reserve = disk::reserve(&options.properties);
         let space = Arc::new(DiskSpace::new(inner.clone(), config.data_dir.clone(), reserve, is_durable_disk));
 
@@ -502,7 +502,7 @@ fn controller_options(
         dialer,
         network: None,
         clock: options.clock.clone(),
-        durable: options.durable,
+        durable: options.sync_metadata,
         limits,
         timing: QuorumTimeouts::from_config(properties),
         repair_timeout: config.repair_timeout,
@@ -527,21 +527,21 @@ fn local_node(
         data_dir: (dir.file_cache().fs().clone(), dir.root().to_owned()),
         rack: values.get(key::BROKER_RACK).map(Str::from),
         epoch: AtomicI64::new(-1),
-        disk_hangs: watch::Sender::new(false),
+        is_disk_hung: watch::Sender::new(false),
         releases_clients: watch::Sender::new(false),
-        slowness: Default::default(),
+        slowness_reason: Default::default(),
         lease: LeaderLease::new(config.node_id),
-        referrals: Default::default(),
+        leader_redirects: Default::default(),
         cluster_time: Default::default(),
         endpoints: OnceLock::new(),
-        inter_broker: config.inter_broker_listener.clone(),
+        inter_broker_listener: config.inter_broker_listener.clone(),
         properties: options.properties.clone(),
         values: watch::Sender::new(Arc::new(values)),
         clock: options.clock.clone(),
         socket_clock: options.socket_clock.clone(),
         metrics: options.metrics.clone(),
         shutdown: Shutdown::supervised_by(controller.supervisor().clone()),
-        tables: options.tables,
+        iceberg_sink_factory: options.iceberg_sink_factory,
         bucket,
     }
 }
@@ -560,7 +560,7 @@ async fn open_replicas(
 
     let opening = blocking(move || {
         disk_space.measure();
-        let mut replicas = ReplicaManager::measured(dir, clock, socket_clock, metrics)?;
+        let mut replicas = ReplicaManager::with_metrics(dir, clock, socket_clock, metrics)?;
         if !is_single_node {
             replicas.find_short_logs();
             replicas.begin_deferring();

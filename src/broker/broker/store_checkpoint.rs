@@ -36,9 +36,9 @@ pub struct ObjectStoreCheckpoint {
     path: PathBuf,
     files: RemoteSegmentStore,
     metadata: Arc<ClusterMetadata>,
-    seen: Mutex<RemoteDirChangeTracker>,
+    tracker: Mutex<RemoteDirChangeTracker>,
     /// The change count at the last save. Locked while the file is written.
-    saved: Mutex<u64>,
+    saved_change_count: Mutex<u64>,
     /// Whether the store was verified to contain the latest change, with no missing data detected since.
     is_confirmed: AtomicBool,
 }
@@ -46,24 +46,26 @@ pub struct ObjectStoreCheckpoint {
 #[derive(Debug, Default)]
 struct RemoteDirChangeTracker {
     directories: HashMap<String, LatestRemoteFileVersion>,
-    changes: u64,
+    change_count: u64,
 }
 
 /// The newest file in a store directory.
 #[derive(Debug, Clone, Copy)]
 struct LatestRemoteFileVersion {
     topic_id: Uuid,
-    number: u64,
+    file_number: u64,
     /// The tracker's change count when the file was seen.
-    change: u64,
+    seen_at_change: u64,
 }
 
 impl RemoteDirChangeTracker {
-    fn note(&mut self, topic_id: Uuid, directory: &str, number: u64) {
-        if self.directories.get(directory).is_none_or(|known| known.number < number) {
-            self.changes += 1;
-            self.directories
-                .insert(directory.to_owned(), LatestRemoteFileVersion { topic_id, number, change: self.changes });
+    fn record_file(&mut self, topic_id: Uuid, directory: &str, file_number: u64) {
+        if self.directories.get(directory).is_none_or(|known| known.file_number < file_number) {
+            self.change_count += 1;
+            self.directories.insert(
+                directory.to_owned(),
+                LatestRemoteFileVersion { topic_id, file_number, seen_at_change: self.change_count },
+            );
         }
     }
 }
@@ -94,28 +96,28 @@ impl ObjectStoreCheckpoint {
             None
         });
 
-        let mut seen = RemoteDirChangeTracker::default();
+        let mut tracker = RemoteDirChangeTracker::default();
         let text = text.unwrap_or_default();
         for (topic_id, directory, number) in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
-            seen.note(topic_id, directory, number);
+            tracker.record_file(topic_id, directory, number);
         }
 
-        let saved = Mutex::new(seen.changes);
-        let seen = Mutex::new(seen);
+        let saved_change_count = Mutex::new(tracker.change_count);
+        let tracker = Mutex::new(tracker);
         ObjectStoreCheckpoint {
             fs,
             path,
             files: RemoteSegmentStore::new(store),
             metadata,
-            seen,
-            saved,
+            tracker,
+            saved_change_count,
             is_confirmed: AtomicBool::new(false),
         }
     }
 
     /// Records that a topic's directory contains a file with this number.
-    pub fn note(&self, topic_id: Uuid, directory: &str, number: u64) {
-        self.seen.lock().note(topic_id, directory, number);
+    pub fn record_file(&self, topic_id: Uuid, directory: &str, number: u64) {
+        self.tracker.lock().record_file(topic_id, directory, number);
     }
 
     /// Runs `read`, which returns a directory's newest file and its number. Validates that number against the
@@ -123,14 +125,14 @@ impl ObjectStoreCheckpoint {
     ///
     /// # Errors
     /// Any error from `read`, or [`RemoteStorageError::Behind`] if the store is missing data that this broker has seen.
-    pub async fn checked<T, E: From<RemoteStorageError>>(
+    pub async fn read_validated<T, E: From<RemoteStorageError>>(
         &self,
         topic_id: Uuid,
         directory: &str,
         read: impl Future<Output = Result<Option<(u64, T)>, E>>,
     ) -> Result<Option<(u64, T)>, E> {
         // Look up the known number first, because a number recorded during the read may be higher than the result.
-        let known = self.seen.lock().directories.get(directory).map(|known| known.number);
+        let known = self.tracker.lock().directories.get(directory).map(|known| known.file_number);
         let found = read.await?;
 
         let number = found.as_ref().map(|(number, _)| *number);
@@ -138,11 +140,11 @@ impl ObjectStoreCheckpoint {
             self.compare(directory, known, number)?;
         }
         if number.is_none() || !self.is_confirmed.load(Ordering::Relaxed) {
-            self.confirm_besides(Some(directory)).await?;
+            self.confirm_except(Some(directory)).await?;
         }
 
         if let Some(number) = number {
-            self.note(topic_id, directory, number);
+            self.record_file(topic_id, directory, number);
         }
         Ok(found)
     }
@@ -152,19 +154,19 @@ impl ObjectStoreCheckpoint {
     /// # Errors
     /// [`RemoteStorageError::Behind`] if that change is missing, or any error from listing the store.
     pub fn confirm(&self) -> BoxFuture<'_, Result<(), RemoteStorageError>> {
-        self.confirm_besides(None)
+        self.confirm_except(None)
     }
 
     /// Like [`ObjectStoreCheckpoint::confirm`], but skips the request if it would list the directory that was just
     /// `compared`.
-    fn confirm_besides<'a>(&'a self, compared: Option<&'a str>) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
+    fn confirm_except<'a>(&'a self, compared: Option<&'a str>) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move {
             let latest = self.metadata.read(|image| {
-                let seen = self.seen.lock();
+                let seen = self.tracker.lock();
                 let existing = seen.directories.iter().filter(|(_, known)| image.topic_by_id(known.topic_id).is_some());
                 existing
-                    .max_by_key(|(_, known)| known.change)
-                    .map(|(directory, known)| (directory.clone(), known.number))
+                    .max_by_key(|(_, known)| known.seen_at_change)
+                    .map(|(directory, known)| (directory.clone(), known.file_number))
             });
 
             if let Some((directory, known)) = latest.filter(|(directory, _)| Some(directory.as_str()) != compared) {
@@ -193,19 +195,19 @@ impl ObjectStoreCheckpoint {
 
     /// Writes the checkpoint if it has changed, omitting the directories of deleted topics. Blocks on disk I/O.
     pub(crate) fn save(&self) {
-        let mut saved = self.saved.lock();
-        if self.seen.lock().changes == *saved {
+        let mut saved = self.saved_change_count.lock();
+        if self.tracker.lock().change_count == *saved {
             return;
         }
 
         let (changes, mut directories) = self.metadata.read(|image| {
-            let mut seen = self.seen.lock();
+            let mut seen = self.tracker.lock();
             seen.directories.retain(|_, known| image.topic_by_id(known.topic_id).is_some());
-            (seen.changes, seen.directories.clone().into_iter().collect::<Vec<_>>())
+            (seen.change_count, seen.directories.clone().into_iter().collect::<Vec<_>>())
         });
-        directories.sort_unstable_by_key(|(_, known)| known.change);
+        directories.sort_unstable_by_key(|(_, known)| known.seen_at_change);
         let line = |(directory, known): &(String, LatestRemoteFileVersion)| {
-            format!("{} {} {directory}\n", known.topic_id, known.number)
+            format!("{} {} {directory}\n", known.topic_id, known.file_number)
         };
         let text: String = directories.iter().map(line).collect();
 

@@ -374,7 +374,7 @@ impl MetadataLog {
         result: Result<FlushResult, strandline_log::StorageError>,
         now: Timestamp,
     ) -> Result<(), ControllerError> {
-        Ok(self.log.flushed(result, now)?)
+        Ok(self.log.complete_flush(result, now)?)
     }
 
     /// Syncs all entries, including any from before the log was opened that may still be only in the page cache.

@@ -37,7 +37,7 @@ pub struct AppendInfo {
     /// The log start offset.
     pub log_start_offset: Offset,
     /// Whether nothing was appended because the batch is a duplicate.
-    pub duplicate: bool,
+    pub is_duplicate: bool,
     /// The number of bytes appended.
     pub size: usize,
 }
@@ -178,7 +178,7 @@ impl Log {
                     last_offset: original.last_offset,
                     log_append_time: original.timestamp,
                     log_start_offset: self.log_start,
-                    duplicate: true,
+                    is_duplicate: true,
                     size: 0,
                 });
             }
@@ -204,7 +204,7 @@ impl Log {
             last_offset: next_offset - 1,
             log_append_time: append_time,
             log_start_offset: self.log_start,
-            duplicate: false,
+            is_duplicate: false,
             size,
         })
     }
@@ -249,7 +249,7 @@ impl Log {
 
         let log_start_offset = self.log_start;
         let last_offset = self.log_end - 1;
-        Ok(AppendInfo { first_offset, last_offset, log_append_time: -1, log_start_offset, duplicate: false, size })
+        Ok(AppendInfo { first_offset, last_offset, log_append_time: -1, log_start_offset, is_duplicate: false, size })
     }
 
     /// Appends mirrored batches under `leader_epoch`, preserving their offsets and any gaps. The batches must not have
@@ -325,7 +325,7 @@ impl Log {
         if self.producers.is_open(batch.producer_id, batch.epoch)? {
             return Ok(TxnVerificationGuard::Open);
         }
-        Ok(self.verifications.note(batch, now))
+        Ok(self.verifications.register_guard(batch, now))
     }
 
     /// Validates a batch against its producer's state. `earlier` contains the preceding batches of the same append.
@@ -338,7 +338,10 @@ impl Log {
         now: Timestamp,
     ) -> Result<SequenceCheckResult, AppendError> {
         let verified = || {
-            batch.transactional.then(|| self.verifications.verified(batch.producer_id, append_options.guard)).flatten()
+            batch
+                .is_transactional
+                .then(|| self.verifications.verified(batch.producer_id, append_options.guard))
+                .flatten()
         };
 
         match (marker, append_options.origin) {
@@ -489,14 +492,14 @@ impl Log {
             parts.push(IoSlice::new(&batch.frame[batch.prefix.len()..]));
         }
         segment.write(&mut parts).map_err(|failure| {
-            self.torn = failure.has_torn_tail;
+            self.has_torn_tail = failure.has_torn_tail;
             self.unsynced_removal = true;
             StorageError::io("appending to", &segment.path())(failure.source)
         })?;
 
         // The file is ahead of the in-memory state until the end of this function. If an error or a panic intervenes,
         // the log must be reopened before the next append.
-        self.failed = true;
+        self.has_failed = true;
 
         let mut has_new_index_entry = false;
         let start = segment.size();
@@ -506,7 +509,7 @@ impl Log {
         }
         for batch in &planned {
             let size = batch.frame.len();
-            let needs_index_entry = self.active.since_index > self.config.index_interval_bytes;
+            let needs_index_entry = self.active.bytes_since_index_entry > self.config.index_interval_bytes;
             let info = BatchInfo {
                 position: position as u32,
                 size,
@@ -518,7 +521,8 @@ impl Log {
             segment.index_batch(&info, needs_index_entry);
             segment.record_append(&info);
             has_new_index_entry |= needs_index_entry;
-            self.active.since_index = if needs_index_entry { size } else { self.active.since_index + size };
+            self.active.bytes_since_index_entry =
+                if needs_index_entry { size } else { self.active.bytes_since_index_entry + size };
             position += size as u64;
 
             self.epochs.assign(batch.leader_epoch, batch.base_offset);
@@ -530,7 +534,7 @@ impl Log {
         self.log_end = last.last_offset + 1;
         segment.publish(position);
         self.publish();
-        self.failed = false;
+        self.has_failed = false;
 
         if has_new_index_entry {
             segment.spill_indexes();
@@ -550,7 +554,7 @@ impl Log {
 
     /// Applies a written batch to the producer state, and indexes the transaction if the batch aborts one.
     fn update_producer_state(&mut self, batch: &PreparedBatch, now: Timestamp) -> Result<(), StorageError> {
-        if let Some(producer) = batch.producer.filter(|producer| producer.transactional) {
+        if let Some(producer) = batch.producer.filter(|producer| producer.is_transactional) {
             self.verifications.appended(producer.producer_id, producer.epoch, batch.marker.is_some());
         }
 
@@ -570,7 +574,7 @@ impl Log {
                     !marker.committed,
                 );
 
-                if let Some(completed_txn) = completed_txn.filter(|completed_txn| completed_txn.aborted) {
+                if let Some(completed_txn) = completed_txn.filter(|completed_txn| completed_txn.is_aborted) {
                     let last_stable_offset = self.producers.first_open_txn().unwrap_or(batch.last_offset + 1);
                     let aborted = AbortedTxn::new(completed_txn, last_stable_offset);
                     transaction_index::append(
@@ -580,7 +584,7 @@ impl Log {
                         &aborted,
                     )?;
                     self.active_segment().mark_has_aborted();
-                    self.aborted.push(aborted);
+                    self.aborted_txns.push(aborted);
                 }
             }
             (None, _) => {}
@@ -642,7 +646,7 @@ pub(super) fn producer_batch(batch: &Batch<'_>, base_offset: Offset) -> Option<P
         first_offset: base_offset,
         last_offset: base_offset + i64::from(batch.last_offset_delta()),
         timestamp: batch.max_timestamp(),
-        transactional: batch.is_transactional(),
+        is_transactional: batch.is_transactional(),
         leader_epoch: batch.partition_leader_epoch(),
     })
 }

@@ -54,8 +54,8 @@ pub use rewrite::SegmentRewriter;
 pub struct CompactionJob {
     segments: Vec<Arc<Segment>>,
     /// The start and end offsets of the dirty range.
-    dirty: (Offset, Offset),
-    ratio: f64,
+    dirty_range: (Offset, Offset),
+    dirty_ratio: f64,
     config: LogConfig,
     file_cache: FileCache,
     dir: PathBuf,
@@ -67,9 +67,9 @@ pub struct CompactionJob {
     high_watermark: Offset,
     now: Timestamp,
     /// Tombstones and markers are removed if their delete horizon is at or before this time.
-    expired: Timestamp,
+    expiry_cutoff: Timestamp,
     /// The log's truncation count. A later truncation may remove records that the job relies on.
-    truncations: u64,
+    truncation_count: u64,
 }
 
 /// The last batch of an active producer. Compaction keeps this batch to preserve the producer's epoch and sequence
@@ -86,15 +86,15 @@ enum LastProducerBatch {
 #[derive(Debug)]
 #[must_use = "nothing is compacted until it is installed"]
 pub struct CleanedSegments {
-    old: Vec<Arc<Segment>>,
+    source_segments: Vec<Arc<Segment>>,
     path: PathBuf,
     size: u64,
     /// The encoded offset index and time index of the new segment.
     indexes: (Vec<u8>, Vec<u8>),
     summary: ExpectedSegmentContents,
-    effects: SegmentCompactionOutcome,
-    /// See [`CompactionJob::truncations`].
-    truncations: u64,
+    outcome: SegmentCompactionOutcome,
+    /// See [`CompactionJob::truncation_count`].
+    truncation_count: u64,
 }
 
 /// The result of a compaction.
@@ -111,20 +111,20 @@ pub struct CompactionReport {
 impl CompactionJob {
     /// Returns the fraction of the job's bytes that are dirty, from 0 to 1. The dirtiest log is compacted first.
     pub fn dirty_ratio(&self) -> f64 {
-        self.ratio
+        self.dirty_ratio
     }
 
     /// Keeps tombstones and transaction markers past `delete.retention.ms`, for when a replica may not have received
     /// them yet.
     pub fn keep_expired(&mut self) {
-        self.expired = Timestamp::MIN;
+        self.expiry_cutoff = Timestamp::MIN;
     }
 }
 
 impl CleanedSegments {
     /// Returns the total size of the old segments and the size of the new segment, in bytes.
     pub fn bytes(&self) -> (u64, u64) {
-        (self.old.iter().map(|segment| segment.size()).sum(), self.size)
+        (self.source_segments.iter().map(|segment| segment.size()).sum(), self.size)
     }
 }
 
@@ -160,15 +160,15 @@ impl Log {
             segment_count += 1;
         }
 
-        let ratio = dirty_bytes as f64 / (clean_bytes + dirty_bytes).max(1) as f64;
-        if dirty_bytes == 0 || (ratio <= self.config.min_cleanable_dirty_ratio && !has_overdue_segment) {
+        let dirty_ratio = dirty_bytes as f64 / (clean_bytes + dirty_bytes).max(1) as f64;
+        if dirty_bytes == 0 || (dirty_ratio <= self.config.min_cleanable_dirty_ratio && !has_overdue_segment) {
             return Ok(None);
         }
 
-        let aborted = self.aborted.read().clone();
+        let aborted = self.aborted_txns.read().clone();
         Ok(Some(CompactionJob {
-            dirty: (dirty_start, self.segments[segment_count].base_offset()),
-            ratio,
+            dirty_range: (dirty_start, self.segments[segment_count].base_offset()),
+            dirty_ratio,
             segments: self.segments[..segment_count].to_vec(),
             config: self.config.clone(),
             file_cache: self.file_cache.clone(),
@@ -178,8 +178,8 @@ impl Log {
             last_batches: self.last_batches(),
             high_watermark,
             now,
-            expired: now,
-            truncations: self.truncations,
+            expiry_cutoff: now,
+            truncation_count: self.truncation_count,
         }))
     }
 
@@ -247,7 +247,7 @@ impl Log {
     }
 
     fn is_compactable(&self) -> bool {
-        self.config.compact && !self.failed && !self.closed && self.damage().is_none()
+        self.config.compact && !self.has_failed && !self.is_closed && self.damage().is_none()
     }
 
     /// Replaces a group of segments with its compacted segment. Returns `None` and leaves the log unchanged if the old
@@ -257,8 +257,8 @@ impl Log {
     /// # Errors
     /// If the swap fails partway, the log rejects writes until it is reopened, which repairs it.
     pub fn install(&mut self, cleaned: CleanedSegments) -> Result<Option<RemovedSegments>, StorageError> {
-        let is_installable = cleaned.truncations == self.truncations && !self.closed && !self.failed;
-        let Some(range) = self.position_of(&cleaned.old).filter(|_| is_installable) else {
+        let is_installable = cleaned.truncation_count == self.truncation_count && !self.is_closed && !self.has_failed;
+        let Some(range) = self.position_of(&cleaned.source_segments).filter(|_| is_installable) else {
             let path = &cleaned.path;
             remove_if_exists(self.file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
             return Ok(None);
@@ -268,17 +268,19 @@ impl Log {
             self.make_active_file()?;
         }
         self.invalidate_manifest()?;
-        self.manifest.synced_tail.take_if(|tail| cleaned.old.iter().any(|old| old.base_offset() == tail.base_offset));
+        self.manifest
+            .synced_tail
+            .take_if(|tail| cleaned.source_segments.iter().any(|old| old.base_offset() == tail.base_offset));
 
-        let segment = self.swap(&cleaned).inspect_err(|_| self.failed = true)?;
+        let segment = self.swap(&cleaned).inspect_err(|_| self.has_failed = true)?;
         self.segments.splice(range, [Arc::new(segment)]);
         self.publish_segments();
         self.restore_manifest();
 
         // Also remove the producer snapshots and transaction indexes of all but the first old segment, whose base
         // offsets are gone.
-        cleaned.old[1..].iter().for_each(|segment| self.pending_deletions.add(segment.base_offset()));
-        Ok(Some(RemovedSegments::new(self, cleaned.old)))
+        cleaned.source_segments[1..].iter().for_each(|segment| self.pending_deletions.add(segment.base_offset()));
+        Ok(Some(RemovedSegments::new(self, cleaned.source_segments)))
     }
 
     /// Returns the indexes of `group` in the segment list, or `None` if any of its segments has left the log.
@@ -292,13 +294,13 @@ impl Log {
     }
 
     fn swap(&mut self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
-        let base = cleaned.old[0].base_offset();
-        let last_base = cleaned.old.last().map_or(base, |last| last.base_offset());
+        let base = cleaned.source_segments[0].base_offset();
+        let last_base = cleaned.source_segments.last().map_or(base, |last| last.base_offset());
         let bases = self.segments.iter().map(|segment| segment.base_offset());
         let end = bases.filter(|next| *next > last_base).min().unwrap_or(self.log_end);
 
-        let emptied = &cleaned.effects.emptied;
-        let mut aborted = self.aborted.read().clone();
+        let emptied = &cleaned.outcome.emptied_markers;
+        let mut aborted = self.aborted_txns.read().clone();
         aborted.retain(|txn| (base..end).contains(&txn.last_offset));
         let is_indexed = !aborted.is_empty();
         aborted.retain(|txn| !emptied.contains(&txn.last_offset));
@@ -308,7 +310,7 @@ impl Log {
         if is_indexed {
             transaction_index::replace(&self.file_cache, &self.dir, base, &aborted)?;
         }
-        self.remove_snapshots_through(cleaned.effects.last_removed)?;
+        self.remove_snapshots_through(cleaned.outcome.last_removed)?;
 
         let path = segment::path(&self.dir, base, LOG);
         let segment = self.swap_files(cleaned, &path, end).map_err(StorageError::io("swapping in", &path))?;
@@ -316,7 +318,7 @@ impl Log {
         if !aborted.is_empty() {
             segment.mark_has_aborted();
         }
-        self.aborted.retain(|txn| !emptied.contains(&txn.last_offset));
+        self.aborted_txns.retain(|txn| !emptied.contains(&txn.last_offset));
         Ok(segment)
     }
 
@@ -327,12 +329,12 @@ impl Log {
         fs.rename(&cleaned.path, &swap_path)?;
         fs.sync_dir(&self.dir)?;
 
-        for old in &cleaned.old {
+        for old in &cleaned.source_segments {
             old.add_suffix(".deleted")?;
         }
         fs.rename(&swap_path, path)?;
 
-        let base = cleaned.old[0].base_offset();
+        let base = cleaned.source_segments[0].base_offset();
         let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, cleaned.size, self.segment_config());
         let (offset_index, time_index) = cleaned.indexes.clone();
         segment.set_indexes(offset_index, time_index);
@@ -362,7 +364,7 @@ impl Log {
     /// Records that all groups of `rewrite` are installed, which advances [`Log::cleaned_to`]. Has no effect if the log
     /// has been truncated since the job was created, because other records may have taken the compacted offsets.
     pub fn compacted(&mut self, rewrite: &SegmentRewriter) {
-        if rewrite.compaction.truncations == self.truncations {
+        if rewrite.compaction.truncation_count == self.truncation_count {
             self.cleaned_to = self.cleaned_to.max(rewrite.end().min(self.log_end));
         }
     }

@@ -96,7 +96,7 @@ impl ExpectedSegmentContents {
         expected_offset: Offset,
         following_offset: impl FnOnce() -> Option<Offset>,
     ) -> Result<(), String> {
-        OffsetOrderValidator::resume(self.base_offset, expected_offset).take(batch)?;
+        OffsetOrderValidator::resume(self.base_offset, expected_offset).accept_batch(batch)?;
         let first = batch.base_offset();
         let last = batch.last_offset();
 

@@ -54,11 +54,11 @@ pub struct LogDir {
     file_cache: FileCache,
     lock: Box<dyn FileLock>,
     name_rules: FileNameRules,
-    clean: bool,
+    was_clean: bool,
     previous_broker_epoch: Option<i64>,
     recovery_points: CheckpointOffsets,
     log_starts: CheckpointOffsets,
-    cleaned: CheckpointOffsets,
+    cleaner_offsets: CheckpointOffsets,
     high_watermarks: CheckpointOffsets,
     notes: Vec<String>,
 }
@@ -115,12 +115,13 @@ impl LogDir {
             root: root.to_owned(),
             file_cache,
             lock,
-            name_rules: FileNameRules::beside(fs.as_ref(), &lock_path).map_err(StorageError::io("reading", root))?,
-            clean: false,
+            name_rules: FileNameRules::detect_beside(fs.as_ref(), &lock_path)
+                .map_err(StorageError::io("reading", root))?,
+            was_clean: false,
             previous_broker_epoch: None,
             recovery_points: CheckpointOffsets::new(),
             log_starts: CheckpointOffsets::new(),
-            cleaned: CheckpointOffsets::new(),
+            cleaner_offsets: CheckpointOffsets::new(),
             high_watermarks: CheckpointOffsets::new(),
             notes: Vec::new(),
         };
@@ -128,7 +129,7 @@ impl LogDir {
         dir.take_clean_shutdown()?;
         dir.recovery_points = dir.read_checkpoint(checkpoint::RECOVERY_POINT)?;
         dir.log_starts = dir.read_checkpoint(checkpoint::LOG_START)?;
-        dir.cleaned = dir.read_checkpoint(checkpoint::CLEANER)?;
+        dir.cleaner_offsets = dir.read_checkpoint(checkpoint::CLEANER)?;
         dir.high_watermarks = dir.read_checkpoint(checkpoint::HIGH_WATERMARK)?;
         Ok(dir)
     }
@@ -141,7 +142,7 @@ impl LogDir {
         let path = self.root.join(CLEAN_SHUTDOWN);
         let text = read_file(self.fs(), &path, 4096).map_err(StorageError::io("reading", &path))?;
         let Some(text) = text else { return Ok(()) };
-        self.clean = true;
+        self.was_clean = true;
 
         // Older Kafka versions wrote an empty file.
         let content = serde_json::from_slice::<serde_json::Value>(&text).ok();
@@ -183,7 +184,7 @@ impl LogDir {
 
     /// Returns whether the previous broker shut down cleanly.
     pub fn was_clean(&self) -> bool {
-        self.clean
+        self.was_clean
     }
 
     /// The previous broker's epoch, if that broker shut down cleanly.
@@ -405,7 +406,7 @@ impl LogDir {
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), StorageError> {
         SegmentCheckpoint::remove(self.fs(), &self.path_of(&partition))?;
-        Log::open(LogOptions { clean: false, ..self.options(partition, config, now) })
+        Log::open(LogOptions { was_clean: false, ..self.options(partition, config, now) })
     }
 
     fn options(&self, partition: TopicPartition, config: LogConfig, now: Timestamp) -> LogOptions {
@@ -415,8 +416,8 @@ impl LogDir {
             file_cache: self.file_cache.clone(),
             recovery_point: if self.is_remote() { Offset::MAX } else { offset(&self.recovery_points) },
             log_start_offset: offset(&self.log_starts),
-            cleaned_to: offset(&self.cleaned),
-            clean: self.clean,
+            cleaned_to: offset(&self.cleaner_offsets),
+            was_clean: self.was_clean,
             partition,
             config,
             now,
@@ -442,7 +443,7 @@ impl LogDir {
             recovery_point: 0,
             log_start_offset: 0,
             cleaned_to: 0,
-            clean: false,
+            was_clean: false,
             partition,
             config,
             now,

@@ -57,15 +57,15 @@ pub struct DiskSpace {
     fs: SharedFs,
     root: PathBuf,
     /// Whether part of the reserve is held in a file.
-    has_file: bool,
+    has_reserve_file: bool,
     /// This lock also serializes measurements and changes to the reserve file.
     reserve: Mutex<DiskSpaceReserve>,
-    measured: Mutex<Option<DiskSpaceMeasurement>>,
+    last_measurement: Mutex<Option<DiskSpaceMeasurement>>,
     is_full: AtomicBool,
     /// Whether a write has failed for lack of space since the last call to [`DiskSpace::take_exhaustion`].
     was_exhausted: AtomicBool,
     /// How many bytes of records may be written before the next measurement.
-    unmeasured: AtomicI64,
+    bytes_until_measurement: AtomicI64,
 }
 
 /// Returns whether an error means that the volume is full or the user's quota is exceeded.
@@ -88,22 +88,22 @@ pub(crate) fn is_bulk(path: &Path) -> bool {
 
 impl DiskSpace {
     /// Creates a tracker for the log directory `root`, which does not have to exist yet.
-    pub fn new(fs: SharedFs, root: PathBuf, reserve: DiskSpaceReserve, has_file: bool) -> DiskSpace {
+    pub fn new(fs: SharedFs, root: PathBuf, reserve: DiskSpaceReserve, has_reserve_file: bool) -> DiskSpace {
         DiskSpace {
             fs,
             root,
-            has_file,
+            has_reserve_file,
             reserve: Mutex::new(reserve),
-            measured: Mutex::new(None),
+            last_measurement: Mutex::new(None),
             is_full: AtomicBool::new(false),
             was_exhausted: AtomicBool::new(false),
-            unmeasured: AtomicI64::new(0),
+            bytes_until_measurement: AtomicI64::new(0),
         }
     }
 
     /// Returns the result of the last measurement, without waiting for the disk.
     pub fn last_measured(&self) -> Option<DiskSpaceMeasurement> {
-        *self.measured.lock()
+        *self.last_measurement.lock()
     }
 
     /// Returns the path of the log directory.
@@ -154,16 +154,16 @@ impl DiskSpace {
 
         let was_full = self.was_full();
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
-        let target_len = if self.has_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
+        let target_len = if self.has_reserve_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
         // Free space does not reflect quotas, so a full disk only recovers once a trial write of twice the reserve
         // file's size succeeds.
         let trial_len = if was_full { 2 * target_len } else { target_len };
         let is_full = free <= limit || self.grow_file(file_len, trial_len, target_len).is_err();
         self.is_full.store(is_full, Ordering::Relaxed);
-        *self.measured.lock() = space;
+        *self.last_measurement.lock() = space;
 
         let until_next_limit = free.saturating_sub(if is_full { reserve / 2 } else { reserve });
-        self.unmeasured.store((until_next_limit / 4).min(MAX_UNMEASURED).cast_signed(), Ordering::Relaxed);
+        self.bytes_until_measurement.store((until_next_limit / 4).min(MAX_UNMEASURED).cast_signed(), Ordering::Relaxed);
         space
     }
 
@@ -171,21 +171,25 @@ impl DiskSpace {
     ///
     /// # Errors
     /// Fails if the write would leave less than half of the reserve free.
-    pub(crate) fn admit(&self, bytes: u64) -> io::Result<()> {
-        if self.unmeasured.fetch_sub(bytes.cast_signed(), Ordering::Relaxed) >= bytes.cast_signed() {
+    pub(crate) fn account_for_write(&self, bytes: u64) -> io::Result<()> {
+        if self.bytes_until_measurement.fetch_sub(bytes.cast_signed(), Ordering::Relaxed) >= bytes.cast_signed() {
             return Ok(());
         }
         if self.measure().is_some_and(|space| space.free < (space.reserve / 2).saturating_add(bytes)) {
             let message = "the disk is full, except for log.dir.reserve.bytes";
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        self.unmeasured.fetch_sub(bytes.cast_signed(), Ordering::Relaxed);
+        self.bytes_until_measurement.fetch_sub(bytes.cast_signed(), Ordering::Relaxed);
         Ok(())
     }
 
     /// Runs an operation that needs space, and marks the disk full if space runs out. With `may_use_reserve`, halves
     /// the reserve file and retries until the operation succeeds or the file is empty.
-    pub(crate) fn provide<T>(&self, may_use_reserve: bool, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn run_with_space<T>(
+        &self,
+        may_use_reserve: bool,
+        mut work: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
         loop {
             match work() {
                 Err(error) if is_out_of_space(&error) => {
@@ -268,6 +272,8 @@ mod tests {
             disk_space.set_reserve(DiskSpaceReserve { bytes, is_default: false });
             assert_eq!(disk_space.was_full(), is_full, "with a reserve of {bytes} bytes");
         }
-        assert!(disk_space.admit(free / 2).is_ok() && disk_space.admit(free - free / 8).is_err());
+        assert!(
+            disk_space.account_for_write(free / 2).is_ok() && disk_space.account_for_write(free - free / 8).is_err()
+        );
     }
 }

@@ -10,13 +10,13 @@ use super::producer_state::SequenceError;
 /// Describes why a file's contents are invalid. The message is truncated for display, because it may quote a long line
 /// from the file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", shortened(.0))]
+#[error("{}", truncate_for_display(.0))]
 pub struct FileCorruption(pub String);
 
 /// The maximum number of characters of a message to display.
 const MAX_DISPLAY_CHARS: usize = 300;
 
-fn shortened(text: &str) -> String {
+fn truncate_for_display(text: &str) -> String {
     match text.char_indices().nth(MAX_DISPLAY_CHARS) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),

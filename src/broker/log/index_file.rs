@@ -58,12 +58,12 @@ struct IndexEntries<const N: usize> {
     evicted: FilePrefixChecksum,
     tail: Vec<u8>,
     /// The number of bytes written to the file. `None` if the file must be rewritten, in which case nothing is evicted.
-    written: Option<usize>,
+    written_len: Option<usize>,
 }
 
 impl<const N: usize> IndexEntries<N> {
     fn unwritten(bytes: Vec<u8>) -> Self {
-        IndexEntries { evicted: FilePrefixChecksum::default(), tail: bytes, written: None }
+        IndexEntries { evicted: FilePrefixChecksum::default(), tail: bytes, written_len: None }
     }
 
     fn from_file(bytes: Vec<u8>) -> Self {
@@ -77,12 +77,12 @@ impl<const N: usize> IndexEntries<N> {
     }
 
     fn is_written(&self) -> bool {
-        self.written == Some(self.len())
+        self.written_len == Some(self.len())
     }
 
     /// Records that the file contains every entry, and trims the tail.
     fn mark_written(&mut self) {
-        self.written = Some(self.len());
+        self.written_len = Some(self.len());
 
         let excess = self.tail.len().saturating_sub(RETAINED_ENTRIES * N);
         self.evicted = self.evicted.extended(&self.tail[..excess]);
@@ -268,7 +268,7 @@ impl<const N: usize> IndexFile<N> {
         self.file.close();
         let fs = self.cache.fs().as_ref();
         let path = self.file.path();
-        match entries.written {
+        match entries.written_len {
             Some(written) => {
                 unshare(fs, &path)?;
                 let missing = &entries.tail[written - entries.evicted.len..];

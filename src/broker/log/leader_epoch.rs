@@ -41,9 +41,9 @@ pub struct LeaderEpochEntry {
 pub struct LeaderEpochs {
     entries: Vec<LeaderEpochEntry>,
     /// Whether the entries differ from the file.
-    dirty: bool,
+    is_dirty: bool,
     /// Whether the file has been written but not fsynced.
-    unsynced: bool,
+    is_unsynced: bool,
 }
 
 impl LeaderEpochs {
@@ -68,15 +68,15 @@ impl LeaderEpochs {
         // Drop epochs that ended without any records.
         self.entries.retain(|entry| entry.start_offset < start_offset);
         self.entries.push(LeaderEpochEntry { epoch, start_offset });
-        self.dirty = true;
+        self.is_dirty = true;
     }
 
     /// Records the epoch of a batch read during recovery. Removes newer epochs that start at or before this batch,
     /// because their records were truncated after the file was written.
-    pub(crate) fn found(&mut self, epoch: LeaderEpoch, offset: Offset) {
+    pub(crate) fn record_recovered(&mut self, epoch: LeaderEpoch, offset: Offset) {
         if self.epoch_for(offset).is_some_and(|known| epoch >= 0 && known > epoch) {
             self.entries.retain(|entry| entry.epoch <= epoch || entry.start_offset > offset);
-            self.dirty = true;
+            self.is_dirty = true;
         }
         self.assign(epoch, offset);
     }
@@ -121,14 +121,14 @@ impl LeaderEpochs {
     pub fn truncate_from_end(&mut self, offset: Offset) {
         let before = self.entries.len();
         self.entries.retain(|entry| entry.start_offset < offset);
-        self.dirty |= self.entries.len() != before;
+        self.is_dirty |= self.entries.len() != before;
     }
 
     /// Removes the epochs that ended before `offset`, and moves the start of the epoch that contains `offset` up to it.
     pub fn truncate_from_start(&mut self, offset: Offset) {
         let after = self.entries.partition_point(|entry| entry.start_offset <= offset);
         if let Some(last) = after.checked_sub(1) {
-            self.dirty |= last > 0 || self.entries[last].start_offset != offset;
+            self.is_dirty |= last > 0 || self.entries[last].start_offset != offset;
             self.entries.drain(..last);
             self.entries[0].start_offset = offset;
         }
@@ -136,7 +136,7 @@ impl LeaderEpochs {
 
     /// Removes all epochs.
     pub fn clear(&mut self) {
-        self.dirty |= !self.entries.is_empty();
+        self.is_dirty |= !self.entries.is_empty();
         self.entries.clear();
     }
 
@@ -182,30 +182,30 @@ impl LeaderEpochs {
 
     /// Marks the file as unsynced, because the previous broker may have stopped before syncing it.
     pub(crate) fn mark_unsynced(&mut self) {
-        self.unsynced = true;
+        self.is_unsynced = true;
     }
 
     /// Writes the file if the entries have changed, or if `sync` requires an fsync and the file may be unsynced.
     pub(crate) fn flush(&mut self, fs: &dyn FileSystem, dir: &Path, sync: FsyncMode) -> Result<(), StorageError> {
         let must_sync = sync == FsyncMode::Synced;
-        if self.dirty || must_sync && self.unsynced {
+        if self.is_dirty || must_sync && self.is_unsynced {
             let path = path(dir);
             replace_file(fs, &path, self.encode().as_bytes(), sync).map_err(StorageError::io("writing", &path))?;
-            self.dirty = false;
-            self.unsynced = !must_sync;
+            self.is_dirty = false;
+            self.is_unsynced = !must_sync;
         }
         Ok(())
     }
 
     /// Returns whether the file is up to date but not yet fsynced.
     pub(crate) fn is_only_unsynced(&self) -> bool {
-        self.unsynced && !self.dirty
+        self.is_unsynced && !self.is_dirty
     }
 
     /// Records that [`sync`] ran while the file contained `synced`. The file stays unsynced if the entries have changed
     /// since.
     pub(crate) fn mark_synced_if_unchanged(&mut self, synced: &LeaderEpochs) {
-        self.unsynced &= self.dirty || self.entries != synced.entries;
+        self.is_unsynced &= self.is_dirty || self.entries != synced.entries;
     }
 }
 
@@ -249,13 +249,13 @@ mod tests {
     #[test]
     fn recovered_batch_epochs_override_stale_entries() {
         let mut epochs = epochs(&[(1, 0), (2, 8), (3, 20)]);
-        epochs.found(1, 4);
-        epochs.found(2, 12);
-        epochs.found(-1, 13);
+        epochs.record_recovered(1, 4);
+        epochs.record_recovered(2, 12);
+        epochs.record_recovered(-1, 13);
         assert_eq!(pairs(&epochs), [(1, 0), (2, 8), (3, 20)]);
-        epochs.found(1, 10);
+        epochs.record_recovered(1, 10);
         assert_eq!(pairs(&epochs), [(1, 0), (3, 20)]);
-        epochs.found(4, 30);
+        epochs.record_recovered(4, 30);
         assert_eq!(pairs(&epochs), [(1, 0), (3, 20), (4, 30)]);
     }
 

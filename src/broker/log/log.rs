@@ -38,7 +38,7 @@ pub struct Log {
     pub(super) shared: Arc<SharedLogState>,
     pub(super) segments: Vec<Arc<Segment>>,
     /// After removing entries, call [`Log::publish_segments`].
-    pub(super) aborted: AbortedTxnList,
+    pub(super) aborted_txns: AbortedTxnList,
     pub(super) active: ActiveSegment,
     pub(super) producers: ProducerStates,
     pub(super) gap_retries: GapRetryWindow,
@@ -58,16 +58,16 @@ pub struct Log {
     /// detect that, because it trusts a cleanly closed log.
     pub(super) unsynced_removal: bool,
     /// The number of truncations since the log was opened.
-    pub(super) truncations: u64,
+    pub(super) truncation_count: u64,
     pub(super) last_flush: Timestamp,
-    pub(super) failed: bool,
+    pub(super) has_failed: bool,
     /// The offset of the last producer snapshot; -1 if there is no valid one.
     pub(super) snapshot_at: Offset,
     /// Whether the log is closed. Writes are then rejected, because they would be missing from the producer snapshot
     /// and the indexes, which the next broker trusts.
-    pub(super) closed: bool,
+    pub(super) is_closed: bool,
     /// Whether a failed write left a torn tail, beyond the published bytes, that has not been truncated yet.
-    pub(super) torn: bool,
+    pub(super) has_torn_tail: bool,
     /// The log is compacted up to this offset. The part after it is dirty.
     pub(super) cleaned_to: Offset,
     pub(super) manifest: ManifestState,
@@ -84,13 +84,13 @@ impl Drop for Log {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ActiveSegment {
     /// Bytes appended since the last index entry.
-    pub(super) since_index: usize,
+    pub(super) bytes_since_index_entry: usize,
     /// The largest timestamp of the first batch. `segment.ms` is counted from it.
     pub(super) first_timestamp: Option<Timestamp>,
     /// When the segment was created.
-    pub(super) created: Timestamp,
+    pub(super) created_at: Timestamp,
     /// Whether preallocation of the next segment has been requested.
-    pub(super) reserved: bool,
+    pub(super) has_reserved_next: bool,
     /// The segment's size at its last checkpoint.
     pub(super) checkpointed_size: u64,
     /// How many consecutive checkpoints have found unsynced records.
@@ -99,12 +99,12 @@ pub(super) struct ActiveSegment {
 
 impl ActiveSegment {
     /// Returns the state of an empty segment.
-    pub(super) fn new(created: Timestamp) -> ActiveSegment {
+    pub(super) fn new(created_at: Timestamp) -> ActiveSegment {
         ActiveSegment {
-            since_index: 0,
+            bytes_since_index_entry: 0,
             first_timestamp: None,
-            created,
-            reserved: false,
+            created_at,
+            has_reserved_next: false,
             checkpointed_size: 0,
             unsynced_checkpoints: 0,
         }
@@ -113,7 +113,7 @@ impl ActiveSegment {
     /// Returns the state of an existing segment. The distance to its last index entry is unknown, so the next batch is
     /// always indexed.
     pub(super) fn reopened(created: Timestamp) -> ActiveSegment {
-        ActiveSegment { since_index: usize::MAX / 2, ..ActiveSegment::new(created) }
+        ActiveSegment { bytes_since_index_entry: usize::MAX / 2, ..ActiveSegment::new(created) }
     }
 }
 
@@ -128,7 +128,7 @@ pub(super) struct SharedLogState {
 #[derive(Debug, Clone)]
 pub(super) struct LogReadSnapshot {
     pub(super) segments: Arc<[Arc<Segment>]>,
-    pub(super) aborted: AbortedTxnList,
+    pub(super) aborted_txns: AbortedTxnList,
     pub(super) active_size: u64,
     pub(super) log_start: Offset,
     pub(super) local_log_start: Offset,
@@ -136,7 +136,7 @@ pub(super) struct LogReadSnapshot {
     /// The start of the first open transaction, or the log end offset.
     pub(super) last_stable: Offset,
     /// The first offset and marker offset of each completed transaction whose marker may not be replicated yet.
-    pub(super) ended: Option<Arc<[(Offset, Offset)]>>,
+    pub(super) ended_txns: Option<Arc<[(Offset, Offset)]>>,
 }
 
 impl LogReadSnapshot {
@@ -144,7 +144,7 @@ impl LogReadSnapshot {
     /// An unreplicated marker does not count, because it could be lost in a leader change.
     pub(super) fn last_stable_below(&self, high_watermark: Offset) -> Offset {
         let undecided =
-            self.ended.iter().flat_map(|ended| ended.iter()).filter(|(_, marker)| *marker >= high_watermark);
+            self.ended_txns.iter().flat_map(|ended| ended.iter()).filter(|(_, marker)| *marker >= high_watermark);
         let undecided = undecided.map(|(first, _)| *first).min().unwrap_or(Offset::MAX);
         high_watermark.min(self.last_stable).min(undecided).max(self.log_start)
     }
@@ -176,7 +176,7 @@ pub struct LogOptions {
     /// From `cleaner-offset-checkpoint`: the log is compacted up to this offset. 0 if unknown.
     pub cleaned_to: Offset,
     /// Whether the previous broker closed the log cleanly, in which case its files are trusted.
-    pub clean: bool,
+    pub was_clean: bool,
     /// The current time.
     pub now: Timestamp,
 }
@@ -230,9 +230,9 @@ impl Log {
 
     /// Stops tracking completed transactions whose markers are below `high_watermark`. Until then, they hold back
     /// `read_committed` consumers.
-    pub fn replicated(&mut self, high_watermark: Offset) {
+    pub fn release_replicated_txns(&mut self, high_watermark: Offset) {
         if !self.producers.ended_txns().is_empty() {
-            self.producers.replicated(high_watermark);
+            self.producers.release_replicated_txns(high_watermark);
         }
     }
 
@@ -292,12 +292,12 @@ impl Log {
     /// Returns whether an earlier write failed and could not be undone. Reads still work. Appends are rejected until
     /// the partial write can be truncated or, after more serious failures, until the log is reopened.
     pub fn has_failed(&self) -> bool {
-        self.failed || self.torn
+        self.has_failed || self.has_torn_tail
     }
 
     /// Returns whether the log was closed or deleted. Reads still work, but writes are rejected.
     pub fn is_closed(&self) -> bool {
-        self.closed
+        self.is_closed
     }
 
     /// Returns the topic id in `partition.metadata`, or `None` if the file is missing or invalid.
@@ -322,7 +322,7 @@ impl Log {
 
     /// Returns whether a failed write could not be undone, so that the log must be reopened.
     pub fn needs_reopening(&self) -> bool {
-        self.failed
+        self.has_failed
     }
 
     /// Moves the log's files to the new directory `to`. Records that have already been read stay valid.
@@ -335,7 +335,7 @@ impl Log {
         let mut deletion_dir = self.pending_deletions.lock_dir();
         if let Err(error) = crate::ownership::move_log(fs, &self.dir, &to) {
             // If some files have moved, an append could recreate the active segment with a hole.
-            self.failed |= matches!(fs.stat(&to), Ok(Some(_)));
+            self.has_failed |= matches!(fs.stat(&to), Ok(Some(_)));
             return Err(StorageError::io("renaming", &self.dir)(error));
         }
 
@@ -359,10 +359,10 @@ impl Log {
     /// Publishes the current offsets and size to readers.
     pub(super) fn publish(&self) {
         let last_stable = self.last_stable_offset();
-        let ended = self.ended();
+        let ended = self.ended_txns();
 
         let mut view = self.shared.view.write();
-        view.ended = ended;
+        view.ended_txns = ended;
         view.active_size = self.active_segment().size();
         view.log_start = self.log_start;
         view.local_log_start = self.local_log_start;
@@ -374,18 +374,18 @@ impl Log {
     pub(super) fn publish_segments(&self) {
         let view = LogReadSnapshot {
             segments: self.segments.as_slice().into(),
-            aborted: self.aborted.clone(),
+            aborted_txns: self.aborted_txns.clone(),
             active_size: self.active_segment().size(),
             log_start: self.log_start,
             local_log_start: self.local_log_start,
             log_end: self.log_end,
             last_stable: self.last_stable_offset(),
-            ended: self.ended(),
+            ended_txns: self.ended_txns(),
         };
         *self.shared.view.write() = view;
     }
 
-    fn ended(&self) -> Option<Arc<[(Offset, Offset)]>> {
+    fn ended_txns(&self) -> Option<Arc<[(Offset, Offset)]>> {
         let ended = self.producers.ended_txns();
         (!ended.is_empty()).then(|| ended.into())
     }
@@ -396,10 +396,10 @@ impl Log {
     /// Fails if the log is closed or has failed, or if the disk still rejects writes.
     pub(super) fn prepare_for_write(&mut self) -> Result<(), StorageError> {
         self.check_writable()?;
-        if self.torn {
+        if self.has_torn_tail {
             let segment = self.active_segment();
             segment.truncate_unpublished().map_err(StorageError::io("cutting", &segment.path()))?;
-            self.torn = false;
+            self.has_torn_tail = false;
         }
         Ok(())
     }
@@ -407,12 +407,12 @@ impl Log {
     /// Returns an error if the log was closed or its files are in an unknown state.
     pub(super) fn check_writable(&self) -> Result<(), StorageError> {
         self.check_synced()?;
-        if self.closed { Err(StorageError::Closed(self.dir.clone())) } else { Ok(()) }
+        if self.is_closed { Err(StorageError::Closed(self.dir.clone())) } else { Ok(()) }
     }
 
     /// Returns an error if the log has failed. After a failed fsync, nothing may be reported as durable.
     pub(super) fn check_synced(&self) -> Result<(), StorageError> {
-        if self.failed { Err(StorageError::Failed(self.dir.clone())) } else { Ok(()) }
+        if self.has_failed { Err(StorageError::Failed(self.dir.clone())) } else { Ok(()) }
     }
 }
 

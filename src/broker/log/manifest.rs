@@ -151,7 +151,7 @@ impl LogManifest {
     /// Returns the base offsets of segment files that contradict the manifest. Such files are left over when a
     /// directory is copied over an older copy. `sizes` maps each file's base offset to its size, and `clean_end` is the
     /// log end offset after a clean shutdown.
-    pub(crate) fn leftovers(&self, sizes: &BTreeMap<Offset, u64>, clean_end: Option<Offset>) -> Vec<Offset> {
+    pub(crate) fn leftover_segments(&self, sizes: &BTreeMap<Offset, u64>, clean_end: Option<Offset>) -> Vec<Offset> {
         let Some(last) = self.segments.last().map(|entry| &entry.summary) else { return Vec::new() };
         let size_of = |base| sizes.get(&base).copied().unwrap_or(0);
         let end = self.offsets.end;
@@ -213,7 +213,7 @@ impl LogManifest {
         self.epochs.iter().for_each(|(offset, epoch)| epochs.assign(*epoch, *offset));
         for segment in segments {
             segment.visit_intact(self.offsets.end, |batch| {
-                epochs.found(batch.partition_leader_epoch(), batch.base_offset());
+                epochs.record_recovered(batch.partition_leader_epoch(), batch.base_offset());
                 true
             })?;
         }
@@ -360,7 +360,7 @@ impl Log {
     /// # Errors
     /// File system errors. The previous manifest stays valid.
     pub fn save_manifest(&mut self) -> Result<(), StorageError> {
-        if !self.manifest.is_enabled || self.failed {
+        if !self.manifest.is_enabled || self.has_failed {
             return Ok(());
         }
 
@@ -457,7 +457,7 @@ impl Log {
             topic_id: self.manifest.topic_id,
             // While a transaction is in doubt, store a mismatching CRC so that the missing index entry is detected
             // again after a restart.
-            aborted_crc: aborted_crc(&self.aborted.read(), &offsets) ^ u32::from(is_in_doubt),
+            aborted_crc: aborted_crc(&self.aborted_txns.read(), &offsets) ^ u32::from(is_in_doubt),
             epochs: epochs.map(|entry| (entry.start_offset, entry.epoch)).collect(),
             offsets,
             segments,

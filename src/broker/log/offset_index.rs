@@ -45,17 +45,17 @@ pub(crate) fn decode(base: Offset, bytes: &[u8; ENTRY_LEN]) -> OffsetIndexEntry 
 /// A view of an index's bytes as entries.
 #[derive(Debug, Clone, Copy)]
 pub struct OffsetIndex<'a> {
-    base: Offset,
+    base_offset: Offset,
     entries: &'a [[u8; ENTRY_LEN]],
     /// Whether the bytes end with a complete entry.
-    whole: bool,
+    ends_with_whole_entry: bool,
 }
 
 impl<'a> OffsetIndex<'a> {
-    /// Creates a view of the complete entries in `bytes`, for the segment with base offset `base`.
-    pub fn new(base: Offset, bytes: &'a [u8]) -> OffsetIndex<'a> {
+    /// Creates a view of the complete entries in `bytes`, for the segment with base offset `base_offset`.
+    pub fn new(base_offset: Offset, bytes: &'a [u8]) -> OffsetIndex<'a> {
         let (entries, rest) = bytes.as_chunks();
-        OffsetIndex { base, entries, whole: rest.is_empty() }
+        OffsetIndex { base_offset, entries, ends_with_whole_entry: rest.is_empty() }
     }
 
     /// Iterates over all entries in order.
@@ -74,7 +74,7 @@ impl<'a> OffsetIndex<'a> {
     }
 
     fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> OffsetIndexEntry {
-        decode(self.base, bytes)
+        decode(self.base_offset, bytes)
     }
 
     /// Returns the position at which to start searching for `offset`: the position in the last entry at or before
@@ -85,13 +85,13 @@ impl<'a> OffsetIndex<'a> {
     }
 
     /// Returns whether all entries are complete, ascending, and within a segment of `segment_len` bytes.
-    pub(crate) fn is_sound(&self, segment_len: u64) -> bool {
+    pub(crate) fn is_valid(&self, segment_len: u64) -> bool {
         let ascending = self.entries.windows(2).all(|pair| {
             let before = self.decode(&pair[0]);
             let after = self.decode(&pair[1]);
             before.offset < after.offset && before.position < after.position
         });
-        self.whole
+        self.ends_with_whole_entry
             && ascending
             && self.entries.last().is_none_or(|last| u64::from(self.decode(last).position) < segment_len)
     }
@@ -117,10 +117,10 @@ mod tests {
 
     #[test]
     fn index_with_unordered_or_out_of_bounds_entries_is_unsound() {
-        let sound = |entries: &[(Offset, u32)]| OffsetIndex::new(100, &index(entries)).is_sound(6000);
+        let sound = |entries: &[(Offset, u32)]| OffsetIndex::new(100, &index(entries)).is_valid(6000);
         assert!(sound(&[]) && sound(&[(104, 10), (105, 5999)]));
         // A partial entry would misalign any entry appended after it.
-        assert!(!OffsetIndex::new(100, &[0]).is_sound(6000));
+        assert!(!OffsetIndex::new(100, &[0]).is_valid(6000));
         assert!(
             !sound(&[(104, 10), (105, 6000)]) && !sound(&[(104, 10), (104, 20)]) && !sound(&[(104, 10), (105, 10)])
         );

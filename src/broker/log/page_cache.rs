@@ -40,30 +40,30 @@ const RECHECK_COUNT: usize = 16;
 #[derive(Debug)]
 pub(crate) struct LogReaderPositions {
     /// The lowest offset that was read in the current period.
-    lowest: AtomicI64,
+    lowest_offset: AtomicI64,
     /// The current period's number, and the lowest offset read in the previous period.
-    before: Mutex<(u64, Offset)>,
+    previous_period: Mutex<(u64, Offset)>,
 }
 
 impl Default for LogReaderPositions {
     fn default() -> LogReaderPositions {
-        LogReaderPositions { lowest: AtomicI64::new(Offset::MAX), before: Mutex::new((0, Offset::MAX)) }
+        LogReaderPositions { lowest_offset: AtomicI64::new(Offset::MAX), previous_period: Mutex::new((0, Offset::MAX)) }
     }
 }
 
 impl LogReaderPositions {
     /// Records a read that starts at `offset`.
     pub(crate) fn read_at(&self, offset: Offset) {
-        self.lowest.fetch_min(offset, Ordering::Relaxed);
+        self.lowest_offset.fetch_min(offset, Ordering::Relaxed);
     }
 
     /// Returns the offset of the slowest reader that is still active in `period`.
-    fn slowest(&self, period: u64) -> Offset {
-        let mut before = self.before.lock();
+    fn slowest_offset(&self, period: u64) -> Offset {
+        let mut before = self.previous_period.lock();
         if before.0 != period {
-            *before = (period, self.lowest.swap(Offset::MAX, Ordering::Relaxed));
+            *before = (period, self.lowest_offset.swap(Offset::MAX, Ordering::Relaxed));
         }
-        before.1.min(self.lowest.load(Ordering::Relaxed))
+        before.1.min(self.lowest_offset.load(Ordering::Relaxed))
     }
 }
 
@@ -73,7 +73,7 @@ struct PageCacheSegmentRange {
     path: PathBuf,
     bytes: Range<u64>,
     /// An exclusive upper bound on the offsets in the range.
-    end: Offset,
+    end_offset: Offset,
     readers: Arc<LogReaderPositions>,
 }
 
@@ -89,12 +89,12 @@ pub(crate) struct PageCacheBudget {
     /// The number of bytes to keep cached, or `None` for no limit.
     pub(crate) limit: Option<u64>,
     /// The total number of bytes added so far.
-    written: u64,
-    /// The ranges within the budget, oldest first. Their total size is `fresh_bytes`.
-    fresh: VecDeque<PageCacheSegmentRange>,
-    fresh_bytes: u64,
+    added_bytes: u64,
+    /// The ranges within the budget, oldest first. Their total size is `cached_bytes`.
+    cached_ranges: VecDeque<PageCacheSegmentRange>,
+    cached_bytes: u64,
     /// Ranges beyond the budget that a reader has not passed yet.
-    waiting: VecDeque<PageCacheSegmentRange>,
+    unread_ranges: VecDeque<PageCacheSegmentRange>,
 }
 
 impl PageCacheBudget {
@@ -102,48 +102,50 @@ impl PageCacheBudget {
     fn add(&mut self, part: PageCacheSegmentRange) -> Vec<PageCacheSegmentRange> {
         let Some(limit) = self.limit else { return Vec::new() };
         let size = part.size();
-        self.written += size;
-        self.fresh_bytes += size;
-        self.fresh.push_back(part);
+        self.added_bytes += size;
+        self.cached_bytes += size;
+        self.cached_ranges.push_back(part);
 
-        let mut due: Vec<PageCacheSegmentRange> = self.waiting.drain(..self.waiting.len().min(RECHECK_COUNT)).collect();
-        while self.fresh_bytes > limit
-            && let Some(oldest) = self.fresh.pop_front()
+        let mut due: Vec<PageCacheSegmentRange> =
+            self.unread_ranges.drain(..self.unread_ranges.len().min(RECHECK_COUNT)).collect();
+        while self.cached_bytes > limit
+            && let Some(oldest) = self.cached_ranges.pop_front()
         {
-            self.fresh_bytes -= oldest.size();
+            self.cached_bytes -= oldest.size();
             due.push(oldest);
         }
 
         let period = self.period(limit);
-        self.waiting.extend(due.extract_if(.., |part| part.readers.slowest(period) < part.end));
+        self.unread_ranges.extend(due.extract_if(.., |part| part.readers.slowest_offset(period) < part.end_offset));
         due
     }
 
     /// Returns ranges to evict so that a follower's log shrinks toward [`FOLLOWER_WINDOW`]. Returns none if the log has
     /// an active reader.
     fn trim_follower(&mut self, log: &Arc<LogReaderPositions>) -> Vec<PageCacheSegmentRange> {
-        if self.limit.is_none_or(|limit| log.slowest(self.period(limit)) < Offset::MAX) {
+        if self.limit.is_none_or(|limit| log.slowest_offset(self.period(limit)) < Offset::MAX) {
             return Vec::new();
         }
 
         let belongs_to_log = |part: &PageCacheSegmentRange| Arc::ptr_eq(&part.readers, log);
         let mut cached_bytes: u64 =
-            self.fresh.iter().filter(|part| belongs_to_log(part)).map(PageCacheSegmentRange::size).sum();
+            self.cached_ranges.iter().filter(|part| belongs_to_log(part)).map(PageCacheSegmentRange::size).sum();
         let mut due = Vec::new();
         // Evict only a few ranges at a time, because the eviction thread's queue is short.
         while cached_bytes > FOLLOWER_WINDOW
             && due.len() < RECHECK_COUNT
-            && let Some(oldest) = self.fresh.iter().position(belongs_to_log).and_then(|at| self.fresh.remove(at))
+            && let Some(oldest) =
+                self.cached_ranges.iter().position(belongs_to_log).and_then(|at| self.cached_ranges.remove(at))
         {
             cached_bytes -= oldest.size();
-            self.fresh_bytes -= oldest.size();
+            self.cached_bytes -= oldest.size();
             due.push(oldest);
         }
         due
     }
 
     fn period(&self, limit: u64) -> u64 {
-        self.written / MIN_PERIOD.max(limit / 4)
+        self.added_bytes / MIN_PERIOD.max(limit / 4)
     }
 }
 
@@ -154,7 +156,7 @@ impl Log {
     }
 
     /// Adds the final, partial chunk of a closed segment to the budget.
-    pub(super) fn count_rest(&self, segment: &Segment) {
+    pub(super) fn count_final_chunk(&self, segment: &Segment) {
         self.count(segment, segment.size() / CHUNK_BYTES * CHUNK_BYTES..segment.size());
     }
 
@@ -173,7 +175,7 @@ impl Log {
         let part = PageCacheSegmentRange {
             path: segment.path(),
             bytes,
-            end: self.log_end,
+            end_offset: self.log_end,
             readers: Arc::clone(&self.shared.readers),
         };
         let due = self.file_cache.budget().lock().add(part);
@@ -195,26 +197,26 @@ mod tests {
     #[derive(Default)]
     struct Writer {
         readers: Arc<LogReaderPositions>,
-        end: Offset,
+        end_offset: Offset,
     }
 
     impl Writer {
         /// Writes a chunk, and returns the evicted offsets.
         fn write(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
-            self.end += 1;
+            self.end_offset += 1;
             let part = PageCacheSegmentRange {
                 path: PathBuf::new(),
                 bytes: 0..CHUNK_BYTES,
-                end: self.end,
+                end_offset: self.end_offset,
                 readers: self.readers.clone(),
             };
-            budget.add(part).iter().map(|part| part.end - 1).collect()
+            budget.add(part).iter().map(|part| part.end_offset - 1).collect()
         }
 
         /// Writes a chunk as a follower, and returns the evicted offsets.
         fn follow(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
             let mut dropped = self.write(budget);
-            dropped.extend(budget.trim_follower(&self.readers).iter().map(|part| part.end - 1));
+            dropped.extend(budget.trim_follower(&self.readers).iter().map(|part| part.end_offset - 1));
             dropped
         }
     }
@@ -229,7 +231,7 @@ mod tests {
         let mut log = Writer::default();
         let mut dropped = Vec::new();
         for _ in 0..1000 {
-            log.readers.read_at(log.end);
+            log.readers.read_at(log.end_offset);
             dropped.extend(log.write(&mut budget));
         }
         dropped.sort_unstable();
@@ -259,9 +261,9 @@ mod tests {
         for _ in 0..500 {
             read.readers.read_at(0);
             let dropped = [read.write(&mut budget), other.write(&mut budget)].concat();
-            assert!(dropped.iter().all(|offset| other.end - offset > 31), "{dropped:?} at {}", other.end);
+            assert!(dropped.iter().all(|offset| other.end_offset - offset > 31), "{dropped:?} at {}", other.end_offset);
         }
-        assert_eq!((budget.fresh.len(), budget.waiting.len()), (64, 500 - 32));
+        assert_eq!((budget.cached_ranges.len(), budget.unread_ranges.len()), (64, 500 - 32));
     }
 
     #[test]
@@ -272,7 +274,7 @@ mod tests {
         assert!((0..50).all(|_| leader.write(&mut budget).is_empty()));
         let dropped: Vec<_> = (0..1000).flat_map(|_| follower.follow(&mut budget)).collect();
         assert_eq!(dropped, (0..1000 - 8).collect::<Vec<_>>());
-        assert_eq!(budget.fresh_bytes, (50 + 8) * CHUNK_BYTES);
+        assert_eq!(budget.cached_bytes, (50 + 8) * CHUNK_BYTES);
     }
 
     #[test]
@@ -280,12 +282,12 @@ mod tests {
         let mut budget = limited();
         let mut log = Writer::default();
         for _ in 0..200 {
-            log.readers.read_at(log.end);
+            log.readers.read_at(log.end_offset);
             log.follow(&mut budget);
         }
-        assert_eq!(budget.fresh.len(), 64);
+        assert_eq!(budget.cached_ranges.len(), 64);
         assert!((0..40).all(|_| log.follow(&mut budget).len() <= 1 + RECHECK_COUNT));
-        assert_eq!((budget.fresh.len(), budget.waiting.len()), (8, 0));
+        assert_eq!((budget.cached_ranges.len(), budget.unread_ranges.len()), (8, 0));
     }
 
     #[test]
@@ -305,7 +307,7 @@ mod tests {
             follower.append_as_follower(copy.into(), crate::tests::NOW).unwrap();
         }
         assert_eq!(
-            [leader, follower].map(|log| log.file_cache.budget().lock().fresh_bytes),
+            [leader, follower].map(|log| log.file_cache.budget().lock().cached_bytes),
             [10 * CHUNK_BYTES, FOLLOWER_WINDOW]
         );
     }
@@ -315,6 +317,6 @@ mod tests {
         let mut budget = PageCacheBudget::default();
         let mut log = Writer::default();
         assert!((0..1000).all(|_| log.follow(&mut budget).is_empty()));
-        assert!(budget.fresh.is_empty());
+        assert!(budget.cached_ranges.is_empty());
     }
 }

@@ -39,7 +39,7 @@ impl Log {
         let limit = self.config.segment_bytes;
         let is_filled =
             limit >= MIN_SEGMENT_BYTES && (start + 1..=segment.size()).contains(&(limit / THRESHOLD_DIVISOR));
-        if is_filled && now.saturating_sub(self.active.created) < 2 * FAST_MS / THRESHOLD_DIVISOR as i64 {
+        if is_filled && now.saturating_sub(self.active.created_at) < 2 * FAST_MS / THRESHOLD_DIVISOR as i64 {
             segment.reserve(limit);
         }
     }
@@ -49,8 +49,8 @@ impl Log {
         let size = self.active_segment().size();
         let limit = self.config.segment_bytes;
         let is_half_full = limit >= MIN_SEGMENT_BYTES && size >= limit / 2;
-        if is_half_full && !self.active.reserved && now.saturating_sub(self.active.created) < FAST_MS {
-            self.active.reserved = true;
+        if is_half_full && !self.active.has_reserved_next && now.saturating_sub(self.active.created_at) < FAST_MS {
+            self.active.has_reserved_next = true;
             self.file_cache.fs().reserve(&self.reserved_file(), limit);
         }
     }
@@ -60,27 +60,28 @@ impl Log {
     /// # Errors
     /// The segment cannot be truncated to its size.
     pub fn release_preallocation(&mut self, now: Timestamp) -> Result<(), StorageError> {
-        let is_fast = now.saturating_sub(self.active.created) < 2 * FAST_MS;
-        if is_fast || self.closed || self.failed || self.file_cache.fs().remote().is_some() {
+        let is_fast = now.saturating_sub(self.active.created_at) < 2 * FAST_MS;
+        if is_fast || self.is_closed || self.has_failed || self.file_cache.fs().remote().is_some() {
             return Ok(());
         }
 
         self.free_reserved_file();
-        self.active.reserved = false;
+        self.active.has_reserved_next = false;
         let segment = self.active_segment();
         segment.release_preallocation().map_err(StorageError::io("releasing the unused space of", &segment.path()))
     }
 
     /// Uses the preallocated file, if it is ready, for a new segment that has no file yet.
     pub(super) fn use_reserved_file(&self, segment: &Segment) {
-        if self.active.reserved && self.file_cache.fs().rename(&self.reserved_file(), &segment.path()).is_ok() {
+        if self.active.has_reserved_next && self.file_cache.fs().rename(&self.reserved_file(), &segment.path()).is_ok()
+        {
             segment.mark_preallocated();
         }
     }
 
     /// Removes the preallocated file. If this fails, the file is removed when the log is next opened.
     pub(super) fn free_reserved_file(&self) {
-        if self.active.reserved {
+        if self.active.has_reserved_next {
             let _ = remove_if_exists(self.file_cache.fs().as_ref(), &self.reserved_file());
         }
     }
@@ -166,6 +167,6 @@ mod tests {
         assert_eq!((report.is_clean(), log.log_end_offset()), (true, 70));
         log.close(NOW).unwrap();
         assert!(space(&active) < 16 << 20, "{}", space(&active));
-        assert_eq!(all(&Log::open(LogOptions { clean: true, ..options }).unwrap().0).len(), 70);
+        assert_eq!(all(&Log::open(LogOptions { was_clean: true, ..options }).unwrap().0).len(), 70);
     }
 }

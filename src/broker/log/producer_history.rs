@@ -43,7 +43,7 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
         return None;
     }
 
-    let mut bytes = producer_snapshot::begin(count, ENTRY_LEN);
+    let mut bytes = producer_snapshot::encode_header(count, ENTRY_LEN);
     for (producer_id, entry) in producers {
         for batch in entry.known_batches() {
             bytes.extend_from_slice(&producer_id.to_be_bytes());
@@ -55,7 +55,7 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
             bytes.extend_from_slice(&states.late_append(producer_id).unwrap_or(-1).to_be_bytes());
         }
     }
-    Some(producer_snapshot::seal(bytes))
+    Some(producer_snapshot::write_crc(bytes))
 }
 
 /// Parses a history. The result contains each producer's batches, but no transaction state.
@@ -82,7 +82,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
             first_offset: last_offset - i64::from(delta),
             last_offset,
             timestamp: i64_at(entry, 26),
-            transactional: false,
+            is_transactional: false,
             // With an unknown leader epoch, every batch that leaves the five-batch window is retained.
             leader_epoch: -1,
         };
@@ -119,7 +119,7 @@ mod tests {
                     last_offset: end + i64::from(len) - 1,
                     timestamp: if is_old { end } else { NOW },
                     leader_epoch: 0,
-                    transactional: false,
+                    is_transactional: false,
                 };
                 states.update(&batch);
                 states.note_append_time(&batch, NOW);
@@ -137,9 +137,9 @@ mod tests {
 
         #[test]
         fn random_entries_never_panic(entries in proptest::collection::vec(any::<u8>(), 3 * ENTRY_LEN)) {
-            let mut bytes = producer_snapshot::begin(3, ENTRY_LEN);
+            let mut bytes = producer_snapshot::encode_header(3, ENTRY_LEN);
             bytes.extend(entries);
-            if let Ok(states) = decode(&producer_snapshot::seal(bytes)) {
+            if let Ok(states) = decode(&producer_snapshot::write_crc(bytes)) {
                 prop_assert!(!states.is_empty());
             }
         }

@@ -40,10 +40,10 @@ pub(super) fn load_producers(
     }
 
     // An index entry without a marker belongs to a marker that was truncated or never fully written.
-    if recovered.aborted != recovered.indexed {
-        write_transaction_indexes(file_cache, dir, segments, &recovered.aborted)?;
+    if recovered.aborted_txns != recovered.indexed_aborted_txns {
+        write_transaction_indexes(file_cache, dir, segments, &recovered.aborted_txns)?;
     }
-    Ok((recovered.states, recovered.aborted, recovered.snapshot_at))
+    Ok((recovered.states, recovered.aborted_txns, recovered.snapshot_at))
 }
 
 /// Replaces the transaction indexes of all segments.
@@ -104,9 +104,9 @@ pub(super) struct RecoveredProducers {
     /// The state of the producers.
     pub(super) states: ProducerStates,
     /// The aborted transactions, sorted by marker offset.
-    pub(super) aborted: Vec<AbortedTxn>,
+    pub(super) aborted_txns: Vec<AbortedTxn>,
     /// The aborted transactions according to the transaction indexes.
-    indexed: Vec<AbortedTxn>,
+    indexed_aborted_txns: Vec<AbortedTxn>,
     /// The offset of the snapshot, or -1 if there was none.
     snapshot_at: Offset,
     /// Snapshot files that are corrupt or outside the log's offset range.
@@ -168,18 +168,20 @@ fn find_producers_from(
     };
 
     let has_index = entries.iter().any(|entry| entry.name.ends_with(TXN_INDEX));
-    let indexed = if has_index { read_transaction_indexes(file_cache, dir, segments, notes)? } else { Vec::new() };
+    let indexed_aborted_txns =
+        if has_index { read_transaction_indexes(file_cache, dir, segments, notes)? } else { Vec::new() };
 
-    let mut aborted: Vec<AbortedTxn> = indexed.iter().filter(|txn| txn.last_offset < replay_from).copied().collect();
+    let mut aborted_txns: Vec<AbortedTxn> =
+        indexed_aborted_txns.iter().filter(|txn| txn.last_offset < replay_from).copied().collect();
     let first = segments.partition_point(|segment| segment.base_offset() <= replay_from).saturating_sub(1);
     for segment in segments.get(first..).unwrap_or(&[]) {
-        replay(segment, replay_from, log_end, &mut states, &mut aborted)
+        replay(segment, replay_from, log_end, &mut states, &mut aborted_txns)
             .map_err(StorageError::io("reading", &segment.path()))?;
     }
 
-    let count_in_log = indexed.partition_point(|txn| txn.last_offset < log_end);
-    keep_indexed_if_damaged(segments, &indexed[..count_in_log], &mut aborted);
-    Ok(RecoveredProducers { states, aborted, indexed, snapshot_at, unusable_files })
+    let count_in_log = indexed_aborted_txns.partition_point(|txn| txn.last_offset < log_end);
+    keep_indexed_if_damaged(segments, &indexed_aborted_txns[..count_in_log], &mut aborted_txns);
+    Ok(RecoveredProducers { states, aborted_txns, indexed_aborted_txns, snapshot_at, unusable_files })
 }
 
 /// Reads the producer snapshot at `offset`. If it is corrupt, adds a note and returns `None`.
@@ -252,14 +254,14 @@ fn add_history(
     match bytes.map_err(StorageError::io("reading", &path))?.map(|bytes| producer_history::decode(&bytes)) {
         Some(Ok(history)) => states.add_history(history),
         // The snapshot was written by Kafka or an earlier release, or a power loss corrupted its history file.
-        _ if states.may_lack_history() => states.add_history(read_back(segments, offset)?),
+        _ if states.may_lack_history() => states.add_history(rebuild_from_tail(segments, offset)?),
         _ => {}
     }
     Ok(())
 }
 
 /// Rebuilds producer state from the last [`READ_BACK`] bytes before offset `end`.
-fn read_back(segments: &[Arc<Segment>], end: Offset) -> Result<ProducerStates, StorageError> {
+fn rebuild_from_tail(segments: &[Arc<Segment>], end: Offset) -> Result<ProducerStates, StorageError> {
     let earlier_segments = &segments[..segments.partition_point(|segment| segment.base_offset() < end)];
     let mut first = earlier_segments.len();
     let mut from = end;
@@ -312,7 +314,7 @@ fn replay(
                     producer.timestamp,
                     !marker.committed,
                 );
-                if let Some(aborted_txn) = completed_txn.filter(|txn| txn.aborted) {
+                if let Some(aborted_txn) = completed_txn.filter(|txn| txn.is_aborted) {
                     let last_stable_offset = states.first_open_txn().unwrap_or(producer.last_offset + 1);
                     aborted.push(AbortedTxn::new(aborted_txn, last_stable_offset));
                 }

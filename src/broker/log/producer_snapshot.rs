@@ -50,7 +50,7 @@ pub(crate) fn offset_of(name: &str) -> Option<Offset> {
 /// Encodes a snapshot of `states`.
 pub fn encode(states: &ProducerStates) -> Vec<u8> {
     let producers = states.describe();
-    let mut bytes = begin(producers.len(), ENTRY_LEN);
+    let mut bytes = encode_header(producers.len(), ENTRY_LEN);
     for (producer_id, entry) in producers {
         let last = entry.batches.back();
         bytes.extend_from_slice(&producer_id.to_be_bytes());
@@ -62,11 +62,11 @@ pub fn encode(states: &ProducerStates) -> Vec<u8> {
         bytes.extend_from_slice(&entry.coordinator_epoch.to_be_bytes());
         bytes.extend_from_slice(&entry.current_txn_first_offset.unwrap_or(-1).to_be_bytes());
     }
-    seal(bytes)
+    write_crc(bytes)
 }
 
-/// Returns the header for a file with `count` entries of `len` bytes each. [`seal`] fills in the CRC.
-pub(super) fn begin(count: usize, len: usize) -> Vec<u8> {
+/// Returns the header for a file with `count` entries of `len` bytes each. [`write_crc`] fills in the CRC.
+pub(super) fn encode_header(count: usize, len: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_LEN + count * len);
     bytes.extend_from_slice(&VERSION.to_be_bytes());
     bytes.extend_from_slice(&[0; 4]);
@@ -75,7 +75,7 @@ pub(super) fn begin(count: usize, len: usize) -> Vec<u8> {
 }
 
 /// Writes the CRC into the header of a complete file.
-pub(super) fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
+pub(super) fn write_crc(mut bytes: Vec<u8>) -> Vec<u8> {
     let crc = crc32c::crc32c(&bytes[CRC_FROM..]);
     bytes[2..CRC_FROM].copy_from_slice(&crc.to_be_bytes());
     bytes
@@ -179,11 +179,11 @@ mod tests {
             first_offset: 70,
             last_offset: 72,
             timestamp: 1_700_000_000_000,
-            transactional: false,
+            is_transactional: false,
             leader_epoch: 0,
         };
         states.update(&batch);
-        states.update(&ProducerBatch { producer_id: -5, transactional: true, ..batch });
+        states.update(&ProducerBatch { producer_id: -5, is_transactional: true, ..batch });
         states.end_txn(9, 1, 4, 80, 5, false);
         states
     }

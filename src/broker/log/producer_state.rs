@@ -52,7 +52,7 @@ pub struct ProducerBatch {
     /// The maximum record timestamp.
     pub timestamp: Timestamp,
     /// Whether the batch is part of a transaction.
-    pub transactional: bool,
+    pub is_transactional: bool,
     /// The epoch of the leader that appended the batch, or -1 if unknown.
     pub leader_epoch: LeaderEpoch,
 }
@@ -91,7 +91,7 @@ pub struct ProducerStateEntry {
     /// Up to five of the most recent batches in the current epoch, oldest first.
     pub batches: VecDeque<BatchMetadata>,
     /// Older batches in the current epoch, whose responses may have been lost in a leader change.
-    pub retained: PreFailoverProducerBatches,
+    pub pre_failover_batches: PreFailoverProducerBatches,
     /// The maximum timestamp of the last batch, used for expiration, or -1 if the producer has not written.
     pub last_timestamp: Timestamp,
     /// The epoch of the coordinator that ended the producer's last transaction, or -1 if there was none.
@@ -116,7 +116,7 @@ impl Default for ProducerStateEntry {
         ProducerStateEntry {
             epoch: -1,
             batches: VecDeque::new(),
-            retained: PreFailoverProducerBatches::default(),
+            pre_failover_batches: PreFailoverProducerBatches::default(),
             last_timestamp: -1,
             coordinator_epoch: -1,
             current_txn_first_offset: None,
@@ -132,13 +132,13 @@ impl ProducerStateEntry {
 
     /// Returns every batch that can be detected as a duplicate, oldest first.
     pub fn known_batches(&self) -> impl Iterator<Item = &BatchMetadata> {
-        self.retained.batches().chain(&self.batches)
+        self.pre_failover_batches.batches().chain(&self.batches)
     }
 
     fn set_epoch(&mut self, epoch: ProducerEpoch) {
         if self.epoch != epoch {
             self.batches.clear();
-            self.retained = PreFailoverProducerBatches::default();
+            self.pre_failover_batches = PreFailoverProducerBatches::default();
             self.epoch = epoch;
         }
     }
@@ -159,10 +159,10 @@ impl ProducerStateEntry {
 
         let is_open = self.current_txn_first_offset.is_some();
         let continues_open_txn = is_open && self.epoch == batch.epoch;
-        if batch.transactional && verified.is_none() && !continues_open_txn {
+        if batch.is_transactional && verified.is_none() && !continues_open_txn {
             return Err(SequenceError::NotInTransaction { producer_id });
         }
-        if !batch.transactional && is_open {
+        if !batch.is_transactional && is_open {
             return Err(SequenceError::OutsideTransaction { producer_id });
         }
         Ok(())
@@ -178,7 +178,7 @@ impl ProducerStateEntry {
     fn update(&mut self, batch: &ProducerBatch) {
         self.set_epoch(batch.epoch);
         let evicted = if self.batches.len() == BATCHES { self.batches.pop_front() } else { None };
-        self.retained.update(batch, evicted);
+        self.pre_failover_batches.update(batch, evicted);
 
         self.batches.push_back(BatchMetadata {
             last_sequence: batch.last_sequence,
@@ -187,7 +187,7 @@ impl ProducerStateEntry {
             timestamp: batch.timestamp,
         });
         self.last_timestamp = batch.timestamp;
-        if batch.transactional && self.current_txn_first_offset.is_none() {
+        if batch.is_transactional && self.current_txn_first_offset.is_none() {
             self.current_txn_first_offset = Some(batch.first_offset);
         }
     }
@@ -262,7 +262,7 @@ pub struct CompletedTxn {
     /// The offset of the transaction marker.
     pub last_offset: Offset,
     /// Whether the transaction was aborted.
-    pub aborted: bool,
+    pub is_aborted: bool,
 }
 
 /// The state of all producers of a partition.
@@ -394,7 +394,7 @@ impl ProducerStates {
     pub fn update(&mut self, batch: &ProducerBatch) {
         let entry = self.producers.entry(batch.producer_id).or_default();
         entry.update(batch);
-        if batch.transactional
+        if batch.is_transactional
             && let Some(first) = entry.current_txn_first_offset
         {
             self.open_txns.insert((first, batch.producer_id));
@@ -419,7 +419,7 @@ impl ProducerStates {
     pub fn forget_history(&mut self) {
         for entry in self.producers.values_mut() {
             entry.batches.drain(..entry.batches.len().saturating_sub(1));
-            entry.retained = PreFailoverProducerBatches::default();
+            entry.pre_failover_batches = PreFailoverProducerBatches::default();
         }
     }
 
@@ -437,7 +437,7 @@ impl ProducerStates {
         for (producer_id, earlier) in history.producers {
             if let Some(entry) = self.producers.get_mut(&producer_id).filter(|entry| last(entry) == last(&earlier)) {
                 entry.batches = earlier.batches;
-                entry.retained = earlier.retained;
+                entry.pre_failover_batches = earlier.pre_failover_batches;
                 self.late_appends.extend(history.late_appends.get(&producer_id).map(|time| (producer_id, *time)));
             }
         }
@@ -451,7 +451,7 @@ impl ProducerStates {
         coordinator_epoch: i32,
         offset: Offset,
         timestamp: Timestamp,
-        aborted: bool,
+        is_aborted: bool,
     ) -> Option<CompletedTxn> {
         let entry = self.producers.entry(producer_id).or_default();
         entry.set_epoch(epoch);
@@ -461,7 +461,7 @@ impl ProducerStates {
         let first_offset = entry.current_txn_first_offset.take()?;
         self.open_txns.remove(&(first_offset, producer_id));
         self.ended_txns.push((first_offset, offset));
-        Some(CompletedTxn { producer_id, first_offset, last_offset: offset, aborted })
+        Some(CompletedTxn { producer_id, first_offset, last_offset: offset, is_aborted })
     }
 
     /// Returns the start of the first open transaction.
@@ -475,7 +475,7 @@ impl ProducerStates {
     }
 
     /// Stops tracking completed transactions whose markers are below the high watermark.
-    pub(crate) fn replicated(&mut self, high_watermark: Offset) {
+    pub(crate) fn release_replicated_txns(&mut self, high_watermark: Offset) {
         self.ended_txns.retain(|(_, marker)| *marker >= high_watermark);
     }
 

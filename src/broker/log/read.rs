@@ -135,7 +135,7 @@ impl LogReader {
     ) -> Result<LogReadResult, ReadError> {
         match self.try_read(offset, max_bytes, upper_bound, min_one) {
             // The segment was removed after the view was copied and before its file was opened: retry with a new view.
-            Err(ReadError::Storage(StorageError::Io { source, .. })) if is_gone(&source) => {
+            Err(ReadError::Storage(StorageError::Io { source, .. })) if is_missing_or_truncated(&source) => {
                 self.try_read(offset, max_bytes, upper_bound, min_one)
             }
             result => result,
@@ -164,7 +164,7 @@ impl LogReader {
             log_end_offset: view.log_end,
             last_stable_offset: view.last_stable,
             offset,
-            aborted: view.aborted,
+            aborted: view.aborted_txns,
         };
         let upper_bound = upper_bound.min(view.log_end);
         if offset >= upper_bound {
@@ -180,7 +180,7 @@ impl LogReader {
                 min_one,
                 check_crcs: self.check_crcs,
                 prefetch_end: self.prefetch_end,
-                following: &view.segments[index + 1..],
+                next_segments: &view.segments[index + 1..],
             };
             let records = segment.read(params).map_err(|error| read_error(segment, offset, error))?;
 
@@ -246,7 +246,7 @@ impl LogReader {
     /// Returns the aborted transactions that currently have records in `from..to`. To filter the records of an earlier
     /// read, use [`LogReadResult::aborted_transactions`], because the log may have removed them since.
     pub fn aborted_transactions(&self, from: Offset, to: Offset) -> Vec<AbortedTxn> {
-        self.view().aborted.overlapping(from, to)
+        self.view().aborted_txns.overlapping(from, to)
     }
 }
 
@@ -298,7 +298,7 @@ fn corrupt(offset: Offset, text: String) -> ReadError {
     ReadError::Corrupt { offset, text }
 }
 
-fn is_gone(error: &io::Error) -> bool {
+fn is_missing_or_truncated(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
 }
 

@@ -178,7 +178,7 @@ impl ReadOnlyDataDir {
     /// [`StorageError::InUse`] if a broker has locked the data directory since it was opened, and file system errors.
     pub fn open_topic(&self, topic: &str) -> Result<BTreeMap<i32, ReadOnlyLog>, StorageError> {
         self.check_unlocked()?;
-        let clean = self.is_clean()?;
+        let was_clean = self.is_clean()?;
         let mut damage_notes = Vec::from_iter(self.note.clone());
         let recovery_points = self.checkpoint(checkpoint::RECOVERY_POINT, &mut damage_notes)?;
         let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damage_notes)?;
@@ -195,7 +195,7 @@ impl ReadOnlyDataDir {
                 is_strict: self.is_strict,
                 file_cache: &self.file_cache,
                 dir,
-                clean,
+                was_clean,
                 recovery_point: if self.fs().remote().is_some() { Offset::MAX } else { offset_in(&recovery_points) },
                 log_start: offset_in(&log_starts),
                 cleaned_to: offset_in(&cleaned),
@@ -224,7 +224,7 @@ struct ReadOnlyLogLoader<'a> {
     manifest: LogManifest,
     is_strict: bool,
     dir: PathBuf,
-    clean: bool,
+    was_clean: bool,
     recovery_point: Offset,
     log_start: Offset,
     cleaned_to: Offset,
@@ -234,14 +234,14 @@ struct ReadOnlyLogLoader<'a> {
 
 impl ReadOnlyLogLoader<'_> {
     fn load(mut self) -> Result<ReadOnlyLog, StorageError> {
-        let clean_end = self.clean.then_some(self.recovery_point);
+        let clean_end = self.was_clean.then_some(self.recovery_point);
         self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
         let mut segments = self.segments(clean_end)?;
         segments.iter().for_each(|segment| segment.disown());
 
         let missing = segments.iter().take_while(|segment| segment.is_missing()).count();
         if let Some(first) = segments.get(missing).filter(|first| missing > 0 && first.size() > 0 && !self.is_strict) {
-            self.note(format!("the segments before offset {} are missing: skipped", first.base_offset()));
+            self.add_note(format!("the segments before offset {} are missing: skipped", first.base_offset()));
             segments.drain(..missing);
         }
 
@@ -249,9 +249,9 @@ impl ReadOnlyLogLoader<'_> {
         let mut log_start = self.log_start.max(first);
         let mut log_end = segments.last().map_or(log_start, |last| last.summary().end_offset);
         if log_end < log_start {
-            self.note(format!("all segments end at {log_end}, before the log start offset {log_start}: skipped"));
+            self.add_note(format!("all segments end at {log_end}, before the log start offset {log_start}: skipped"));
             // After a crash, the records up to a legitimate log start offset may be missing.
-            if self.clean && log_end > first {
+            if self.was_clean && log_end > first {
                 self.unserved_from = Some(first);
             }
             segments.clear();
@@ -260,19 +260,19 @@ impl ReadOnlyLogLoader<'_> {
         log_start = log_start.min(log_end);
 
         let notes = &mut self.report.notes;
-        let trust_absence = self.clean && self.manifest.is_empty();
+        let trust_absence = self.was_clean && self.manifest.is_empty();
         let mut producers = find_producers(self.file_cache, &self.dir, &segments, log_end, trust_absence, notes)?;
-        repair_aborted(self.file_cache, &self.dir, &segments, &self.manifest, &mut producers.aborted)?;
+        repair_aborted(self.file_cache, &self.dir, &segments, &self.manifest, &mut producers.aborted_txns)?;
 
         let view = LogReadSnapshot {
             active_size: segments.last().map_or(0, |segment| segment.size()),
             segments: segments.into(),
-            aborted: AbortedTxnList::new(producers.aborted),
+            aborted_txns: AbortedTxnList::new(producers.aborted_txns),
             log_start,
             local_log_start: log_start,
             log_end,
             last_stable: producers.states.first_open_txn().unwrap_or(log_end).max(log_start),
-            ended: None,
+            ended_txns: None,
         };
 
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
@@ -285,21 +285,22 @@ impl ReadOnlyLogLoader<'_> {
         })
     }
 
-    fn note(&mut self, text: String) {
+    fn add_note(&mut self, text: String) {
         self.report.notes.push(text);
     }
 
     /// Returns the path of each segment by base offset, and whether its indexes must be rebuilt.
     fn files(&self) -> Result<BTreeMap<Offset, (PathBuf, bool)>, StorageError> {
         let entries = self.file_cache.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
-        let DirectoryListing { kept, swaps, .. } = classify_files(entries);
-        let replaced = swapped_range(self.file_cache, &self.dir, &swaps)?;
+        let DirectoryListing { kept_files, swap_files, .. } = classify_files(entries);
+        let replaced = swapped_range(self.file_cache, &self.dir, &swap_files)?;
         let named = |name: &String, suffix: &str| {
             let base = base_of(name).filter(|_| name.ends_with(suffix))?;
             Some((base, (self.dir.join(name), suffix != LOG)))
         };
-        let kept = kept.iter().filter_map(|name| named(name, LOG)).filter(|(base, _)| !replaced.contains(base));
-        Ok(kept.chain(swaps.iter().filter_map(|name| named(name, ".log.swap"))).collect())
+        let kept_files =
+            kept_files.iter().filter_map(|name| named(name, LOG)).filter(|(base, _)| !replaced.contains(base));
+        Ok(kept_files.chain(swap_files.iter().filter_map(|name| named(name, ".log.swap"))).collect())
     }
 
     fn segments(&mut self, clean_end: Option<Offset>) -> Result<Vec<Arc<Segment>>, StorageError> {
@@ -309,8 +310,8 @@ impl ReadOnlyLogLoader<'_> {
             let stat = self.file_cache.fs().stat(path).map_err(StorageError::io("reading", path))?;
             sizes.insert(*base, stat.map_or(0, |stat| stat.len));
         }
-        for base in self.manifest.leftovers(&sizes, clean_end) {
-            self.note(format!("the log's manifest does not list segment {base}: skipped"));
+        for base in self.manifest.leftover_segments(&sizes, clean_end) {
+            self.add_note(format!("the log's manifest does not list segment {base}: skipped"));
             files.remove(&base);
             sizes.remove(&base);
         }
@@ -323,7 +324,11 @@ impl ReadOnlyLogLoader<'_> {
         for (index, (base, (path, is_swapped))) in files.iter().enumerate() {
             let next = files.get(index + 1).map(|(next, _)| *next);
             let size = sizes.get(base).copied().unwrap_or(0);
-            if self.is_strict && self.clean && next.is_none() && self.manifest.is_empty() && self.recovery_point > *base
+            if self.is_strict
+                && self.was_clean
+                && next.is_none()
+                && self.manifest.is_empty()
+                && self.recovery_point > *base
             {
                 // A clean shutdown leaves the recovery point at the log end offset.
                 let summary =
@@ -333,7 +338,7 @@ impl ReadOnlyLogLoader<'_> {
 
             let is_synced = self.manifest.entry(*base).is_some_and(|entry| size <= entry.summary.size);
             let is_trusted =
-                !is_swapped && (self.clean || is_synced || next.is_some_and(|next| next <= self.recovery_point));
+                !is_swapped && (self.was_clean || is_synced || next.is_some_and(|next| next <= self.recovery_point));
             if is_trusted && let Some(segment) = self.open_trusted(*base, size, next)? {
                 segments.push(Arc::new(segment));
                 continue;
@@ -341,27 +346,27 @@ impl ReadOnlyLogLoader<'_> {
 
             let (segment, checked) = self.open_checked(*base, path, size)?;
             segments.push(Arc::new(segment));
-            let has_gap = next.is_some_and(|next| next > checked.next.max(self.cleaned_to)) && !is_swapped;
+            let has_gap = next.is_some_and(|next| next > checked.next_offset.max(self.cleaned_to)) && !is_swapped;
             if (has_gap || checked.corruption.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
-                self.unserved_from.get_or_insert(checked.next);
+                self.unserved_from.get_or_insert(checked.next_offset);
             }
 
             if let Some(corruption) = checked.corruption {
                 let after = files.len() - index - 1;
-                self.report.truncated_at = Some(checked.next);
+                self.report.truncated_at = Some(checked.next_offset);
                 self.report.dropped_bytes += size - checked.valid_len;
-                self.note(format!(
+                self.add_note(format!(
                     "{} is valid up to byte {} of {size}, offset {}: {corruption}; the rest and {after} later \
                      segments are skipped",
                     path.display(),
                     checked.valid_len,
-                    checked.next,
+                    checked.next_offset,
                 ));
                 break;
             }
-            if let Some(next) = next.filter(|next| *next > checked.next) {
-                let end = checked.next;
-                self.note(format!("segment {base} ends at offset {end}, and the next begins at {next}"));
+            if let Some(next) = next.filter(|next| *next > checked.next_offset) {
+                let end = checked.next_offset;
+                self.add_note(format!("segment {base} ends at offset {end}, and the next begins at {next}"));
             }
         }
         Ok(segments)
@@ -394,8 +399,8 @@ impl ReadOnlyLogLoader<'_> {
         let order = OffsetOrderValidator::resume(base, synced.end_offset);
         let mut pass = segment.start_pass(synced.size);
         let mut checked = check_in_order(&bytes, order, |batch| pass.advance(batch.size_in_bytes()));
-        if set_aside::contains_records(&bytes[checked.valid_len as usize..], checked.next) {
-            self.unserved_from.get_or_insert(checked.next);
+        if set_aside::contains_records(&bytes[checked.valid_len as usize..], checked.next_offset) {
+            self.unserved_from.get_or_insert(checked.next_offset);
         }
 
         checked.valid_len += synced.size;

@@ -82,7 +82,7 @@ impl LogLoader {
         let dir = self.options.dir.clone();
         let files = self.clean_up_files(&dir)?;
 
-        let clean_end = self.options.clean.then_some(self.options.recovery_point);
+        let clean_end = self.options.was_clean.then_some(self.options.recovery_point);
         if files.iter().any(|name| name == manifest::FILE) {
             self.load_manifest(&dir)?;
         }
@@ -99,7 +99,7 @@ impl LogLoader {
             if is_tiered { self.options.log_start_offset } else { self.options.log_start_offset.max(first) };
         let mut log_end = segments.last().map_or(log_start, |last| last.summary().end_offset);
         if log_end < log_start {
-            self.note(format!("all segments end at {log_end}, before the log start offset {log_start}: removed"));
+            self.add_note(format!("all segments end at {log_end}, before the log start offset {log_start}: removed"));
             LogManifest::remove(self.fs(), &dir)?;
             self.manifest = LogManifest::default();
             for segment in segments.drain(..) {
@@ -117,7 +117,7 @@ impl LogLoader {
         epochs.truncate_from_end(log_end);
         epochs.truncate_from_start(log_start);
 
-        let clean = self.options.clean;
+        let clean = self.options.was_clean;
         // Use the checkpoint only for the active segment, because any later segment starts with a newer producer
         // snapshot.
         let active_base = segments.last().map(|segment| segment.base_offset());
@@ -136,7 +136,7 @@ impl LogLoader {
 
         if repair_aborted(&self.options.file_cache, &dir, &segments, &self.manifest, &mut aborted)? {
             write_transaction_indexes(&self.options.file_cache, &dir, &segments, &aborted)?;
-            self.note("the transaction indexes did not match the log; rebuilt".to_owned());
+            self.add_note("the transaction indexes did not match the log; rebuilt".to_owned());
         }
 
         // The most recent files are only known to be synced after a clean shutdown.
@@ -168,12 +168,12 @@ impl LogLoader {
         &self,
         segments: Vec<Arc<Segment>>,
         producers: ProducerStates,
-        aborted: Vec<AbortedTxn>,
+        aborted_txns: Vec<AbortedTxn>,
         epochs: LeaderEpochs,
         log_start: Offset,
         log_end: Offset,
     ) -> Result<Log, StorageError> {
-        let LogOptions { partition, dir, config, file_cache, recovery_point, cleaned_to, clean, now, .. } =
+        let LogOptions { partition, dir, config, file_cache, recovery_point, cleaned_to, was_clean, now, .. } =
             self.options.clone();
 
         let mut created = now;
@@ -182,22 +182,22 @@ impl LogLoader {
         {
             active.reopen().map_err(StorageError::io("reading", &active.path()))?;
             created = active.modified().ok().flatten().unwrap_or(now);
-            if !clean {
+            if !was_clean {
                 active.mark_preallocated();
             }
         }
 
         let local_log_start = segments.first().map_or(0, |segment| segment.base_offset()).clamp(log_start, log_end);
-        let aborted = AbortedTxnList::new(aborted);
+        let aborted_txns = AbortedTxnList::new(aborted_txns);
         let view = LogReadSnapshot {
             segments: segments.as_slice().into(),
-            aborted: aborted.clone(),
+            aborted_txns: aborted_txns.clone(),
             active_size: segments.last().map_or(0, |segment| segment.size()),
             log_start,
             local_log_start,
             log_end,
             last_stable: producers.first_open_txn().unwrap_or(log_end).max(log_start),
-            ended: Some(producers.ended_txns()).filter(|ended| !ended.is_empty()).map(Arc::from),
+            ended_txns: Some(producers.ended_txns()).filter(|ended| !ended.is_empty()).map(Arc::from),
         };
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
 
@@ -209,7 +209,7 @@ impl LogLoader {
             config,
             shared: Arc::new(shared),
             segments,
-            aborted,
+            aborted_txns,
             active: ActiveSegment::reopened(created),
             producers,
             gap_retries: GapRetryWindow::default(),
@@ -219,21 +219,21 @@ impl LogLoader {
             local_log_start,
             log_end,
             copied_to: 0,
-            recovery_point: if clean { log_end } else { recovery_point.min(log_end) },
+            recovery_point: if was_clean { log_end } else { recovery_point.min(log_end) },
             // After an unclean shutdown, earlier removals and truncations may still be unsynced.
-            unsynced_removal: !clean && !self.is_new,
-            truncations: 0,
+            unsynced_removal: !was_clean && !self.is_new,
+            truncation_count: 0,
             last_flush: now,
-            failed: false,
+            has_failed: false,
             snapshot_at: self.snapshot_at,
-            closed: false,
-            torn: false,
+            is_closed: false,
+            has_torn_tail: false,
             cleaned_to: cleaned_to.clamp(local_log_start, log_end),
-            manifest: self.manifest.state(clean),
+            manifest: self.manifest.state(was_clean),
         })
     }
 
-    fn note(&mut self, text: String) {
+    fn add_note(&mut self, text: String) {
         self.report.notes.push(text);
     }
 
@@ -251,12 +251,12 @@ impl LogLoader {
             entries => entries.map_err(StorageError::io("listing", dir))?,
         };
 
-        let DirectoryListing { kept, swaps, dead } = classify_files(entries);
-        for name in dead {
+        let DirectoryListing { kept_files, swap_files, leftover_files } = classify_files(entries);
+        for name in leftover_files {
             let path = dir.join(&name);
             remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
         }
-        if swaps.is_empty() { Ok(kept) } else { self.finish_swap(dir, kept, &swaps) }
+        if swap_files.is_empty() { Ok(kept_files) } else { self.finish_swap(dir, kept_files, &swap_files) }
     }
 
     /// Removes the segments that the swap files replace, then renames the swap files. A swap file's transaction index
@@ -283,7 +283,7 @@ impl LogLoader {
                     .rename(&dir.join(name), &dir.join(target))
                     .map_err(StorageError::io("renaming", &dir.join(name)))?;
                 names.push(target.to_owned());
-                self.note(format!("{name} replaced the segments that it was compacted from"));
+                self.add_note(format!("{name} replaced the segments that it was compacted from"));
             } else {
                 let path = dir.join(name);
                 remove_if_exists(self.fs(), &path).map_err(StorageError::io("removing", &path))?;
@@ -298,7 +298,7 @@ impl LogLoader {
     fn load_epochs(&mut self, dir: &Path) -> Result<Option<LeaderEpochs>, StorageError> {
         match LeaderEpochs::load(self.fs(), dir) {
             Err(StorageError::Damaged { path, damage }) => {
-                self.note(format!("{}: {damage}; recreated", path.display()));
+                self.add_note(format!("{}: {damage}; recreated", path.display()));
                 Ok(None)
             }
             loaded => loaded,
@@ -315,7 +315,7 @@ impl LogLoader {
         let dir = self.options.dir.clone();
         let bases = Vec::from_iter(self.reconcile_segment_files(&dir, names, clean_end)?);
 
-        let has_checkpoint = !self.options.clean && names.iter().any(|name| name == segment_checkpoint::FILE);
+        let has_checkpoint = !self.options.was_clean && names.iter().any(|name| name == segment_checkpoint::FILE);
         // If the leader epoch file is missing, ignore the segment checkpoint, because the epochs must be rebuilt from
         // all batches.
         let mut checkpoint =
@@ -330,9 +330,11 @@ impl LogLoader {
 
             if is_truncated {
                 self.report.dropped_bytes += size;
-                self.note(format!("segment {base} with {size} bytes was removed, because it is after a truncated one"));
+                self.add_note(format!(
+                    "segment {base} with {size} bytes was removed, because it is after a truncated one"
+                ));
                 self.remove_segment(&Segment::open(&self.options.file_cache, &dir, base, size, segment_config))?;
-            } else if self.options.clean || is_synced || size < self.manifest.synced_size(base) {
+            } else if self.options.was_clean || is_synced || size < self.manifest.synced_size(base) {
                 let segment = Segment::open(&self.options.file_cache, &dir, base, size, segment_config);
                 self.manifest
                     .apply(&segment, next_base, false)
@@ -352,7 +354,7 @@ impl LogLoader {
                     && !self.options.config.compact
                     && next > self.options.cleaned_to
                 {
-                    self.note(format!("segment {base} ends at offset {end}, and the next begins at {next}"));
+                    self.add_note(format!("segment {base} ends at offset {end}, and the next begins at {next}"));
                     self.report.truncated_at = Some(end);
                     is_truncated = true;
                 }
@@ -390,9 +392,9 @@ impl LogLoader {
             sizes.insert(base, stat.map_or(0, |stat| stat.len));
         }
 
-        for base in self.manifest.leftovers(&sizes, clean_end) {
+        for base in self.manifest.leftover_segments(&sizes, clean_end) {
             let size = sizes.remove(&base).unwrap_or(0);
-            self.note(format!("segment {base} was removed, because the log's manifest does not list it"));
+            self.add_note(format!("segment {base} was removed, because the log's manifest does not list it"));
             let config = segment_config(&self.options.config);
             self.remove_segment(&Segment::open(&self.options.file_cache, dir, base, size, config))?;
         }
@@ -417,7 +419,7 @@ impl LogLoader {
         are_epochs_missing: bool,
     ) -> io::Result<()> {
         if !self.manifest.matches_epochs(epochs, self.options.log_start_offset) {
-            self.note("the leader epoch file did not match the log; rebuilt".to_owned());
+            self.add_note("the leader epoch file did not match the log; rebuilt".to_owned());
         } else if !are_epochs_missing || !epochs.entries().is_empty() {
             // An empty file is trusted: a truncation removed all epochs.
             return Ok(());
@@ -472,9 +474,9 @@ impl LogLoader {
 
         let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;
         let mut pass = segment.start_pass(start.into());
-        let SegmentCheckResult { valid_len, next, corruption } = check_in_order(&bytes, order, |batch| {
+        let SegmentCheckResult { valid_len, next_offset: next, corruption } = check_in_order(&bytes, order, |batch| {
             pass.advance(batch.size_in_bytes());
-            epochs.found(batch.partition_leader_epoch(), batch.base_offset());
+            epochs.record_recovered(batch.partition_leader_epoch(), batch.base_offset());
         });
 
         let tail = &bytes[valid_len as usize..];
@@ -489,7 +491,7 @@ impl LogLoader {
         if let Some(text) = &corruption {
             self.report.truncated_at = Some(next);
             self.report.dropped_bytes += size - valid_len;
-            self.note(format!("segment {base} was truncated at byte {valid_len}, offset {next}: {text}"));
+            self.add_note(format!("segment {base} was truncated at byte {valid_len}, offset {next}: {text}"));
             if let Some(set_aside_path) = &set_aside_path {
                 self.note_set_aside(set_aside_path);
             }
@@ -527,7 +529,7 @@ impl LogLoader {
     }
 
     fn note_set_aside(&mut self, path: &Path) {
-        self.note(format!(
+        self.add_note(format!(
             "the removed records are kept in {}: delete that file if they are not needed",
             path.display()
         ));
@@ -548,11 +550,11 @@ fn mark_segments_with_aborted(segments: &[Arc<Segment>], aborted: &[AbortedTxn],
 #[derive(Debug, Default)]
 pub(super) struct DirectoryListing {
     /// Files that are kept.
-    pub(super) kept: Vec<String>,
+    pub(super) kept_files: Vec<String>,
     /// Complete compacted segments that have not replaced their source segments yet.
-    pub(super) swaps: Vec<String>,
+    pub(super) swap_files: Vec<String>,
     /// Leftover files to remove.
-    pub(super) dead: Vec<String>,
+    pub(super) leftover_files: Vec<String>,
 }
 
 /// Classifies the log's files into a [`DirectoryListing`], ignoring the user's files.
@@ -572,11 +574,11 @@ pub(super) fn classify_files(entries: Vec<DirEntry>) -> DirectoryListing {
         let is_partial_split =
             is_swap && cleaned.zip(base_of(&name)).is_some_and(|(first_cleaned, base)| base >= first_cleaned);
         if is_dead(&name) || is_partial_split {
-            listing.dead.push(name);
+            listing.leftover_files.push(name);
         } else if is_swap {
-            listing.swaps.push(name);
+            listing.swap_files.push(name);
         } else {
-            listing.kept.push(name);
+            listing.kept_files.push(name);
         }
     }
     listing
@@ -608,7 +610,7 @@ pub(super) struct SegmentCheckResult {
     /// The size of the valid batches in bytes.
     pub(super) valid_len: u64,
     /// The offset after the last valid batch.
-    pub(super) next: Offset,
+    pub(super) next_offset: Offset,
     /// The error for the first invalid batch, if any.
     pub(super) corruption: Option<String>,
 }
@@ -630,17 +632,17 @@ pub(super) fn check_in_order(
         let intact = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|error| error.to_string());
         let ordered = intact.and_then(|batch| {
             check_gap(&batch, order.next(), peek_base_offset(&bytes[valid_len as usize + batch.size_in_bytes()..]))?;
-            order.take(&batch).map(|()| batch)
+            order.accept_batch(&batch).map(|()| batch)
         });
         match ordered {
             Ok(batch) => {
                 visit(&batch);
                 valid_len += batch.size_in_bytes() as u64;
             }
-            Err(text) => return SegmentCheckResult { valid_len, next: order.next(), corruption: Some(text) },
+            Err(text) => return SegmentCheckResult { valid_len, next_offset: order.next(), corruption: Some(text) },
         }
     }
-    SegmentCheckResult { valid_len, next: order.next(), corruption: None }
+    SegmentCheckResult { valid_len, next_offset: order.next(), corruption: None }
 }
 
 /// Validates all batches in a segment file. Returns a message with the location and cause of the first corruption, if
@@ -658,7 +660,7 @@ pub fn damage_in(fs: &SharedFs, path: &Path) -> io::Result<Option<String>> {
 
     let bytes = segment.slice(0, len)?;
     let mut pass = segment.start_pass(0);
-    let SegmentCheckResult { valid_len, next, corruption } =
+    let SegmentCheckResult { valid_len, next_offset: next, corruption } =
         check(&bytes, base, |batch| pass.advance(batch.size_in_bytes()));
     Ok(corruption.map(|text| format!("damaged at byte {valid_len}, offset {next}: {text}")))
 }

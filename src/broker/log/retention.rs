@@ -31,7 +31,7 @@ use super::segment::Segment;
 #[must_use = "the files stay until they are deleted"]
 pub struct RemovedSegments {
     pub(super) segments: Vec<Arc<Segment>>,
-    expired: usize,
+    expired_count: usize,
     pending: PendingDeletions,
     fs: SharedFs,
 }
@@ -39,7 +39,7 @@ pub struct RemovedSegments {
 impl RemovedSegments {
     pub(super) fn new(log: &Log, segments: Vec<Arc<Segment>>) -> RemovedSegments {
         let pending = log.pending_deletions.clone();
-        RemovedSegments { segments, expired: 0, pending, fs: log.file_cache.fs().clone() }
+        RemovedSegments { segments, expired_count: 0, pending, fs: log.file_cache.fs().clone() }
     }
 
     /// Returns whether nothing was removed.
@@ -53,8 +53,8 @@ impl RemovedSegments {
     }
 
     /// Returns the number of segments that were removed because of `retention.ms`.
-    pub fn expired(&self) -> usize {
-        self.expired
+    pub fn expired_count(&self) -> usize {
+        self.expired_count
     }
 
     /// Returns the total size of the removed segments, in bytes.
@@ -95,7 +95,7 @@ impl Log {
         self.log_start = to;
         self.local_log_start = self.local_log_start.max(to);
         self.cleaned_to = self.cleaned_to.max(to);
-        self.aborted.retain(|txn| txn.last_offset >= to);
+        self.aborted_txns.retain(|txn| txn.last_offset >= to);
         self.publish_segments();
         true
     }
@@ -169,7 +169,7 @@ impl Log {
                 return Ok(removed);
             }
 
-            removed.expired += usize::from(requires_expiry);
+            removed.expired_count += usize::from(requires_expiry);
             excess = excess.saturating_sub(segment.size());
             if self.segments.len() == 1 {
                 self.roll(now)?;
@@ -209,7 +209,7 @@ impl Log {
     /// Returns whether all records of a segment are older than `retention.ms`.
     fn is_expired(&self, segment: &Segment, now: Timestamp) -> Result<bool, StorageError> {
         let Some(limit) = self.config.local_retention().1.filter(|_| self.config.delete) else { return Ok(false) };
-        Ok(now.saturating_sub(newest(segment, now)?) > limit)
+        Ok(now.saturating_sub(largest_timestamp(segment, now)?) > limit)
     }
 
     pub(super) fn remove_first(&mut self, removed: &mut RemovedSegments) -> Result<(), StorageError> {
@@ -229,14 +229,14 @@ impl Log {
 
         self.cleaned_to = self.cleaned_to.max(self.local_log_start);
         self.epochs.truncate_from_start(first.min(self.log_start));
-        self.aborted.retain(|txn| txn.last_offset >= first);
+        self.aborted_txns.retain(|txn| txn.last_offset >= first);
         self.publish_segments();
         Ok(())
     }
 }
 
 /// Returns a segment's maximum record timestamp, or its modification time if the records have no timestamps.
-pub(super) fn newest(segment: &Segment, now: Timestamp) -> Result<Timestamp, StorageError> {
+pub(super) fn largest_timestamp(segment: &Segment, now: Timestamp) -> Result<Timestamp, StorageError> {
     let error = || |source| StorageError::Io { what: "reading", path: segment.path(), source };
     let newest = segment.max_timestamp().map_err(error())?.map(|max| max.timestamp).filter(|max| *max >= 0);
     if segment.is_damaged() {

@@ -39,11 +39,11 @@ pub struct FlushJob {
     dir: PathBuf,
     /// Whether unsynced segments were removed. The removal must be synced, or a crash could restore them below the
     /// recovery point.
-    removed: bool,
+    has_unsynced_removal: bool,
     /// Whether this is the log's first sync. If so, the topic id is synced too, because records are not trusted without
     /// it.
     is_first: bool,
-    synced: FlushResult,
+    result: FlushResult,
 }
 
 /// The result of a [`FlushJob`]: how far the log was synced, as of the job's creation.
@@ -51,7 +51,7 @@ pub struct FlushJob {
 pub struct FlushResult {
     up_to: Offset,
     /// The log's truncation count when the job was created.
-    truncations: u64,
+    truncation_count: u64,
     /// The leader epochs, if their file had been written but not synced.
     epochs: Option<LeaderEpochs>,
     /// The checkpoint to write, once its records are synced.
@@ -67,7 +67,7 @@ fn sync_names(fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
 }
 
 impl FlushJob {
-    /// Syncs the files, which may be slow. Pass the result to [`Log::flushed`].
+    /// Syncs the files, which may be slow. Pass the result to [`Log::complete_flush`].
     ///
     /// # Errors
     /// [`StorageError::SyncFailed`] if batches may be lost. After other errors, the batches can be synced again.
@@ -75,7 +75,7 @@ impl FlushJob {
         if self.is_first {
             super::partition_metadata::sync(self.file_cache.fs().as_ref(), &self.dir)?;
         }
-        if self.removed {
+        if self.has_unsynced_removal {
             sync_names(self.file_cache.fs().as_ref(), &self.dir)?;
         }
 
@@ -84,16 +84,16 @@ impl FlushJob {
             segment.sync_metadata(&self.dir).map_err(StorageError::io("syncing what belongs to", &segment.path()))?;
         }
 
-        if self.synced.epochs.is_some() && !leader_epoch::sync(self.file_cache.fs().as_ref(), &self.dir)? {
-            self.synced.epochs = None;
+        if self.result.epochs.is_some() && !leader_epoch::sync(self.file_cache.fs().as_ref(), &self.dir)? {
+            self.result.epochs = None;
         }
-        Ok(self.synced)
+        Ok(self.result)
     }
 
     /// Reports success without syncing. This is an injected bug that tests must detect.
     #[cfg(any(test, feature = "test-util"))]
     pub fn skip(self) -> Result<FlushResult, StorageError> {
-        Ok(self.synced)
+        Ok(self.result)
     }
 }
 
@@ -150,7 +150,7 @@ impl Log {
         now: Timestamp,
     ) -> Result<bool, StorageError> {
         if let Some(job_result) = job_result.transpose() {
-            self.flushed(job_result, now)?;
+            self.complete_flush(job_result, now)?;
         }
         if self.config.compact && self.recovery_point < self.log_end {
             return Ok(false);
@@ -206,7 +206,7 @@ impl Log {
     fn is_old(&mut self, segment: &Segment, newest: Timestamp, now: Timestamp) -> Result<bool, StorageError> {
         let age_ms = match self.active_first_timestamp()?.filter(|first| *first >= 0) {
             Some(first) => newest.saturating_sub(first),
-            None => now.saturating_sub(self.active.created),
+            None => now.saturating_sub(self.active.created_at),
         };
         Ok(age_ms > self.config.max_segment_ms().saturating_sub(self.jitter(segment.base_offset())))
     }
@@ -279,7 +279,7 @@ impl Log {
             let is_safe = self.recovery_point >= base_offset;
             let durability = if is_safe { FsyncMode::Synced } else { FsyncMode::Lazy };
             old.seal(durability).map_err(StorageError::io("closing", &old.path()))?;
-            self.count_rest(&old);
+            self.count_final_chunk(&old);
         }
 
         self.segments.push(Arc::new(segment));
@@ -302,7 +302,7 @@ impl Log {
     }
 
     /// Returns a job that advances the recovery point to the log end offset, or `None` if the log is fully synced. Run
-    /// the job without locking the log, then call [`Log::flushed`].
+    /// the job without locking the log, then call [`Log::complete_flush`].
     pub fn flush_job(&self) -> Option<FlushJob> {
         self.flush_job_up_to(self.log_end)
     }
@@ -310,7 +310,7 @@ impl Log {
     /// Like [`Log::flush_job`], but only covers the closed segments. Also returns `None` if an earlier sync has failed.
     pub fn flush_closed_job(&self) -> Option<FlushJob> {
         let grows_from = self.active_segment().base_offset();
-        if self.failed { None } else { self.flush_job_up_to(grows_from) }
+        if self.has_failed { None } else { self.flush_job_up_to(grows_from) }
     }
 
     /// Returns a job that bounds the work of crash recovery. The job syncs the closed segments. It also syncs and
@@ -320,7 +320,8 @@ impl Log {
     /// # Errors
     /// The active segment cannot be read.
     pub fn checkpoint_job(&mut self) -> Result<Option<FlushJob>, StorageError> {
-        let needs_sync = self.recovery_point < self.log_end && !self.failed && self.file_cache.fs().remote().is_none();
+        let needs_sync =
+            self.recovery_point < self.log_end && !self.has_failed && self.file_cache.fs().remote().is_none();
         let age = if needs_sync { self.active.unsynced_checkpoints + 1 } else { 0 };
         self.active.unsynced_checkpoints = age % MAX_UNSYNCED_CHECKPOINTS;
 
@@ -328,7 +329,7 @@ impl Log {
             return Ok(if age == MAX_UNSYNCED_CHECKPOINTS { self.flush_job() } else { self.flush_closed_job() });
         };
         let mut job = self.new_flush_job(self.log_end);
-        job.synced.checkpoint = Some(Box::new(checkpoint));
+        job.result.checkpoint = Some(Box::new(checkpoint));
         Ok(Some(job))
     }
 
@@ -347,11 +348,11 @@ impl Log {
             segments,
             file_cache: self.file_cache.clone(),
             dir: self.dir.clone(),
-            removed: self.recovery_point < self.segments[0].base_offset(),
+            has_unsynced_removal: self.recovery_point < self.segments[0].base_offset(),
             is_first: self.recovery_point <= self.segments[0].base_offset(),
-            synced: FlushResult {
+            result: FlushResult {
                 up_to,
-                truncations: self.truncations,
+                truncation_count: self.truncation_count,
                 epochs: self.epochs.is_only_unsynced().then(|| self.epochs.clone()),
                 checkpoint: None,
                 tail: (up_to == self.log_end).then(|| self.active_segment().summary()).filter(|tail| tail.size > 0),
@@ -368,15 +369,15 @@ impl Log {
     /// # Errors
     /// The job's error, a failure to write the epochs, or the failure of a concurrent sync. In these cases, the
     /// recovery point does not advance. If only writing the segment checkpoint fails, it has already advanced.
-    pub fn flushed(
+    pub fn complete_flush(
         &mut self,
         job_result: Result<FlushResult, StorageError>,
         now: Timestamp,
     ) -> Result<(), StorageError> {
-        self.failed |= matches!(job_result, Err(StorageError::SyncFailed { .. }));
-        let FlushResult { up_to, truncations, epochs, checkpoint, tail } = job_result?;
+        self.has_failed |= matches!(job_result, Err(StorageError::SyncFailed { .. }));
+        let FlushResult { up_to, truncation_count, epochs, checkpoint, tail } = job_result?;
         self.check_synced()?;
-        if truncations != self.truncations {
+        if truncation_count != self.truncation_count {
             return Ok(());
         }
 
@@ -394,7 +395,7 @@ impl Log {
             self.last_flush = now;
         }
 
-        checkpoint.filter(|_| !self.closed).map_or(Ok(()), |checkpoint| self.write_checkpoint(&checkpoint))
+        checkpoint.filter(|_| !self.is_closed).map_or(Ok(()), |checkpoint| self.write_checkpoint(&checkpoint))
     }
 
     /// Syncs everything that was appended.
@@ -405,7 +406,7 @@ impl Log {
     pub fn flush(&mut self, now: Timestamp) -> Result<(), StorageError> {
         self.check_synced()?;
         match self.flush_job() {
-            Some(job) => self.flushed(job.run(), now),
+            Some(job) => self.complete_flush(job.run(), now),
             None => Ok(()),
         }
     }
@@ -445,7 +446,7 @@ impl Log {
 
     /// Records that the files that [`Log::close_unsynced`] wrote are synced.
     pub fn closed_safely(&mut self) {
-        if self.closed && !self.failed {
+        if self.is_closed && !self.has_failed {
             self.recovery_point = self.log_end;
             self.unsynced_removal = false;
         }
@@ -462,7 +463,7 @@ impl Log {
         if durability == FsyncMode::Synced {
             self.flush(now)?;
             if self.unsynced_removal {
-                segment.sync().inspect_err(|_| self.failed = true)?;
+                segment.sync().inspect_err(|_| self.has_failed = true)?;
                 self.sync_names()?;
                 self.unsynced_removal = false;
             }
@@ -476,7 +477,7 @@ impl Log {
             self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, durability)?;
         }
 
-        self.closed = true;
+        self.is_closed = true;
         self.free_reserved_file();
         self.segments.iter().for_each(|segment| segment.disown());
         self.release();
@@ -487,7 +488,7 @@ impl Log {
     pub(super) fn end(&mut self) {
         self.segments.iter().for_each(|segment| segment.detach());
         self.manifest.is_enabled = false;
-        self.closed = true;
+        self.is_closed = true;
         self.release();
     }
 

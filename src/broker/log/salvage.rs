@@ -115,7 +115,7 @@ impl ReadOnlyLog {
             }
 
             let Some(damage) = damage else { break };
-            for (offset, bytes) in self.substitutes(&damage.offsets).map_err(io::Error::other)? {
+            for (offset, bytes) in self.substitute_batches(&damage.offsets).map_err(io::Error::other)? {
                 let epoch: LeaderEpoch = epochs.epoch_for(offset).unwrap_or(-1);
                 let prefix = Batch::parse(&bytes).map_err(io::Error::other)?.stamped_prefix(offset, epoch);
                 write(&prefix)?;
@@ -129,10 +129,13 @@ impl ReadOnlyLog {
     }
 
     /// Returns the substitute batches for `offsets`, as pairs of offset and encoded batch.
-    fn substitutes(&self, offsets: &Range<Offset>) -> Result<Vec<(Offset, Bytes)>, strandline_record::BatchError> {
+    fn substitute_batches(
+        &self,
+        offsets: &Range<Offset>,
+    ) -> Result<Vec<(Offset, Bytes)>, strandline_record::BatchError> {
         let mut substitutes = Vec::new();
         // Without its marker, an aborted transaction would also hide the producer's later records.
-        for txn in self.reader.view().aborted.read().iter().filter(|txn| offsets.contains(&txn.last_offset)) {
+        for txn in self.reader.view().aborted_txns.read().iter().filter(|txn| offsets.contains(&txn.last_offset)) {
             let first = self.reader.read(txn.first_offset, 1, Offset::MAX, true).map(|read| read.records);
             let epoch = Batch::parse(&first.unwrap_or_default()).map_or(0, |batch| batch.producer_epoch().max(0));
             let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 };

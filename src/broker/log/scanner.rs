@@ -26,7 +26,7 @@ pub(crate) struct SegmentScanner {
     /// `None` if the file is missing.
     file: Option<Arc<dyn File>>,
     /// How many of the expected bytes exist.
-    available: u64,
+    available_bytes: u64,
     expected: ExpectedSegmentContents,
     buffer: Vec<u8>,
     buffer_position: u64,
@@ -52,7 +52,7 @@ impl SegmentScanner {
         let mut scanner = SegmentScanner {
             path,
             file,
-            available: len.min(expected.size),
+            available_bytes: len.min(expected.size),
             buffer: Vec::new(),
             buffer_position: 0,
             position: 0,
@@ -130,8 +130,8 @@ impl SegmentScanner {
     /// Validates the batch at `position`. The inner error describes any corruption.
     fn check_batch(&mut self, position: u64, expected_offset: Offset) -> io::Result<Result<BatchInfo, String>> {
         let size = self.declared_size(position)?;
-        if position + size > self.available {
-            return Ok(Err(match self.expected.size - self.available {
+        if position + size > self.available_bytes {
+            return Ok(Err(match self.expected.size - self.available_bytes {
                 0 => format!("the batch has a length of {size} bytes, which exceeds the file"),
                 missing => format!("the last {missing} bytes of the file are missing"),
             }));
@@ -166,7 +166,7 @@ impl SegmentScanner {
             return Ok(Some(batch));
         }
 
-        for position in self.position + 1..self.available {
+        for position in self.position + 1..self.available_bytes {
             if let Some(batch) = self.candidate_at(position)? {
                 return Ok(Some(batch));
             }
@@ -191,12 +191,12 @@ impl SegmentScanner {
 
     /// Buffers up to `len` bytes starting at `position`. Returns their index in the buffer.
     fn fill(&mut self, position: u64, len: u64) -> io::Result<usize> {
-        let position = position.min(self.available);
-        let end = (position + len).min(self.available);
+        let position = position.min(self.available_bytes);
+        let end = (position + len).min(self.available_bytes);
         let is_buffered = self.buffer_position <= position && end <= self.buffer_position + self.buffer.len() as u64;
 
         if let Some(file) = self.file.as_ref().filter(|_| !is_buffered) {
-            let read_len = len.max(READ_BYTES).min(self.available - position) as usize;
+            let read_len = len.max(READ_BYTES).min(self.available_bytes - position) as usize;
             if read_len > self.buffer.capacity() {
                 self.buffer = vec![0; read_len];
             }

@@ -301,7 +301,7 @@ impl Segment {
                     Err(_) if is_partial && batch_position > window_start => break,
                     batch => batch.map_err(|error| self.corruption_error(batch_position, &error.to_string()))?,
                 };
-                order.take(&batch).map_err(|reason| self.corruption_error(batch_position, &reason))?;
+                order.accept_batch(&batch).map_err(|reason| self.corruption_error(batch_position, &reason))?;
                 if !visit(batch_position, &batch) {
                     return Ok(());
                 }
@@ -337,7 +337,7 @@ impl Segment {
             return Ok(Some(max));
         }
 
-        let last = self.checked(|| self.last_time_entry(|_| true))?;
+        let last = self.with_diagnosis(|| self.last_time_entry(|_| true))?;
         *self.max_timestamp.lock() = last;
         Ok(last)
     }
@@ -409,7 +409,7 @@ impl Segment {
             self.release_preallocation()?;
         }
 
-        self.integrity.state.lock().trusted = VerifiedSegmentRanges::default();
+        self.integrity.state.lock().verified_ranges = VerifiedSegmentRanges::default();
         self.index_max_timestamp()?;
         self.flush_indexes(durability)?;
         self.offset_index.close();
@@ -420,8 +420,8 @@ impl Segment {
     /// Loads the index state that a closed segment needs to accept appends again.
     pub(crate) fn reopen(&self) -> io::Result<()> {
         self.max_timestamp()?;
-        self.checked(|| self.last_time_entry(|_| true))?;
-        self.checked(|| self.position_before(Offset::MAX)).map(drop)
+        self.with_diagnosis(|| self.last_time_entry(|_| true))?;
+        self.with_diagnosis(|| self.position_before(Offset::MAX)).map(drop)
     }
 
     /// Closes all files. The next use reopens them.
@@ -437,7 +437,7 @@ impl Segment {
         for handle in [&self.log, self.offset_index.handle(), self.time_index.handle()] {
             let to = super::fs::with_suffix(&handle.path(), suffix);
             match handle.rename(&to) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => handle.moved(to),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => handle.update_path(to),
                 result => result?,
             }
         }
@@ -469,7 +469,7 @@ impl Segment {
     pub(crate) fn set_dir(&self, dir: &Path) {
         for handle in [&self.log, self.offset_index.handle(), self.time_index.handle()] {
             if let Some(name) = handle.path().file_name() {
-                handle.moved(dir.join(name));
+                handle.update_path(dir.join(name));
             }
         }
     }

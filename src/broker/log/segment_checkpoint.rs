@@ -142,7 +142,7 @@ impl Log {
         let growth = segment.size() - self.active.checkpointed_size;
         let is_due = growth > MIN_GROWTH_BYTES.min(self.config.segment_bytes / 4);
         // In an object store, each checkpoint would cost an upload.
-        if !is_due || self.failed || segment.is_damaged() || fs.remote().is_some() {
+        if !is_due || self.has_failed || segment.is_damaged() || fs.remote().is_some() {
             return Ok(None);
         }
 
@@ -179,7 +179,7 @@ impl Log {
     /// # Errors
     /// File system errors. The log stays cleanly closed.
     pub fn checkpoint_closed(&mut self) -> Result<(), StorageError> {
-        if !self.closed || self.is_unsynced() {
+        if !self.is_closed || self.is_unsynced() {
             return Ok(());
         }
 

@@ -48,11 +48,11 @@ pub fn shared_offsets(fs: &SharedFs, here: &Path, there: &Path) -> Result<Vec<Ra
 
 /// Maps the base offset of each closed segment to the base offset of the next segment.
 fn closed_segments(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeMap<Offset, Offset>, StorageError> {
-    let bases = bases(fs, dir)?;
+    let bases = segment_base_offsets(fs, dir)?;
     Ok(bases.iter().copied().zip(bases.iter().copied().skip(1)).collect())
 }
 
-fn bases(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeSet<Offset>, StorageError> {
+fn segment_base_offsets(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeSet<Offset>, StorageError> {
     let names = fs.list(dir).map_err(StorageError::io("listing", dir))?;
     Ok(names.iter().filter_map(|entry| crate::ownership::segment_base(&entry.name)).collect())
 }
@@ -69,7 +69,7 @@ fn is_same_file(fs: &dyn FileSystem, one: &Path, other: &Path) -> Result<bool, S
 fn aborted(fs: &SharedFs, dir: &Path) -> Result<Vec<AbortedTxn>, StorageError> {
     let file_cache = FileCache::new(fs.clone(), MAX_OPEN_FILES);
     let mut all = Vec::new();
-    for base in bases(fs.as_ref(), dir)? {
+    for base in segment_base_offsets(fs.as_ref(), dir)? {
         all.extend(transaction_index::load(&file_cache, dir, base)?);
     }
     Ok(all)

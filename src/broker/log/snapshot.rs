@@ -49,7 +49,7 @@ impl Log {
     pub fn take_cut(&self) -> LogSnapshot {
         let view = self.shared.view.read().clone();
         LogSnapshot {
-            aborted: self.aborted.read().clone(),
+            aborted: self.aborted_txns.read().clone(),
             epochs: self.epochs.clone(),
             producers: (!self.producers.is_empty()).then(|| producer_snapshot::encode(&self.producers)),
             cleaned_to: self.cleaned_to,

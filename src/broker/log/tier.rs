@@ -29,7 +29,7 @@ use super::log::Log;
 use super::producer_recovery::find_producers;
 use super::producer_snapshot;
 use super::producer_state::{ProducerStateEntry, ProducerStates};
-use super::retention::newest;
+use super::retention::largest_timestamp;
 use super::segment::Segment;
 use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerificationGuard;
@@ -155,7 +155,9 @@ impl Log {
         let (retention_bytes, retention_ms) = self.config.local_retention();
         let is_large = retention_bytes.is_some_and(|limit| self.size().saturating_sub(limit) >= first.size());
         let is_old = || {
-            retention_ms.is_some_and(|limit| newest(first, now).is_ok_and(|newest| now.saturating_sub(newest) > limit))
+            retention_ms.is_some_and(|limit| {
+                largest_timestamp(first, now).is_ok_and(|newest| now.saturating_sub(newest) > limit)
+            })
         };
         (next.base_offset() > self.copied_to && (is_large || is_old())).then(|| next.base_offset())
     }
@@ -177,7 +179,7 @@ impl Log {
                 start: segment.base_offset(),
                 end,
                 bytes: segment.size(),
-                max_timestamp: newest(segment, now)?,
+                max_timestamp: largest_timestamp(segment, now)?,
                 is_closed: index < last && end <= self.recovery_point,
             });
         }
@@ -190,7 +192,7 @@ impl Log {
         let index = self.segments.partition_point(|segment| segment.base_offset() <= from).checked_sub(1)?;
         let end = self.segments.get(index + 1)?.base_offset();
 
-        let aborted = self.aborted.read();
+        let aborted = self.aborted_txns.read();
         // Include transactions whose marker is in a later segment, which has not been uploaded yet.
         let overlaps = |txn: &&AbortedTxn| txn.first_offset < end && txn.last_offset >= from;
         let aborted = aborted.iter().filter(overlaps).copied().collect();
@@ -212,7 +214,7 @@ impl Log {
     ///
     /// # Errors
     /// After an error, the log may be only partly reset, and must be reopened.
-    pub fn begin_behind(&mut self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
+    pub fn restart_after_remote_log(&mut self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
         let TieredLogStart { log_start, offset, epochs, producers, markers } = start;
         self.restart(*offset, *log_start, now)?;
 

@@ -43,17 +43,17 @@ pub(crate) fn decode(base: Offset, bytes: &[u8; ENTRY_LEN]) -> TimeIndexEntry {
 /// A view of an index's bytes as entries.
 #[derive(Debug, Clone, Copy)]
 pub struct TimeIndex<'a> {
-    base: Offset,
+    base_offset: Offset,
     entries: &'a [[u8; ENTRY_LEN]],
     /// Whether the bytes end with a complete entry.
-    whole: bool,
+    ends_with_whole_entry: bool,
 }
 
 impl<'a> TimeIndex<'a> {
-    /// Creates a view of the complete entries in `bytes`, for the segment with base offset `base`.
-    pub fn new(base: Offset, bytes: &'a [u8]) -> TimeIndex<'a> {
+    /// Creates a view of the complete entries in `bytes`, for the segment with base offset `base_offset`.
+    pub fn new(base_offset: Offset, bytes: &'a [u8]) -> TimeIndex<'a> {
         let (entries, rest) = bytes.as_chunks();
-        TimeIndex { base, entries, whole: rest.is_empty() }
+        TimeIndex { base_offset, entries, ends_with_whole_entry: rest.is_empty() }
     }
 
     /// Iterates over all entries in order.
@@ -70,22 +70,22 @@ impl<'a> TimeIndex<'a> {
     /// in the last entry with an earlier timestamp, because all records up to that offset are also earlier.
     pub fn floor(&self, timestamp: Timestamp) -> Offset {
         let after = self.entries.partition_point(|entry| self.decode(entry).timestamp < timestamp);
-        self.entries.get(after.wrapping_sub(1)).map_or(self.base, |entry| self.decode(entry).offset)
+        self.entries.get(after.wrapping_sub(1)).map_or(self.base_offset, |entry| self.decode(entry).offset)
     }
 
     /// Returns whether all entries are complete, ascending, and refer to offsets before `next_offset`.
-    pub(crate) fn is_sound(&self, next_offset: Offset) -> bool {
+    pub(crate) fn is_valid(&self, next_offset: Offset) -> bool {
         let ascending = self.entries.windows(2).all(|pair| {
             let before = self.decode(&pair[0]);
             let after = self.decode(&pair[1]);
             before.timestamp < after.timestamp && before.offset < after.offset
         });
         let is_valid = self.entries.first().is_none_or(|first| self.decode(first).timestamp >= -1);
-        self.whole && ascending && is_valid && self.last().is_none_or(|last| last.offset < next_offset)
+        self.ends_with_whole_entry && ascending && is_valid && self.last().is_none_or(|last| last.offset < next_offset)
     }
 
     fn decode(&self, bytes: &[u8; ENTRY_LEN]) -> TimeIndexEntry {
-        decode(self.base, bytes)
+        decode(self.base_offset, bytes)
     }
 }
 
@@ -105,13 +105,13 @@ mod tests {
         let index = TimeIndex::new(100, &bytes);
         assert_eq!([5, 10, 11, 20, 21].map(|timestamp| index.floor(timestamp)), [100, 100, 104, 104, 110]);
         assert_eq!(index.last(), Some(TimeIndexEntry { timestamp: 20, offset: 110 }));
-        assert!(!TimeIndex::new(100, &bytes[1..]).is_sound(111));
-        assert!(index.is_sound(111) && !index.is_sound(110));
+        assert!(!TimeIndex::new(100, &bytes[1..]).is_valid(111));
+        assert!(index.is_valid(111) && !index.is_valid(110));
     }
 
     #[test]
     fn index_with_unordered_entries_is_unsound() {
-        assert!(!TimeIndex::new(100, &index(&[(20, 104), (10, 105)])).is_sound(1000));
-        assert!(!TimeIndex::new(100, &index(&[(20, 104), (30, 104)])).is_sound(1000));
+        assert!(!TimeIndex::new(100, &index(&[(20, 104), (10, 105)])).is_valid(1000));
+        assert!(!TimeIndex::new(100, &index(&[(20, 104), (30, 104)])).is_valid(1000));
     }
 }

@@ -57,11 +57,11 @@ impl Log {
         } else {
             SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
             let (copy_path, size) = self.copy_before(offset)?;
-            self.cut(offset, &copy_path, size, now).inspect_err(|_| self.failed = true)?;
+            self.cut(offset, &copy_path, size, now).inspect_err(|_| self.has_failed = true)?;
         }
 
         if !producers.is_empty() && self.log_end == offset {
-            self.restore_producers(producers, now).inspect_err(|_| self.failed = true)?;
+            self.restore_producers(producers, now).inspect_err(|_| self.has_failed = true)?;
         }
         Ok(true)
     }
@@ -169,7 +169,7 @@ impl Log {
         if producers.is_empty() {
             return Ok(());
         }
-        self.restore_producers(producers, now).inspect_err(|_| self.failed = true)
+        self.restore_producers(producers, now).inspect_err(|_| self.has_failed = true)
     }
 
     /// Removes all segments and restarts the log at `offset`. Records from `log_start` up to `offset` are in the object
@@ -187,14 +187,14 @@ impl Log {
         while let Some(segment) = self.segments.pop() {
             let removed = segment.remove_all(self.file_cache.fs().as_ref(), &self.dir);
             if let Err(source) = removed {
-                self.failed = true;
+                self.has_failed = true;
                 self.segments.push(Arc::clone(&segment));
                 return Err(StorageError::io("removing", &segment.path())(source));
             }
         }
 
         self.segments.push(Arc::new(Segment::create(&self.file_cache, &self.dir, offset, self.segment_config())));
-        self.make_active_file().and_then(|()| self.sync_names()).inspect_err(|_| self.failed = true)?;
+        self.make_active_file().and_then(|()| self.sync_names()).inspect_err(|_| self.has_failed = true)?;
 
         self.free_reserved_file();
         self.active = ActiveSegment::new(now);
@@ -204,14 +204,14 @@ impl Log {
         if log_start == offset {
             self.epochs.clear();
         }
-        self.roll_back_state(offset, now).inspect_err(|_| self.failed = true)
+        self.roll_back_state(offset, now).inspect_err(|_| self.has_failed = true)
     }
 
     /// Rolls the producer state, epochs, recovery point and compaction point back to the new log end offset, `offset`,
     /// and publishes the result to readers.
     fn roll_back_state(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.epochs.truncate_from_end(offset);
-        self.truncations += 1;
+        self.truncation_count += 1;
         self.recovery_point = self.recovery_point.min(offset);
         self.copied_to = self.copied_to.min(offset);
         self.cleaned_to = self.cleaned_to.clamp(self.local_log_start.min(offset), offset);
@@ -234,7 +234,7 @@ impl Log {
 
         // The entries in memory are authoritative, because an index file may have been damaged since it was loaded.
         let offsets = self.segments[0].base_offset()..end;
-        self.aborted.retain(|txn| offsets.contains(&txn.last_offset));
+        self.aborted_txns.retain(|txn| offsets.contains(&txn.last_offset));
         self.publish_segments();
         Ok(())
     }

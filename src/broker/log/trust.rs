@@ -40,17 +40,17 @@ impl LogIntegrityMonitor {
     }
 }
 
-/// A byte range that readers have verified at or after tick `since`. A `since` of 0 marks an unused entry.
+/// A byte range that readers have verified at or after `verified_at_tick`. Tick 0 marks an unused entry.
 #[derive(Debug, Clone, Default)]
 struct VerifiedRange {
     bytes: Range<u64>,
-    since: u64,
+    verified_at_tick: u64,
 }
 
 impl VerifiedRange {
     /// Returns the byte range, or an empty range if it has expired.
     fn current(&self, now: u64) -> Range<u64> {
-        let is_current = self.since > 0 && now < self.since + VERIFIED_TICKS;
+        let is_current = self.verified_at_tick > 0 && now < self.verified_at_tick + VERIFIED_TICKS;
         if is_current { self.bytes.clone() } else { 0..0 }
     }
 
@@ -93,7 +93,7 @@ impl VerifiedSegmentRanges {
 
         let untrusted = self.verified.iter_mut().filter(|range| !range.is_trusted(now));
         if let Some(shortest) = untrusted.min_by_key(|range| range.current_len(now)) {
-            *shortest = VerifiedRange { bytes, since: now };
+            *shortest = VerifiedRange { bytes, verified_at_tick: now };
         }
     }
 

@@ -57,34 +57,34 @@ pub struct FirstTxnBatch {
 /// A partition's verification guards, keyed by producer id.
 #[derive(Debug, Default)]
 pub(super) struct TxnVerifications {
-    next: u64,
-    noted: HashMap<ProducerId, TxnVerificationEntry>,
+    next_guard: u64,
+    entries: HashMap<ProducerId, TxnVerificationEntry>,
 }
 
 #[derive(Debug)]
 struct TxnVerificationEntry {
     guard: u64,
     epoch: ProducerEpoch,
-    verified: TxnVerificationStatus,
-    since: Timestamp,
+    status: TxnVerificationStatus,
+    created_at: Timestamp,
 }
 
 impl TxnVerifications {
     /// Registers a guard for a producer, or returns the producer's existing guard.
-    pub(super) fn note(&mut self, batch: FirstTxnBatch, now: Timestamp) -> TxnVerificationGuard {
+    pub(super) fn register_guard(&mut self, batch: FirstTxnBatch, now: Timestamp) -> TxnVerificationGuard {
         let FirstTxnBatch { producer_id, epoch, sequence, raises_epoch } = batch;
-        let next = &mut self.next;
-        let noted = self.noted.entry(producer_id).or_insert_with(|| {
+        let next = &mut self.next_guard;
+        let noted = self.entries.entry(producer_id).or_insert_with(|| {
             *next += 1;
-            let verified = TxnVerificationStatus { raises_epoch, lowest_sequence: sequence };
-            TxnVerificationEntry { guard: *next, epoch, verified, since: now }
+            let status = TxnVerificationStatus { raises_epoch, lowest_sequence: sequence };
+            TxnVerificationEntry { guard: *next, epoch, status, created_at: now }
         });
 
         if epoch > noted.epoch {
             noted.epoch = epoch;
-            noted.verified.lowest_sequence = sequence;
+            noted.status.lowest_sequence = sequence;
         } else if epoch == noted.epoch {
-            noted.verified.lowest_sequence = noted.verified.lowest_sequence.min(sequence);
+            noted.status.lowest_sequence = noted.status.lowest_sequence.min(sequence);
         }
         TxnVerificationGuard::Noted(noted.guard)
     }
@@ -99,7 +99,7 @@ impl TxnVerifications {
             TxnVerificationGuard::Open => None,
             TxnVerificationGuard::Unchecked => Some(TxnVerificationStatus::UNCHECKED),
             TxnVerificationGuard::Noted(guard) => {
-                self.noted.get(&producer_id).filter(|noted| noted.guard == guard).map(|noted| noted.verified)
+                self.entries.get(&producer_id).filter(|noted| noted.guard == guard).map(|noted| noted.status)
             }
         }
     }
@@ -107,18 +107,18 @@ impl TxnVerifications {
     /// Removes a producer's guard after a transactional batch or marker is appended. If every transaction bumps the
     /// epoch, a marker with the guard's epoch ends the previous transaction, so the guard is kept.
     pub(super) fn appended(&mut self, producer_id: ProducerId, epoch: ProducerEpoch, is_marker: bool) {
-        if self.noted.is_empty() {
+        if self.entries.is_empty() {
             return;
         }
-        let is_next = |noted: &TxnVerificationEntry| is_marker && noted.verified.raises_epoch && noted.epoch == epoch;
-        if !self.noted.get(&producer_id).is_some_and(is_next) {
-            self.noted.remove(&producer_id);
+        let is_next = |noted: &TxnVerificationEntry| is_marker && noted.status.raises_epoch && noted.epoch == epoch;
+        if !self.entries.get(&producer_id).is_some_and(is_next) {
+            self.entries.remove(&producer_id);
         }
     }
 
     /// Removes expired guards, which belong to producers that never completed their append.
     pub(super) fn expire(&mut self, now: Timestamp, expiration_ms: i64) {
-        self.noted.retain(|_, noted| now.saturating_sub(noted.since) < expiration_ms);
+        self.entries.retain(|_, noted| now.saturating_sub(noted.created_at) < expiration_ms);
     }
 }
 
@@ -133,17 +133,21 @@ mod tests {
     #[test]
     fn marker_removes_the_guard_when_epochs_are_not_bumped() {
         let mut all = TxnVerifications::default();
-        let guard = all.note(first(3, 0, false), 0);
+        let guard = all.register_guard(first(3, 0, false), 0);
         assert!(all.verified(7, guard).is_some() && all.verified(8, guard).is_none());
         all.appended(7, 3, true);
         assert_eq!(all.verified(7, guard), None);
-        assert_ne!(all.note(first(3, 0, false), 0), guard, "a late answer must not count for the next transaction");
+        assert_ne!(
+            all.register_guard(first(3, 0, false), 0),
+            guard,
+            "a late answer must not count for the next transaction"
+        );
     }
 
     #[test]
     fn previous_transaction_marker_keeps_the_next_guard() {
         let mut all = TxnVerifications::default();
-        let guard = all.note(first(4, 0, true), 0);
+        let guard = all.register_guard(first(4, 0, true), 0);
         all.appended(7, 4, true);
         assert!(all.verified(7, guard).is_some());
         all.appended(7, 5, true);
@@ -153,10 +157,10 @@ mod tests {
     #[test]
     fn guard_tracks_the_lowest_sequence_per_epoch_until_it_expires() {
         let mut all = TxnVerifications::default();
-        let guard = all.note(first(3, 10, false), 0);
-        all.note(first(3, 20, false), 0);
+        let guard = all.register_guard(first(3, 10, false), 0);
+        all.register_guard(first(3, 20, false), 0);
         assert_eq!(all.verified(7, guard).unwrap().lowest_sequence, 10);
-        all.note(first(4, 15, false), 0);
+        all.register_guard(first(4, 15, false), 0);
         assert_eq!(all.verified(7, guard).unwrap().lowest_sequence, 15);
         all.expire(1_000, 1_000);
         assert_eq!(all.verified(7, guard), None);

@@ -28,10 +28,10 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 #[derive(Debug, Default)]
 pub(super) struct LogCleaner {
     /// Logs that cannot be compacted, by topic id and partition.
-    set_aside: Mutex<HashSet<(Uuid, i32)>>,
+    uncleanable: Mutex<HashSet<(Uuid, i32)>>,
     /// What the cleaner has found out about unopened logs, so that it reads their files only once.
     unopened: Mutex<HashMap<TopicPartition, UnopenedLog>>,
-    limit: OnceLock<CompactionOffsetLimit>,
+    removal_limit: OnceLock<CompactionOffsetLimit>,
 }
 
 /// An unopened log that does not need compaction yet.
@@ -48,7 +48,7 @@ enum UnopenedLog {
 impl LogCleaner {
     /// Stops skipping a partition, because its log has been replaced.
     pub(super) fn forget(&self, partition: &Partition) {
-        self.set_aside.lock().remove(&key_of(partition));
+        self.uncleanable.lock().remove(&key_of(partition));
     }
 }
 
@@ -79,7 +79,7 @@ impl ReplicaManager {
         self.roll_overdue_segments(stop);
 
         let mut tried = HashSet::new();
-        while let Some((partition, compaction)) = self.dirtiest(&tried).filter(|_| !stop()) {
+        while let Some((partition, compaction)) = self.dirtiest_log(&tried).filter(|_| !stop()) {
             let key = key_of(&partition);
             // Compact each log at most once per round, whatever the result.
             tried.insert(key);
@@ -97,7 +97,7 @@ impl ReplicaManager {
                 Err(error) if is_damage(&error) => {
                     let partition = partition.id();
                     tracing::error!(%partition, %error, "cannot compact a log: skipping it until the next start");
-                    self.cleaner.set_aside.lock().insert(key);
+                    self.cleaner.uncleanable.lock().insert(key);
                 }
                 Err(error) => tracing::warn!(partition = %partition.id(), %error, "could not compact a log"),
             }
@@ -107,7 +107,7 @@ impl ReplicaManager {
     /// Protects each partition's records at or above the offset returned by `limit` from compaction and `retention.ms`.
     /// Only the first call has an effect.
     pub fn limit_removal(&self, limit: CompactionLimitFn) {
-        self.cleaner.limit.get_or_init(|| CompactionOffsetLimit(limit));
+        self.cleaner.removal_limit.get_or_init(|| CompactionOffsetLimit(limit));
     }
 
     /// Suspends time-based retention, compaction and producer expiry whenever `is_trusted` returns `false`. Only the first
@@ -121,16 +121,16 @@ impl ReplicaManager {
     }
 
     /// Returns the offset below which a partition's records may be compacted or deleted by time-based retention.
-    pub fn removable(&self, partition: &Partition) -> Offset {
+    pub fn removable_end(&self, partition: &Partition) -> Offset {
         if !self.trusts_clock() {
             return 0;
         }
-        self.cleaner.limit.get().map_or(Offset::MAX, |CompactionOffsetLimit(limit)| limit(partition))
+        self.cleaner.removal_limit.get().map_or(Offset::MAX, |CompactionOffsetLimit(limit)| limit(partition))
     }
 
     /// Returns the number of logs that are skipped because they are corrupt or their compaction could not be planned.
-    pub fn uncleanable(&self) -> usize {
-        self.cleaner.set_aside.lock().len()
+    pub fn uncleanable_count(&self) -> usize {
+        self.cleaner.uncleanable.lock().len()
     }
 
     /// Rolls each active segment that is older than `max.compaction.lag.ms`, so that it can be compacted.
@@ -150,16 +150,16 @@ impl ReplicaManager {
     }
 
     /// Returns the compactable log with the highest dirty ratio, excluding those in `tried`.
-    fn dirtiest(&self, tried: &HashSet<(Uuid, i32)>) -> Option<(Arc<Partition>, CompactionJob)> {
+    fn dirtiest_log(&self, tried: &HashSet<(Uuid, i32)>) -> Option<(Arc<Partition>, CompactionJob)> {
         let now = self.clock.now();
         let mut dirtiest: Option<(Arc<Partition>, CompactionJob)> = None;
         for partition in self.all_open() {
             let key = key_of(&partition);
-            if tried.contains(&key) || self.cleaner.set_aside.lock().contains(&key) {
+            if tried.contains(&key) || self.cleaner.uncleanable.lock().contains(&key) {
                 continue;
             }
 
-            let high_watermark = partition.high_watermark().min(self.removable(&partition));
+            let high_watermark = partition.high_watermark().min(self.removable_end(&partition));
             match partition.with_log(|log| log.compaction(now, high_watermark)) {
                 Ok(Some(due))
                     if dirtiest.as_ref().is_none_or(|(_, current)| current.dirty_ratio() < due.dirty_ratio()) =>
@@ -169,7 +169,7 @@ impl ReplicaManager {
                 Ok(_) => {}
                 Err(error) => {
                     tracing::error!(partition = %partition.id(), %error, "cannot compact a log: skipping it until the next start");
-                    self.cleaner.set_aside.lock().insert(key);
+                    self.cleaner.uncleanable.lock().insert(key);
                 }
             }
         }
@@ -198,7 +198,7 @@ impl ReplicaManager {
             let Some(removed) = removed else { return Ok(report) };
             report.bytes_before += before;
             report.bytes_after += after;
-            self.trash.put(removed, self.clock.now().saturating_add(delay));
+            self.deletion_queue.schedule(removed, self.clock.now().saturating_add(delay));
         }
         self.sync_manifest(partition);
 
@@ -211,8 +211,8 @@ impl ReplicaManager {
         let Some(cleaned_to) = cleaned_to else { return Ok(report) };
 
         report.cleaned_to = cleaned_to;
-        checkpoints.cleaned.insert(partition.id().clone(), cleaned_to);
-        self.dir.write_checkpoint(checkpoint::CLEANER, &checkpoints.cleaned)?;
+        checkpoints.cleaner_offsets.insert(partition.id().clone(), cleaned_to);
+        self.dir.write_checkpoint(checkpoint::CLEANER, &checkpoints.cleaner_offsets)?;
         Ok(report)
     }
 
@@ -220,7 +220,12 @@ impl ReplicaManager {
     fn open_compacted(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
         let closed: Vec<TopicPartition> = {
             let unopened = self.cleaner.unopened.lock();
-            self.closed.lock().iter().filter(|id| unopened.get(*id) != Some(&UnopenedLog::Skipped)).cloned().collect()
+            self.unopened_partitions
+                .lock()
+                .iter()
+                .filter(|id| unopened.get(*id) != Some(&UnopenedLog::Skipped))
+                .cloned()
+                .collect()
         };
 
         // The list is sorted, so the partitions of a topic are adjacent.

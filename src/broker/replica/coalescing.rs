@@ -25,7 +25,7 @@ impl Partition {
             log.append_coalesced(batches, self.leader_epoch(), NON_TRANSACTIONAL, now)
         });
         let (coalesced, replication) = match appended {
-            Ok((coalesced, replication)) if !coalesced.duplicate => (coalesced, replication),
+            Ok((coalesced, replication)) if !coalesced.is_duplicate => (coalesced, replication),
             // The batches may be in the log even though the sync failed, so they must not be appended again.
             Err(error @ PartitionAppendError::Log(AppendError::Storage(_))) => return Err(error),
             _ => return Ok(Vec::new()),

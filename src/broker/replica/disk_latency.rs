@@ -16,36 +16,36 @@ const MIN_TOTAL: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct DiskLatency {
     /// The start of each write in progress.
-    pending: Vec<Duration>,
+    pending_write_starts: Vec<Duration>,
     /// The end and the duration of each slow write.
-    slow: VecDeque<(Duration, Duration)>,
+    slow_writes: VecDeque<(Duration, Duration)>,
 }
 
 impl DiskLatency {
     pub(super) fn begin(&mut self, now: Duration) {
-        self.pending.push(now);
+        self.pending_write_starts.push(now);
     }
 
     pub(super) fn end(&mut self, began: Duration, now: Duration) {
-        if let Some(position) = self.pending.iter().position(|start| *start == began) {
-            self.pending.swap_remove(position);
+        if let Some(position) = self.pending_write_starts.iter().position(|start| *start == began) {
+            self.pending_write_starts.swap_remove(position);
         }
 
         let duration = now.saturating_sub(began);
         if duration >= SLOW_WRITE {
-            self.slow.retain(|(end, _)| now < *end + WINDOW);
-            self.slow.push_back((now, duration));
+            self.slow_writes.retain(|(end, _)| now < *end + WINDOW);
+            self.slow_writes.push_back((now, duration));
         }
     }
 
     /// Returns the age of the oldest write in progress.
     pub(super) fn longest_pending(&self, now: Duration) -> Duration {
-        self.pending.iter().min().map_or(Duration::ZERO, |began| now.saturating_sub(*began))
+        self.pending_write_starts.iter().min().map_or(Duration::ZERO, |began| now.saturating_sub(*began))
     }
 
     /// Returns the mean duration of the recent slow writes, if the disk is slow.
     pub(super) fn slow_write_time(&self, now: Duration) -> Option<Duration> {
-        let recent = self.slow.iter().filter(|(end, _)| now < *end + WINDOW);
+        let recent = self.slow_writes.iter().filter(|(end, _)| now < *end + WINDOW);
         let count = u32::try_from(recent.clone().count()).unwrap_or(u32::MAX);
         let total: Duration = recent.map(|(_, duration)| *duration).sum();
         (count >= MIN_COUNT && total >= MIN_TOTAL).then(|| total / count)

@@ -74,7 +74,7 @@ pub type RemoteLogStartLookup = Arc<dyn Fn(&Arc<Partition>, Offset) -> RemoteLog
 #[derive(Clone)]
 pub struct RemoteLogSource {
     /// Returns the log start state that follows the remote segment containing the record just before the given offset.
-    pub start_behind: RemoteLogStartLookup,
+    pub resolve_log_start: RemoteLogStartLookup,
     /// `follower.fetch.last.tiered.offset.enable`: fetch from the leader only the records that are not in the object
     /// store.
     pub skips_tiered_records: bool,
@@ -83,18 +83,18 @@ pub struct RemoteLogSource {
 /// The settings of the fetchers.
 #[derive(Clone)]
 pub(super) struct FetcherConfig {
-    pub(super) local: NodeId,
-    pub(super) local_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
-    pub(super) leaders: Arc<dyn LeaderConnector>,
+    pub(super) local_id: NodeId,
+    pub(super) broker_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
+    pub(super) leader_connector: Arc<dyn LeaderConnector>,
     pub(super) clock: SharedClock,
-    pub(super) waits: SharedClock,
+    pub(super) socket_clock: SharedClock,
     /// Uses `clock` for throttling, like the leader side.
     pub(super) throttles: Arc<ReplicationThrottles>,
     pub(super) shutdown: Shutdown,
     /// `num.replica.fetchers`
-    pub(super) fetchers: i32,
+    pub(super) fetcher_count: i32,
     pub(super) limits: FetchLimits,
-    pub(super) old_records: Option<RemoteLogSource>,
+    pub(super) remote_log_source: Option<RemoteLogSource>,
     /// Used to checkpoint the log start offsets.
     pub(super) manager: std::sync::Weak<super::ReplicaManager>,
 }
@@ -102,7 +102,7 @@ pub(super) struct FetcherConfig {
 impl fmt::Debug for FetcherConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FetcherConfig")
-            .field("local", &self.local)
+            .field("local", &self.local_id)
             .field("limits", &self.limits)
             .finish_non_exhaustive()
     }
@@ -113,7 +113,7 @@ impl fmt::Debug for FetcherConfig {
 pub(super) struct FetcherManager {
     state: Mutex<FetcherState>,
     /// The leaders that recently could not be reached.
-    pub(super) lost: Arc<UnreachableLeaders>,
+    pub(super) unreachable_leaders: Arc<UnreachableLeaders>,
 }
 
 #[derive(Debug, Default)]
@@ -128,9 +128,9 @@ struct FetcherState {
 /// The handle through which other tasks notify and monitor a fetcher task.
 #[derive(Debug, Default)]
 struct FetcherHandle {
-    changes: Mutex<Vec<FetcherCommand>>,
-    changed: Notify,
-    /// When the task began waiting for a response, measured on [`FetcherConfig::waits`].
+    commands: Mutex<Vec<FetcherCommand>>,
+    command_added: Notify,
+    /// When the task began waiting for a response, measured on [`FetcherConfig::socket_clock`].
     unanswered_since: Mutex<Option<Duration>>,
 }
 
@@ -144,8 +144,8 @@ enum FetcherCommand {
 
 impl FetcherHandle {
     fn send(&self, change: FetcherCommand) {
-        self.changes.lock().push(change);
-        self.changed.notify_one();
+        self.commands.lock().push(change);
+        self.command_added.notify_one();
     }
 }
 
@@ -158,7 +158,7 @@ impl FetcherManager {
         let followed: Vec<_> =
             state.followed.values().map(|(leader, _, partition)| (*leader, partition.clone())).collect();
         for (leader, partition) in followed {
-            state.send(leader, partition.id(), FetcherCommand::Follow(partition.clone()), &self.lost);
+            state.send(leader, partition.id(), FetcherCommand::Follow(partition.clone()), &self.unreachable_leaders);
         }
     }
 
@@ -168,12 +168,14 @@ impl FetcherManager {
         let epoch = partition.leader_epoch();
         match state.followed.get(partition.id()) {
             Some((known_leader, known_epoch, _)) if *known_leader == leader && *known_epoch == epoch => return,
-            Some((known_leader, ..)) if *known_leader != leader => state.unfollow(partition.id(), &self.lost),
+            Some((known_leader, ..)) if *known_leader != leader => {
+                state.unfollow(partition.id(), &self.unreachable_leaders)
+            }
             _ => {}
         }
 
         state.followed.insert(partition.id().clone(), (leader, epoch, partition.clone()));
-        state.send(leader, partition.id(), FetcherCommand::Follow(partition.clone()), &self.lost);
+        state.send(leader, partition.id(), FetcherCommand::Follow(partition.clone()), &self.unreachable_leaders);
     }
 
     /// Notifies all tasks that throttled partitions or limits have changed.
@@ -195,7 +197,7 @@ impl FetcherManager {
 
     /// Stops fetching a partition.
     pub(super) fn unfollow(&self, id: &TopicPartition) {
-        self.state.lock().unfollow(id, &self.lost);
+        self.state.lock().unfollow(id, &self.unreachable_leaders);
     }
 }
 
@@ -209,19 +211,19 @@ impl FetcherState {
     /// Sends a change to the task that fetches the partition from `leader`. Starts the task if there is none.
     fn send(&mut self, leader: NodeId, id: &TopicPartition, change: FetcherCommand, lost: &Arc<UnreachableLeaders>) {
         let Some(config) = &self.config else { return };
-        let index = fetcher_index(id, config.fetchers);
+        let index = fetcher_index(id, config.fetcher_count);
         let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
             let fetcher = Arc::new(FetcherHandle::default());
             let task = FetcherTask {
                 leader,
-                link: config.leaders.link(leader),
+                leader_client: config.leader_connector.link(leader),
                 config: config.clone(),
                 fetcher: fetcher.clone(),
-                lost: lost.clone(),
+                unreachable_leaders: lost.clone(),
                 plan: FollowerFetchPlan::new(config.limits),
                 partitions: HashMap::new(),
-                pauses: FollowerCatchUpThrottle::default(),
-                restarting: HashSet::new(),
+                catch_up_throttle: FollowerCatchUpThrottle::default(),
+                restarting_partitions: HashSet::new(),
             };
             config.shutdown.spawn(task.run());
             fetcher
@@ -243,15 +245,15 @@ fn fetcher_index(id: &TopicPartition, fetchers: i32) -> i32 {
 /// A task that fetches partitions from one leader.
 struct FetcherTask {
     leader: NodeId,
-    link: Arc<dyn LeaderClient>,
+    leader_client: Arc<dyn LeaderClient>,
     config: Arc<FetcherConfig>,
     fetcher: Arc<FetcherHandle>,
-    lost: Arc<UnreachableLeaders>,
+    unreachable_leaders: Arc<UnreachableLeaders>,
     plan: FollowerFetchPlan,
     partitions: HashMap<PartitionKey, Arc<Partition>>,
-    pauses: FollowerCatchUpThrottle,
+    catch_up_throttle: FollowerCatchUpThrottle,
     /// The partitions whose new log start state is being read from the object store.
-    restarting: HashSet<PartitionKey>,
+    restarting_partitions: HashSet<PartitionKey>,
 }
 
 impl FetcherTask {
@@ -264,12 +266,12 @@ impl FetcherTask {
     }
 
     async fn fetch_loop(&mut self) {
-        let link = self.link.clone();
+        let link = self.leader_client.clone();
         // The requests in flight, in order.
         let mut in_flight: VecDeque<InFlightFetch<'_>> = VecDeque::new();
         loop {
             self.apply_changes().await;
-            let now = self.config.waits.monotonic();
+            let now = self.config.socket_clock.monotonic();
 
             let quota = &self.config.throttles.follower;
             let clock = &self.config.clock;
@@ -280,8 +282,8 @@ impl FetcherTask {
             let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
             // `has_more` also clears expired backoffs, which would otherwise make every wait below return immediately.
             if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
-                let broker_epoch = (self.config.local_epoch)();
-                match self.plan.request(self.config.local, broker_epoch, now) {
+                let broker_epoch = (self.config.broker_epoch)();
+                match self.plan.request(self.config.local_id, broker_epoch, now) {
                     Some((sequence, request)) => {
                         let catches_up = self.plan.catches_up();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
@@ -316,8 +318,8 @@ impl FetcherTask {
 
     /// Pauses the lagging partitions once this task has spent long enough on them, to leave CPU time for other work.
     fn pause_lagging_partitions(&mut self) {
-        if let Some(pause) = self.pauses.due(self.plan.lagging()) {
-            self.plan.pause_lagging(self.config.waits.monotonic() + pause);
+        if let Some(pause) = self.catch_up_throttle.take_due_pause(self.plan.lagging_count()) {
+            self.plan.pause_lagging(self.config.socket_clock.monotonic() + pause);
         }
     }
 
@@ -325,13 +327,13 @@ impl FetcherTask {
     async fn wait_for_work(&self, now: Duration) {
         let backoff_elapsed = async {
             match self.plan.next_resume_time() {
-                Some(deadline) => self.config.waits.sleep(deadline.saturating_sub(now)).await,
+                Some(deadline) => self.config.socket_clock.sleep(deadline.saturating_sub(now)).await,
                 None => pending().await,
             }
         };
         tokio::select! {
             () = backoff_elapsed => {}
-            () = self.fetcher.changed.notified() => {}
+            () = self.fetcher.command_added.notified() => {}
             () = self.wait_for_quota() => {}
         }
     }
@@ -348,11 +350,11 @@ impl FetcherTask {
     }
 
     async fn apply_changes(&mut self) {
-        let changes = std::mem::take(&mut *self.fetcher.changes.lock());
+        let changes = std::mem::take(&mut *self.fetcher.commands.lock());
         for change in changes {
             match change {
                 FetcherCommand::Unfollow(key) => {
-                    self.plan.leave(key);
+                    self.plan.unfollow(key);
                     self.partitions.remove(&key);
                     if self.partitions.is_empty() {
                         *self.fetcher.unanswered_since.lock() = None;
@@ -371,7 +373,7 @@ impl FetcherTask {
 
     async fn follow(&mut self, partition: Arc<Partition>) {
         let key = (partition.topic_id(), partition.id().partition);
-        self.restarting.remove(&key);
+        self.restarting_partitions.remove(&key);
 
         let replica = partition.clone();
         let now = self.config.clock.now();
@@ -397,23 +399,23 @@ impl FetcherTask {
     fn mark_failed(&mut self, key: PartitionKey, partition: &Partition, error: &FollowerAppendError) {
         let id = partition.id();
         tracing::error!(partition = %id, %error, "stopped following a partition until its leader epoch changes");
-        self.plan.leave(key);
+        self.plan.unfollow(key);
         self.partitions.remove(&key);
     }
 
     /// Handles a response. Returns `false` if the remaining in-flight requests must be discarded.
     async fn handle_response(&mut self, sequence: u64, result: Result<FetchResponse, LeaderRequestError>) -> bool {
-        let now = self.config.waits.monotonic();
+        let now = self.config.socket_clock.monotonic();
         let response = match result {
             Ok(response) => {
                 *self.fetcher.unanswered_since.lock() = None;
-                if self.lost.found(self.leader) {
+                if self.unreachable_leaders.record_response(self.leader) {
                     tracing::info!(leader = self.leader, "resumed fetching from a leader");
                 }
                 response
             }
             Err(error) => {
-                if self.lost.lost(self.leader, now) {
+                if self.unreachable_leaders.record_failure(self.leader, now) {
                     tracing::warn!(leader = self.leader, %error, "cannot fetch from a leader");
                 }
                 self.plan.back_off_all(now);
@@ -421,7 +423,7 @@ impl FetcherTask {
             }
         };
 
-        if let Err(code) = self.plan.answered(response.error_code, response.session_id) {
+        if let Err(code) = self.plan.handle_response(response.error_code, response.session_id) {
             tracing::warn!(leader = self.leader, %code, "a leader rejected fetches");
             self.plan.back_off_all(now);
             return false;
@@ -493,8 +495,8 @@ impl FetcherTask {
         match result {
             // The leader could not serve the offset, although its log contains it. There may be a new leader.
             Ok(position) if out_of_range && position == requested => self.back_off(key),
-            Ok(position) => self.plan.moved(key, position),
-            // The response is stale. The command for the partition's new state is, or soon will be, in `changes`.
+            Ok(position) => self.plan.update_position(key, position),
+            // The response is stale. The command for the partition's new state is, or soon will be, in `commands`.
             Err(FollowerAppendError::Overtaken) => self.back_off(key),
             Err(error @ FollowerAppendError::Refused(_)) => {
                 let id = partition.id();
@@ -529,14 +531,14 @@ impl FetcherTask {
         let bytes = data.records.len();
         let high_watermark = data.high_watermark;
 
-        let append_started = self.config.waits.monotonic();
+        let append_started = self.config.socket_clock.monotonic();
         let result = partition.append_fetched(&requested, data, now);
 
         if let Ok(position) = &result {
             let lag = high_watermark.saturating_sub(position.offset);
             let is_catching_up = self.plan.record_lag(key, lag, position.offset - requested.offset);
             if lag > 0 && is_catching_up {
-                self.pauses.worked(self.config.waits.monotonic().saturating_sub(append_started));
+                self.catch_up_throttle.record_work(self.config.socket_clock.monotonic().saturating_sub(append_started));
             }
             if partition.is_throttled_as_follower() {
                 self.config.throttles.follower.record(bytes, self.config.clock.monotonic());
@@ -547,20 +549,20 @@ impl FetcherTask {
 
     /// Restarts the log after the tiered records, in a separate task so that other partitions are not delayed.
     fn spawn_remote_log_restart(&mut self, key: PartitionKey, partition: &Arc<Partition>, requested: FetchPosition) {
-        let Some(old_records) = self.config.old_records.clone() else { return };
-        if !self.restarting.insert(key) {
+        let Some(old_records) = self.config.remote_log_source.clone() else { return };
+        if !self.restarting_partitions.insert(key) {
             return;
         }
 
         let partition = partition.clone();
         let fetcher = self.fetcher.clone();
         let config = self.config.clone();
-        let link = self.link.clone();
+        let link = self.leader_client.clone();
         let shutdown = self.config.shutdown.clone();
 
         let work = async move {
             let restart = async {
-                let leader = LeaderOffsetClient { link: &*link, local: config.local };
+                let leader = LeaderOffsetClient { leader_client: &*link, local_id: config.local_id };
                 let pending_upload_offset = if old_records.skips_tiered_records {
                     leader.list_offset(&partition, requested.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok()
                 } else {
@@ -571,7 +573,7 @@ impl FetcherTask {
                     None => leader.list_offset(&partition, requested.leader_epoch, EARLIEST_LOCAL).await?,
                 };
 
-                let start = (old_records.start_behind)(&partition, start_offset).await?;
+                let start = (old_records.resolve_log_start)(&partition, start_offset).await?;
 
                 let replica = partition.clone();
                 let now = config.clock.now();
@@ -598,7 +600,7 @@ impl FetcherTask {
     }
 
     fn back_off(&mut self, key: PartitionKey) {
-        self.plan.back_off(key, self.config.waits.monotonic());
+        self.plan.back_off(key, self.config.socket_clock.monotonic());
     }
 
     async fn run_blocking(
@@ -614,7 +616,7 @@ impl FetcherTask {
         partition: &Partition,
         leader_epoch: LeaderEpoch,
     ) -> Result<std::ops::Range<Offset>, String> {
-        let leader = LeaderOffsetClient { link: &*self.link, local: self.config.local };
+        let leader = LeaderOffsetClient { leader_client: &*self.leader_client, local_id: self.config.local_id };
         let end = leader.list_offset(partition, leader_epoch, LATEST).await?;
         let start = leader.list_offset(partition, leader_epoch, EARLIEST).await?;
         Ok(start..end)

@@ -68,7 +68,7 @@ impl Partition {
         }
         drop(inner);
 
-        self.shared_state.cut(&self.id, high_watermark, || {
+        self.shared_state.with_lowered_checkpoints(&self.id, high_watermark, || {
             let mut inner = lock_if_following()?;
             inner.log.truncate_to(high_watermark, now)?;
             Ok(self.position(&inner))
@@ -129,7 +129,7 @@ impl Partition {
         let high_watermark = data.high_watermark.min(log_end).max(inner.log.log_start_offset());
         if high_watermark > previous_high_watermark {
             self.high_watermark.store(high_watermark, Ordering::Release);
-            inner.log.replicated(high_watermark);
+            inner.log.release_replicated_txns(high_watermark);
         }
         let position = self.position(&inner);
         drop(inner);
@@ -215,7 +215,7 @@ impl Partition {
         let to = start.offset;
         tracing::info!(partition = %id, from, to, "continuing after the records in the object store");
 
-        inner.log.begin_behind(start, now)?;
+        inner.log.restart_after_remote_log(start, now)?;
         self.high_watermark.store(start.offset, Ordering::Release);
         Ok(self.position(&inner))
     }
@@ -226,7 +226,7 @@ impl Partition {
         to: Offset,
         now: Timestamp,
     ) -> Result<FetchPosition, FollowerAppendError> {
-        self.shared_state.cut(&self.id, to, || {
+        self.shared_state.with_lowered_checkpoints(&self.id, to, || {
             let mut inner = self.lock_as_follower(requested)?;
             self.truncate_locked(&mut inner, to, now)?;
             Ok(self.position(&inner))
@@ -247,7 +247,7 @@ impl Partition {
         if to < high_watermark {
             let leader = self.leader_id();
             tracing::error!(partition = %id, from, to, high_watermark, leader, "truncating below the high watermark: the leader lacks committed records, which are lost");
-            self.shared_state.losses.record(id, RecordLoss::Offsets(to..high_watermark));
+            self.shared_state.record_losses.record(id, RecordLoss::Offsets(to..high_watermark));
         } else if to < from {
             tracing::info!(partition = %id, from, to, "truncating records that the leader lacks");
         }

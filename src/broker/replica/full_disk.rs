@@ -22,25 +22,25 @@ pub(super) type DiskFullReplicasLookup = Box<dyn Fn(&TopicPartition) -> Option<D
 /// Disk space information shared by a broker's partitions.
 #[derive(Default)]
 pub(super) struct DiskStatus {
-    known: OnceLock<(Arc<DiskSpace>, DiskFullReplicasLookup)>,
+    sources: OnceLock<(Arc<DiskSpace>, DiskFullReplicasLookup)>,
     /// Whether the metadata marks any broker as full. If not, appends skip the metadata lookup.
     is_any_full: AtomicBool,
 }
 
 impl DiskStatus {
-    fn shortage(&self, id: &TopicPartition) -> Option<DiskFullReplicas> {
-        self.known.get().filter(|_| self.is_any_full.load(Ordering::Relaxed)).and_then(|(_, shortage)| shortage(id))
+    fn full_replicas(&self, id: &TopicPartition) -> Option<DiskFullReplicas> {
+        self.sources.get().filter(|_| self.is_any_full.load(Ordering::Relaxed)).and_then(|(_, shortage)| shortage(id))
     }
 
     /// Returns whether `bytes` fit on this broker's disk, as of its last measurement.
     pub(super) fn has_space_for(&self, bytes: u64) -> bool {
-        let space = self.known.get().and_then(|(disk_space, _)| disk_space.last_measured());
+        let space = self.sources.get().and_then(|(disk_space, _)| disk_space.last_measured());
         space.is_none_or(|space| space.free.saturating_sub(space.reserve) > bytes)
     }
 
     /// Returns this broker's disk space tracker if the disk is full.
     fn local_if_full(&self) -> Option<&DiskSpace> {
-        self.known.get().map(|(disk_space, _)| &**disk_space).filter(|disk_space| disk_space.is_full())
+        self.sources.get().map(|(disk_space, _)| &**disk_space).filter(|disk_space| disk_space.is_full())
     }
 }
 
@@ -48,7 +48,7 @@ impl Partition {
     /// Checks that this broker's disk has space for a produced batch and, with `acks_all`, that enough in-sync
     /// replicas do too.
     pub(super) fn check_disk_space(&self, origin: AppendOrigin, acks_all: bool) -> Result<(), PartitionAppendError> {
-        let disks = &self.shared_state.disks;
+        let disks = &self.shared_state.disk_status;
         if origin != AppendOrigin::Client {
             return Ok(());
         }
@@ -57,7 +57,7 @@ impl Partition {
             if self.is_in_bucket() {
                 return Err(PartitionAppendError::CacheFull);
             }
-            let broker = format!("broker {} ({})", self.local, disk_space.root().display());
+            let broker = format!("broker {} ({})", self.local_id, disk_space.root().display());
             return Err(PartitionAppendError::DiskFull(broker));
         }
 
@@ -65,9 +65,9 @@ impl Partition {
             return Err(PartitionAppendError::StoreBehind);
         }
 
-        let shortage = disks.shortage(&self.id).filter(|shortage| acks_all && !shortage.has_enough);
+        let shortage = disks.full_replicas(&self.id).filter(|shortage| acks_all && !shortage.has_enough);
         // Ignore the metadata's view of this broker, whose disk was checked directly above.
-        match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local)) {
+        match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local_id)) {
             Some(id) => Err(PartitionAppendError::DiskFull(format!("broker {id}, which has a replica,"))),
             None => Ok(()),
         }
@@ -76,7 +76,7 @@ impl Partition {
     /// Returns whether a follower must stay out of the ISR, because its disk is full and enough other replicas have
     /// space.
     pub(super) fn is_kept_out(&self, node: NodeId) -> bool {
-        let shortage = self.shared_state.disks.shortage(&self.id);
+        let shortage = self.shared_state.disk_status.full_replicas(&self.id);
         shortage.is_some_and(|shortage| shortage.has_enough && shortage.full.contains(&node))
     }
 }
@@ -84,12 +84,12 @@ impl Partition {
 impl ReplicaManager {
     /// Enables disk space checks for this broker and for other replicas. Only the first call has an effect.
     pub fn enable_disk_checks(&self, disk_space: Arc<DiskSpace>, shortage: DiskFullReplicasLookup) {
-        self.shared_state.disks.known.get_or_init(|| (disk_space, shortage));
+        self.shared_state.disk_status.sources.get_or_init(|| (disk_space, shortage));
     }
 
     /// Sets whether the metadata marks any broker's disk as full.
     pub fn set_any_full(&self, is_any_full: bool) {
-        self.shared_state.disks.is_any_full.store(is_any_full, Ordering::Relaxed);
+        self.shared_state.disk_status.is_any_full.store(is_any_full, Ordering::Relaxed);
     }
 
     /// Frees disk space by removing all records that are deleted or past their retention limit.
@@ -116,7 +116,7 @@ impl ReplicaManager {
 
     /// If the disk is still full, enforces `retention.bytes` by trimming the partition's first segment.
     fn trim(&self, partition: &Partition, now: Timestamp) {
-        let Some((disk_space, _)) = self.shared_state.disks.known.get() else { return };
+        let Some((disk_space, _)) = self.shared_state.disk_status.sources.get() else { return };
         if !disk_space.was_full() {
             return;
         }
@@ -129,7 +129,7 @@ impl ReplicaManager {
             Ok(None) => {}
             Ok(Some(removed)) => {
                 tracing::info!(partition = %partition.id(), "the disk is full: deleted the records beyond retention.bytes");
-                self.trash.put(removed, now);
+                self.deletion_queue.schedule(removed, now);
                 self.empty_trash(Timestamp::MAX);
                 self.shared_state.note_log_start();
                 disk_space.measure();
@@ -140,7 +140,7 @@ impl ReplicaManager {
 
     /// Unlinks all removed files if the disk is full.
     pub(super) fn empty_trash_if_full(&self) {
-        if self.shared_state.disks.local_if_full().is_some() {
+        if self.shared_state.disk_status.local_if_full().is_some() {
             self.empty_trash(Timestamp::MAX);
         }
     }

@@ -36,12 +36,12 @@ impl OffsetCheckpoints {
             (checkpoint::RECOVERY_POINT, &mut self.recovery_points),
             (checkpoint::HIGH_WATERMARK, &mut self.high_watermarks),
             (checkpoint::LOG_START, &mut self.log_starts),
-            (checkpoint::CLEANER, &mut self.cleaned),
+            (checkpoint::CLEANER, &mut self.cleaner_offsets),
         ]
     }
 
     /// Durably lowers a partition's offset to `end` in the checkpoints whose name `is_selected` accepts.
-    fn lower(
+    fn lower_checkpoints(
         &mut self,
         dir: &LogDir,
         id: &TopicPartition,
@@ -71,10 +71,10 @@ pub(super) fn truncation_hook(dir: &Arc<LogDir>, checkpoints: Arc<Mutex<OffsetCh
         let mut checkpoints = checkpoints.lock();
 
         // Lowering the log start offset first would make deleted records readable after a crash.
-        checkpoints.lower(&dir, id, to, |name| name != checkpoint::LOG_START)?;
+        checkpoints.lower_checkpoints(&dir, id, to, |name| name != checkpoint::LOG_START)?;
         // Truncation removes whole batches, so the log may end before `to`.
         let Some(end) = cut() else { return Ok(()) };
-        checkpoints.lower(&dir, id, end, |_| true)
+        checkpoints.lower_checkpoints(&dir, id, end, |_| true)
     })
 }
 
@@ -84,7 +84,7 @@ impl ReplicaManager {
     pub(super) fn forget_lost_tail(&self, log: &Log) -> Result<(), StorageError> {
         // Nearly every log ends below its high watermark after a power loss. That checkpoint is clamped on opening.
         let is_selected = |name: &str| [checkpoint::RECOVERY_POINT, checkpoint::CLEANER].contains(&name);
-        self.checkpoints.lock().lower(&self.dir, log.partition(), log.log_end_offset(), is_selected)
+        self.checkpoints.lock().lower_checkpoints(&self.dir, log.partition(), log.log_end_offset(), is_selected)
     }
 
     /// Closes an open partition whose log is being replaced or removed. `move_log` must rename the log's directory.
@@ -99,7 +99,7 @@ impl ReplicaManager {
         let moved = partition.with_log(move_log)?;
         self.cleaner.forget(partition);
 
-        let mut open = self.open.write();
+        let mut open = self.open_partitions.write();
         if let Some(partitions) = open.get_mut(&id.topic) {
             partitions.remove(&id.partition);
             if partitions.is_empty() {
@@ -114,7 +114,7 @@ impl ReplicaManager {
         for id in ids {
             self.lost_logs.lock().remove(id);
             self.short_logs.lock().remove(id);
-            self.unidentified.lock().remove(id);
+            self.logs_without_topic_id.lock().remove(id);
         }
 
         let mut checkpoints = self.checkpoints.lock();
@@ -133,7 +133,7 @@ impl ReplicaManager {
     pub(super) fn forget_replica(&self, spec: &PartitionSpec) -> Result<(), StorageError> {
         let id = &spec.id;
         self.shared_state.election_times.forget(id);
-        self.shared_state.losses.forget(id);
+        self.shared_state.record_losses.forget(id);
         self.open_failures.lock().remove(id);
         self.delete_outdated_logs(spec)
     }

@@ -140,7 +140,7 @@ struct InFlightIsrProposal {
 /// The state of a partition's replicas, as the leader knows it.
 #[derive(Debug, Clone)]
 pub(super) struct LeaderState {
-    local: NodeId,
+    local_id: NodeId,
     leader_epoch: LeaderEpoch,
     partition_epoch: i32,
     /// The log end offset at the start of the leader epoch.
@@ -163,7 +163,7 @@ pub(super) struct LeaderState {
 impl LeaderState {
     /// Begins a leader epoch at `log_end`. `high_watermark` is the last known value.
     pub(super) fn new(
-        local: NodeId,
+        local_id: NodeId,
         metadata: &LeaderAndIsr,
         high_watermark: Offset,
         log_end: Offset,
@@ -172,7 +172,7 @@ impl LeaderState {
         eligible: IsrEligibilityFn<'_>,
     ) -> (LeaderState, IsrUpdateOutcome) {
         let mut leadership = LeaderState {
-            local,
+            local_id,
             leader_epoch: metadata.leader_epoch,
             partition_epoch: metadata.partition_epoch,
             epoch_start_offset: log_end,
@@ -244,7 +244,7 @@ impl LeaderState {
     /// Matches the followers to the assigned `replicas`, preserving the progress of those that remain.
     fn update_followers(&mut self, replicas: &[NodeId]) {
         self.followers.retain(|follower| replicas.contains(&follower.node));
-        for node in replicas.iter().filter(|node| **node != self.local) {
+        for node in replicas.iter().filter(|node| **node != self.local_id) {
             if !self.followers.iter().any(|follower| follower.node == *node) {
                 self.followers.push(FollowerState::new(*node, self.isr.contains(node), self.now));
             }
@@ -438,7 +438,7 @@ impl LeaderState {
             return IsrUpdateOutcome::default();
         }
 
-        debug_assert!(!self.is_follower(self.local), "the leader is not its own follower");
+        debug_assert!(!self.is_follower(self.local_id), "the leader is not its own follower");
         let mut min_log_end = self.log_end;
         for follower in &self.followers {
             if follower.log_end < min_log_end

@@ -26,7 +26,7 @@ pub type BrokerAddressLookup = Arc<dyn Fn(NodeId) -> Option<HostPort> + Send + S
 
 /// Connects to leaders by their addresses.
 pub(super) struct NetworkLeaderConnector {
-    pub(super) local: NodeId,
+    pub(super) local_id: NodeId,
     pub(super) dialer: NodeDialer,
     pub(super) address_of: BrokerAddressLookup,
     /// `replica.socket.timeout.ms`
@@ -35,20 +35,20 @@ pub(super) struct NetworkLeaderConnector {
 
 impl fmt::Debug for NetworkLeaderConnector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NetworkLeaderConnector").field("local", &self.local).finish_non_exhaustive()
+        f.debug_struct("NetworkLeaderConnector").field("local", &self.local_id).finish_non_exhaustive()
     }
 }
 
 impl LeaderConnector for Arc<NetworkLeaderConnector> {
     fn link(&self, leader: NodeId) -> Arc<dyn LeaderClient> {
-        Arc::new(LeaderConnection { all: self.clone(), leader, connection: tokio::sync::Mutex::default() })
+        Arc::new(LeaderConnection { connector: self.clone(), leader, connection: tokio::sync::Mutex::default() })
     }
 }
 
 /// The link to one leader.
 #[derive(Debug)]
 struct LeaderConnection {
-    all: Arc<NetworkLeaderConnector>,
+    connector: Arc<NetworkLeaderConnector>,
     leader: NodeId,
     connection: tokio::sync::Mutex<Option<Arc<Connection>>>,
 }
@@ -56,7 +56,7 @@ struct LeaderConnection {
 impl LeaderConnection {
     async fn connection(&self) -> Result<Arc<Connection>, LeaderRequestError> {
         let mut known = self.connection.lock().await;
-        let address = (self.all.address_of)(self.leader);
+        let address = (self.connector.address_of)(self.leader);
         let address = address.ok_or_else(|| {
             let leader = self.leader;
             LeaderRequestError(format!(
@@ -72,15 +72,15 @@ impl LeaderConnection {
         *known = None;
 
         let options = ConnectionOptions {
-            client_id: Str::from(format!("broker-{}-fetcher-{}", self.all.local, self.leader)),
-            connect_timeout: self.all.timeout.min(CONNECT_TIMEOUT),
-            request_timeout: self.all.timeout,
+            client_id: Str::from(format!("broker-{}-fetcher-{}", self.connector.local_id, self.leader)),
+            connect_timeout: self.connector.timeout.min(CONNECT_TIMEOUT),
+            request_timeout: self.connector.timeout,
             max_idle: None,
             buffers: ResponseBuffers::default(),
             traffic: TrafficCounters::default(),
         };
 
-        let opened = self.all.dialer.dial(Some(self.leader), &address.host, address.port, options).await;
+        let opened = self.connector.dialer.dial(Some(self.leader), &address.host, address.port, options).await;
         let connection = opened.map_err(|error| LeaderRequestError(error.to_string()))?;
         *known = Some(connection.clone());
         Ok(connection)
@@ -92,7 +92,7 @@ impl LeaderConnection {
         request: &R,
         version: i16,
     ) -> Result<R::Response, LeaderRequestError> {
-        let timeout = self.all.timeout;
+        let timeout = self.connector.timeout;
         connection.call_at(request, version, timeout).await.map_err(|error| LeaderRequestError(error.to_string()))
     }
 

@@ -35,7 +35,7 @@ impl ReplicaManager {
             return;
         }
 
-        for partition in self.closed.get_mut().iter() {
+        for partition in self.unopened_partitions.get_mut().iter() {
             // An unreadable directory is reported when its log is opened.
             if let Ok(Some(problem)) = self.dir.lost_end(partition) {
                 tracing::error!(%partition, problem, "a log has lost records since the last shutdown");
@@ -52,7 +52,7 @@ impl ReplicaManager {
 
         if self.has_lost_logs {
             // If the broker stops before reporting the loss, the next startup must not treat the shutdown as clean.
-            self.registered(-1);
+            self.set_broker_epoch(-1);
         }
     }
 

@@ -20,13 +20,13 @@ const FAILURE_RESET_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct UnreachableLeaders {
     /// For each leader, the times of the first and the latest failed attempt.
-    lost: Mutex<HashMap<NodeId, (Duration, Duration)>>,
+    outages: Mutex<HashMap<NodeId, (Duration, Duration)>>,
 }
 
 impl UnreachableLeaders {
     /// Records that a leader could not be reached. Returns whether this failure starts a new outage.
-    pub(super) fn lost(&self, leader: NodeId, now: Duration) -> bool {
-        let mut lost = self.lost.lock();
+    pub(super) fn record_failure(&self, leader: NodeId, now: Duration) -> bool {
+        let mut lost = self.outages.lock();
         match lost.get_mut(&leader) {
             Some((_, last_attempt)) if now <= *last_attempt + FAILURE_RESET_AFTER => {
                 *last_attempt = now;
@@ -40,13 +40,13 @@ impl UnreachableLeaders {
     }
 
     /// Records that a leader responded. Returns whether it had been unreachable.
-    pub(super) fn found(&self, leader: NodeId) -> bool {
-        self.lost.lock().remove(&leader).is_some()
+    pub(super) fn record_response(&self, leader: NodeId) -> bool {
+        self.outages.lock().remove(&leader).is_some()
     }
 
     /// Returns whether a leader is presumed gone.
-    pub(super) fn is_lost(&self, leader: NodeId, now: Duration) -> bool {
-        self.lost.lock().get(&leader).is_some_and(|(since, _)| now < *since + PRESUMED_GONE_PERIOD)
+    pub(super) fn is_unreachable(&self, leader: NodeId, now: Duration) -> bool {
+        self.outages.lock().get(&leader).is_some_and(|(since, _)| now < *since + PRESUMED_GONE_PERIOD)
     }
 }
 
@@ -58,18 +58,18 @@ mod tests {
     fn a_lost_leader_is_forgotten_after_a_fixed_time() {
         let lost = UnreachableLeaders::default();
         let start = Duration::from_secs(9);
-        assert!(lost.lost(1, start) && !lost.lost(1, start));
-        assert!(!lost.lost(1, start + PRESUMED_GONE_PERIOD / 2));
-        assert!(lost.is_lost(1, start + PRESUMED_GONE_PERIOD / 2) && !lost.is_lost(2, start));
-        assert!(!lost.is_lost(1, start + PRESUMED_GONE_PERIOD));
-        assert!(lost.found(1) && !lost.found(1));
-        lost.lost(1, start + PRESUMED_GONE_PERIOD);
-        assert!(lost.is_lost(1, start + PRESUMED_GONE_PERIOD));
-        lost.found(1);
-        assert!(!lost.is_lost(1, start + PRESUMED_GONE_PERIOD));
+        assert!(lost.record_failure(1, start) && !lost.record_failure(1, start));
+        assert!(!lost.record_failure(1, start + PRESUMED_GONE_PERIOD / 2));
+        assert!(lost.is_unreachable(1, start + PRESUMED_GONE_PERIOD / 2) && !lost.is_unreachable(2, start));
+        assert!(!lost.is_unreachable(1, start + PRESUMED_GONE_PERIOD));
+        assert!(lost.record_response(1) && !lost.record_response(1));
+        lost.record_failure(1, start + PRESUMED_GONE_PERIOD);
+        assert!(lost.is_unreachable(1, start + PRESUMED_GONE_PERIOD));
+        lost.record_response(1);
+        assert!(!lost.is_unreachable(1, start + PRESUMED_GONE_PERIOD));
         // A failure after a long gap without attempts starts a new outage.
-        lost.lost(1, start);
-        assert!(lost.lost(1, start + 2 * FAILURE_RESET_AFTER));
-        assert!(lost.is_lost(1, start + 2 * FAILURE_RESET_AFTER));
+        lost.record_failure(1, start);
+        assert!(lost.record_failure(1, start + 2 * FAILURE_RESET_AFTER));
+        assert!(lost.is_unreachable(1, start + 2 * FAILURE_RESET_AFTER));
     }
 }

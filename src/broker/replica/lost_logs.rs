@@ -23,7 +23,7 @@ impl ReplicaManager {
         log: &mut Log,
         saved_end: Offset,
     ) -> Result<(), StorageError> {
-        if spec.replicas != [spec.local] || log.log_end_offset() >= saved_end || log.reader().size() > 0 {
+        if spec.replicas != [spec.local_id] || log.log_end_offset() >= saved_end || log.reader().size() > 0 {
             return Ok(());
         }
 

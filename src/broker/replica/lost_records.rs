@@ -35,11 +35,11 @@ impl RecordLosses {
 impl ReplicaManager {
     /// Returns the partitions that have lost committed records since this broker started. Does not wait for the disk.
     pub fn record_losses(&self) -> Vec<(TopicPartition, RecordLoss)> {
-        self.shared_state.losses.0.lock().clone().into_iter().collect()
+        self.shared_state.record_losses.0.lock().clone().into_iter().collect()
     }
 
     /// Records that this broker's previous data directory may have stored the last complete replica of a partition.
     pub fn report_no_complete_replica(&self, partition: &TopicPartition) {
-        self.shared_state.losses.record(partition, RecordLoss::NoCompleteReplica);
+        self.shared_state.record_losses.record(partition, RecordLoss::NoCompleteReplica);
     }
 }

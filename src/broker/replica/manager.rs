@@ -42,7 +42,7 @@ pub struct PartitionSpec {
     /// The topic's id.
     pub topic_id: Uuid,
     /// The id of this broker.
-    pub local: NodeId,
+    pub local_id: NodeId,
     /// The leader's broker id, -1 if there is none.
     pub leader: NodeId,
     /// The leader epoch.
@@ -71,13 +71,13 @@ const MAX_INDIVIDUAL_SYNCS: usize = 32;
 pub struct ReplicaManager {
     pub(super) dir: Arc<LogDir>,
     pub(super) clock: SharedClock,
-    pub(super) open: RwLock<HashMap<String, HashMap<i32, Arc<Partition>>>>,
+    pub(super) open_partitions: RwLock<HashMap<String, HashMap<i32, Arc<Partition>>>>,
     pub(super) openings: PartitionsBeingOpened,
     /// The partitions that have a directory but are not open yet.
-    pub(super) closed: Mutex<BTreeSet<TopicPartition>>,
+    pub(super) unopened_partitions: Mutex<BTreeSet<TopicPartition>>,
     /// The checkpointed offsets of the partitions that are not open. Lock this before a partition, never after it.
     pub(super) checkpoints: Arc<Mutex<OffsetCheckpoints>>,
-    pub(super) trash: FileDeletionQueue,
+    pub(super) deletion_queue: FileDeletionQueue,
     pub(super) cleaner: LogCleaner,
     pub(super) shared_state: Arc<SharedReplicaState>,
     pub(super) fetchers: FetcherManager,
@@ -94,13 +94,13 @@ pub struct ReplicaManager {
     /// The unopened logs whose tail was missing or corrupt at startup.
     pub(super) short_logs: Mutex<BTreeSet<TopicPartition>>,
     /// The open logs without a topic ID that are waiting for a leader (see `strays`).
-    pub(super) unidentified: Mutex<BTreeSet<TopicPartition>>,
+    pub(super) logs_without_topic_id: Mutex<BTreeSet<TopicPartition>>,
     /// The partitions whose opening is deferred until the metadata is current, or `None` once it is (see `strays`).
-    pub(super) deferred: Mutex<Option<BTreeSet<TopicPartition>>>,
+    pub(super) deferred_partitions: Mutex<Option<BTreeSet<TopicPartition>>>,
     /// The last error of each log that cannot be opened.
     pub(super) open_failures: Mutex<HashMap<TopicPartition, String>>,
     /// The directories that are a user's copy of another partition (`strays`).
-    pub(super) copies: Mutex<BTreeSet<TopicPartition>>,
+    pub(super) user_copies: Mutex<BTreeSet<TopicPartition>>,
 }
 
 /// The offsets that a broker checkpoints for each partition.
@@ -110,17 +110,17 @@ pub(super) struct OffsetCheckpoints {
     pub(super) log_starts: CheckpointOffsets,
     pub(super) high_watermarks: CheckpointOffsets,
     /// Written by the cleaner after it has compacted a log.
-    pub(super) cleaned: CheckpointOffsets,
+    pub(super) cleaner_offsets: CheckpointOffsets,
 }
 
 impl ReplicaManager {
     /// Creates a manager for the partitions that have a directory in `dir`, without opening any of them.
     pub fn new(dir: LogDir, clock: SharedClock) -> Result<ReplicaManager, StorageError> {
-        ReplicaManager::measured(dir, clock.clone(), clock, Metrics::default())
+        ReplicaManager::with_metrics(dir, clock.clone(), clock, Metrics::default())
     }
 
     /// Like [`ReplicaManager::new`], but records partition traffic in `metrics`. Appends are timed with `socket_clock`.
-    pub fn measured(
+    pub fn with_metrics(
         mut dir: LogDir,
         clock: SharedClock,
         socket_clock: SharedClock,
@@ -146,7 +146,7 @@ impl ReplicaManager {
             recovery_points: read(checkpoint::RECOVERY_POINT),
             log_starts: read(checkpoint::LOG_START),
             high_watermarks: read(checkpoint::HIGH_WATERMARK),
-            cleaned: read(checkpoint::CLEANER),
+            cleaner_offsets: read(checkpoint::CLEANER),
         };
 
         let mut lost_logs = checkpoints.high_watermarks.clone();
@@ -170,11 +170,11 @@ impl ReplicaManager {
             scrubbed_bytes: AtomicU64::new(0),
             dir,
             clock,
-            open: RwLock::default(),
+            open_partitions: RwLock::default(),
             openings: PartitionsBeingOpened::default(),
-            closed: Mutex::new(closed),
+            unopened_partitions: Mutex::new(closed),
             checkpoints,
-            trash: FileDeletionQueue::default(),
+            deletion_queue: FileDeletionQueue::default(),
             cleaner: LogCleaner::default(),
             shared_state,
             fetchers: FetcherManager::default(),
@@ -182,10 +182,10 @@ impl ReplicaManager {
             has_lost_logs,
             lost_logs: Mutex::new(lost_logs),
             short_logs: Mutex::default(),
-            unidentified: Mutex::default(),
-            deferred: Mutex::default(),
+            logs_without_topic_id: Mutex::default(),
+            deferred_partitions: Mutex::default(),
             open_failures: Mutex::default(),
-            copies: Mutex::default(),
+            user_copies: Mutex::default(),
         })
     }
 
@@ -198,11 +198,11 @@ impl ReplicaManager {
         let mut unknown: BTreeSet<TopicPartition> = self.lost_logs.lock().keys().cloned().collect();
         unknown.retain(|partition| !is_known(partition, None));
 
-        let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
+        let closed: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
         for partition in closed {
             let topic_id = self.dir.topic_id(&partition)?;
             // A partition that was opened concurrently is not a stray.
-            if !is_known(&partition, topic_id) && self.closed.lock().remove(&partition) {
+            if !is_known(&partition, topic_id) && self.unopened_partitions.lock().remove(&partition) {
                 set_aside(&self.dir, &partition)?;
                 unknown.insert(partition);
             }
@@ -212,21 +212,21 @@ impl ReplicaManager {
 
     /// Returns a partition if it is open.
     pub fn get(&self, topic: &str, partition: i32) -> Option<Arc<Partition>> {
-        self.open.read().get(topic)?.get(&partition).cloned()
+        self.open_partitions.read().get(topic)?.get(&partition).cloned()
     }
 
     /// Like [`ReplicaManager::get`], for several partitions of one topic. A partition with a different topic ID yields
     /// `None`.
     pub fn get_many(&self, topic: &str, id: Uuid, indexes: impl Iterator<Item = i32>) -> Vec<Option<Arc<Partition>>> {
-        let open = self.open.read();
+        let open = self.open_partitions.read();
         let partitions = open.get(topic);
         indexes.map(|index| partitions?.get(&index).filter(|found| found.topic_id() == id).cloned()).collect()
     }
 
     /// Returns whether this broker has the partition, open or not.
     pub fn has(&self, id: &TopicPartition) -> bool {
-        // Check `closed` first, because an opening partition is added to `open` before it is removed from `closed`.
-        let is_closed = self.closed.lock().contains(id);
+        // Check `unopened_partitions` first, because a partition leaves it only after it is in `open_partitions`.
+        let is_closed = self.unopened_partitions.lock().contains(id);
         is_closed || self.get(&id.topic, id.partition).is_some()
     }
 
@@ -235,7 +235,7 @@ impl ReplicaManager {
         match self.get(&id.topic, id.partition) {
             Some(partition) => partition.log_end_offset() > partition.local_log_start_offset(),
             // On an error, assume that there are records. Opening the log will report the problem.
-            None => self.closed.lock().contains(id) && self.dir.holds_records(id).unwrap_or(true),
+            None => self.unopened_partitions.lock().contains(id) && self.dir.holds_records(id).unwrap_or(true),
         }
     }
 
@@ -254,12 +254,16 @@ impl ReplicaManager {
 
     /// Returns all open partitions.
     pub fn all_open(&self) -> Vec<Arc<Partition>> {
-        self.open.read().values().flat_map(|partitions| partitions.values().cloned()).collect()
+        self.open_partitions.read().values().flat_map(|partitions| partitions.values().cloned()).collect()
     }
 
     /// Returns the open partitions of a topic.
     pub fn open_of(&self, topic: &str) -> Vec<Arc<Partition>> {
-        self.open.read().get(topic).map(|partitions| partitions.values().cloned().collect()).unwrap_or_default()
+        self.open_partitions
+            .read()
+            .get(topic)
+            .map(|partitions| partitions.values().cloned().collect())
+            .unwrap_or_default()
     }
 
     /// Removes partitions, and deletes their directories after `file.delete.delay.ms` so that existing readers can
@@ -287,7 +291,9 @@ impl ReplicaManager {
         // Do not remove a newer topic that has the same name.
         let is_same_topic = match self.get(&id.topic, id.partition) {
             Some(open) => open.topic_id() == spec.topic_id,
-            None if !self.closed.lock().contains(&id) => return Ok(self.lost_logs.lock().contains_key(&id)),
+            None if !self.unopened_partitions.lock().contains(&id) => {
+                return Ok(self.lost_logs.lock().contains_key(&id));
+            }
             None if self.has_two_topic_ids(&id)? => false,
             None => self.dir.topic_id(&id)?.is_none_or(|topic_id| topic_id == spec.topic_id),
         };
@@ -298,7 +304,7 @@ impl ReplicaManager {
         let partition = self.open_claimed(spec, None)?;
         let delay = partition.with_log(|log| log.config().file_delete_delay_ms);
         let deleted = self.evict(&partition, |log| self.dir.delete_log(log))?;
-        self.trash.put(deleted, self.clock.now().saturating_add(delay));
+        self.deletion_queue.schedule(deleted, self.clock.now().saturating_add(delay));
         Ok(true)
     }
 
@@ -313,7 +319,7 @@ impl ReplicaManager {
         self.enforce_retention_below(now, limit);
 
         for partition in self.all_open() {
-            let offset = limit(&partition).min(self.removable(&partition));
+            let offset = limit(&partition).min(self.removable_end(&partition));
             match partition.with_log(|log| log.expire_before(offset, now)) {
                 Ok(false) => {}
                 Ok(true) => {
@@ -343,7 +349,7 @@ impl ReplicaManager {
         for partition in self.all_open() {
             let limits = strandline_log::RetentionLimits {
                 high_watermark: limit(&partition),
-                expirable_to: self.removable(&partition),
+                expirable_to: self.removable_end(&partition),
                 saved_start: saved_starts.get(partition.id()).copied().unwrap_or(0),
             };
 
@@ -365,12 +371,12 @@ impl ReplicaManager {
                     let partition = partition.id();
                     if is_tiered {
                         tracing::info!(%partition, segments, bytes, "deleted the local copies of tiered segments");
-                    } else if removed.expired() > 0 {
+                    } else if removed.expired_count() > 0 {
                         tracing::info!(%partition, segments, bytes, retention_ms, "deleted segments whose records are older than retention.ms");
                     } else {
                         tracing::info!(%partition, segments, bytes, "deleted old segments");
                     }
-                    self.trash.put(removed, now.saturating_add(delay));
+                    self.deletion_queue.schedule(removed, now.saturating_add(delay));
                     // Checkpoint the log start offset: if the topic later becomes tiered, it cannot be derived from the
                     // first segment.
                     self.shared_state.note_log_start();
@@ -401,7 +407,7 @@ impl ReplicaManager {
 
     /// Unlinks the deleted files whose delay has expired.
     pub fn empty_trash(&self, now: Timestamp) {
-        self.trash.empty(now);
+        self.deletion_queue.empty(now);
     }
 
     /// Syncs the open logs one at a time until `should_stop` returns `true`, to shorten crash recovery. A log is not
@@ -410,7 +416,7 @@ impl ReplicaManager {
         let sync = |partition: &Partition| {
             let Some(job) = partition.with_log(|log| log.checkpoint_job())? else { return Ok(()) };
             let result = self.shared_state.stalls.sync(partition.id(), || job.run());
-            partition.with_log(|log| log.flushed(result, now))
+            partition.with_log(|log| log.complete_flush(result, now))
         };
         for partition in self.all_open().iter().take_while(|_| !should_stop()) {
             if let Err(error) = sync(partition).and_then(|()| partition.with_log(|log| log.save_manifest())) {
@@ -472,13 +478,13 @@ impl ReplicaManager {
 
     /// Records the broker epoch of the current registration. At the next startup, it proves to the controller that the
     /// shutdown was clean.
-    pub fn registered(&self, epoch: i64) {
+    pub fn set_broker_epoch(&self, epoch: i64) {
         self.broker_epoch.store(epoch, Ordering::Release);
     }
 
     /// Closes every log, writes the checkpoints, and marks the shutdown as clean if all logs are known to be complete.
     pub fn close(&self, now: Timestamp) -> Result<(), StorageError> {
-        self.trash.empty(Timestamp::MAX);
+        self.deletion_queue.empty(Timestamp::MAX);
 
         let mut last_error = None;
         let partitions = self.all_open();
@@ -511,7 +517,7 @@ impl ReplicaManager {
         self.checkpoint()?;
         match last_error {
             Some(error) => Err(error),
-            None if self.dir.was_clean() || self.closed.lock().is_empty() => {
+            None if self.dir.was_clean() || self.unopened_partitions.lock().is_empty() => {
                 self.dir.mark_clean(self.broker_epoch.load(Ordering::Acquire))
             }
             None => Ok(()),
@@ -565,7 +571,7 @@ mod tests {
         PartitionSpec {
             id: TopicPartition::new("flights", 0),
             topic_id: Uuid([7; 16]),
-            local: 1,
+            local_id: 1,
             leader: 1,
             leader_epoch: 0,
             partition_epoch: 0,
@@ -595,7 +601,7 @@ mod tests {
         // Let the directory rename succeed, and fail every operation after it.
         let at = fs.operations() + 1;
         let kind = std::io::ErrorKind::StorageFull;
-        fs.fail_at(Some(MemoryFsFault { at, kind, stays: true, written: 0 }));
+        fs.fail_at(Some(MemoryFsFault { at, kind, is_permanent: true, partial_write_bytes: 0 }));
         assert!(manager.remove(vec![spec()]).is_err());
         fs.fail_at(None);
         assert!(!manager.has(&spec().id) && written().contains_key(&spec().id));
@@ -631,7 +637,7 @@ mod tests {
             let current = || {
                 let removal = scope.spawn(|| manager.remove(vec![old()]).unwrap());
                 // `notify_one` returns `true` only once the removal is waiting for this opening.
-                while !manager.openings.ended.notify_one() && !removal.is_finished() {
+                while !manager.openings.open_finished.notify_one() && !removal.is_finished() {
                     std::thread::yield_now();
                 }
                 Some(spec())
@@ -656,14 +662,14 @@ mod tests {
         let manager = start(&Arc::new(MemoryFs::new()));
         manager.open_blocking(spec()).unwrap();
         manager.remove(vec![spec()]).unwrap();
-        assert!(manager.open.read().is_empty() && manager.being_opened().is_empty());
+        assert!(manager.open_partitions.read().is_empty() && manager.being_opened().is_empty());
     }
 
     #[test]
     fn the_broker_epoch_survives_clean_stops_without_a_controller() {
         let fs = Arc::new(MemoryFs::new());
         let first = start(&fs);
-        first.registered(5);
+        first.set_broker_epoch(5);
         first.close(0).unwrap();
         drop(first);
         let second = start(&fs);

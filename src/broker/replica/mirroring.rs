@@ -35,7 +35,7 @@ impl Partition {
             last_offset: end - 1,
             log_append_time: -1,
             log_start_offset,
-            duplicate: true,
+            is_duplicate: true,
             size: 0,
         })
     }
@@ -90,9 +90,10 @@ impl Partition {
             });
         }
 
-        log.replicated(leadership.high_watermark());
+        log.release_replicated_txns(leadership.high_watermark());
         if (end + 1..Offset::MAX / 2).contains(&log_start) {
-            log.begin_behind(&TieredLogStart::empty(log_start), now).map_err(strandline_log::AppendError::from)?;
+            log.restart_after_remote_log(&TieredLogStart::empty(log_start), now)
+                .map_err(strandline_log::AppendError::from)?;
             log.assign_leader_epoch(epoch);
         }
         log.delete_records(log_start.min(leadership.high_watermark()));

@@ -21,8 +21,8 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 /// The partitions that are being opened.
 #[derive(Debug, Default)]
 pub(super) struct PartitionsBeingOpened {
-    begun: Mutex<BTreeSet<TopicPartition>>,
-    pub(super) ended: Condvar,
+    in_progress: Mutex<BTreeSet<TopicPartition>>,
+    pub(super) open_finished: Condvar,
 }
 
 /// An exclusive permit to open or remove one partition.
@@ -33,8 +33,8 @@ pub(super) struct PartitionOpenPermit<'a> {
 
 impl PartitionsBeingOpened {
     pub(super) fn claim<'a>(&'a self, id: &'a TopicPartition) -> PartitionOpenPermit<'a> {
-        let mut begun = self.begun.lock();
-        self.ended.wait_while(&mut begun, |begun| begun.contains(id));
+        let mut begun = self.in_progress.lock();
+        self.open_finished.wait_while(&mut begun, |begun| begun.contains(id));
         begun.insert(id.clone());
         PartitionOpenPermit { openings: self, id }
     }
@@ -42,15 +42,15 @@ impl PartitionsBeingOpened {
 
 impl Drop for PartitionOpenPermit<'_> {
     fn drop(&mut self) {
-        self.openings.begun.lock().remove(self.id);
-        self.openings.ended.notify_all();
+        self.openings.in_progress.lock().remove(self.id);
+        self.openings.open_finished.notify_all();
     }
 }
 
 impl ReplicaManager {
     /// Returns the partitions that are being opened.
     pub fn being_opened(&self) -> Vec<TopicPartition> {
-        self.openings.begun.lock().iter().cloned().collect()
+        self.openings.in_progress.lock().iter().cloned().collect()
     }
 
     /// Blocks until any opening in progress for these partitions has finished.
@@ -75,7 +75,7 @@ impl ReplicaManager {
         start: Option<&TieredLogStart>,
     ) -> Option<Result<Arc<Partition>, StorageError>> {
         let _claim = self.openings.claim(id);
-        let spec = current().filter(|spec| spec.replicas.contains(&spec.local))?;
+        let spec = current().filter(|spec| spec.replicas.contains(&spec.local_id))?;
         Some(self.open_claimed(&spec, start))
     }
 
@@ -86,7 +86,7 @@ impl ReplicaManager {
         id: &TopicPartition,
         spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>,
     ) -> Option<Result<Arc<Partition>, StorageError>> {
-        let is_due = |spec: &PartitionSpec| spec.replicas.contains(&spec.local) && !self.defers(spec);
+        let is_due = |spec: &PartitionSpec| spec.replicas.contains(&spec.local_id) && !self.defers(spec);
         self.open_current(id, || spec(id).filter(is_due), None)
     }
 
@@ -108,7 +108,7 @@ impl ReplicaManager {
         {
             tracing::warn!(partition = %id, %error, "could not rebuild the manifest of a log");
         }
-        if spec.replicas == [spec.local] {
+        if spec.replicas == [spec.local_id] {
             accept_missing_start(&mut log)?;
         }
 
@@ -119,8 +119,8 @@ impl ReplicaManager {
         let now = self.clock.monotonic();
         let partition = Arc::new(Partition::new(spec, log, high_watermark, shared_state, now));
 
-        self.open.write().entry(id.topic.clone()).or_default().insert(id.partition, partition.clone());
-        self.closed.lock().remove(id);
+        self.open_partitions.write().entry(id.topic.clone()).or_default().insert(id.partition, partition.clone());
+        self.unopened_partitions.lock().remove(id);
         self.short_logs.lock().remove(id);
         self.open_failures.lock().remove(id);
         Ok(partition)
@@ -128,15 +128,15 @@ impl ReplicaManager {
 
     fn open_log(&self, spec: &PartitionSpec, start: Option<&TieredLogStart>) -> Result<Log, StorageError> {
         let now = self.clock.now();
-        let mut is_new = !self.closed.lock().contains(&spec.id);
+        let mut is_new = !self.unopened_partitions.lock().contains(&spec.id);
         let topic_id = if is_new { Some(spec.topic_id) } else { self.dir.topic_id(&spec.id)? };
         let missing_id_policy = topic_id.is_none().then(|| self.missing_topic_id_policy(spec));
-        self.unidentified.lock().remove(&spec.id);
+        self.logs_without_topic_id.lock().remove(&spec.id);
 
         if topic_id.is_some_and(|id| id != spec.topic_id) || missing_id_policy == Some(MissingTopicIdPolicy::SetAside) {
             // The topic was, or may have been, deleted and recreated while this broker was offline.
             set_aside(&self.dir, &spec.id)?;
-            self.closed.lock().remove(&spec.id);
+            self.unopened_partitions.lock().remove(&spec.id);
             is_new = true;
         }
 
@@ -145,7 +145,7 @@ impl ReplicaManager {
         }
 
         // The only replica of a partition keeps its damaged bytes, because no other replica can replace them.
-        let needs_recovery = spec.replicas != [spec.local] && self.short_logs.lock().contains(&spec.id);
+        let needs_recovery = spec.replicas != [spec.local_id] && self.short_logs.lock().contains(&spec.id);
         let open = if needs_recovery { LogDir::recover_log } else { LogDir::open_log };
         let (mut log, report) = open(&self.dir, spec.id.clone(), spec.config.clone(), now)?;
         if self.dir.was_clean() {
@@ -168,7 +168,7 @@ impl ReplicaManager {
         } else if missing_id_policy == Some(MissingTopicIdPolicy::Adopt) {
             adopt(&log, spec);
         } else if missing_id_policy == Some(MissingTopicIdPolicy::Wait) {
-            self.unidentified.lock().insert(spec.id.clone());
+            self.logs_without_topic_id.lock().insert(spec.id.clone());
         }
         Ok(log)
     }
@@ -194,7 +194,7 @@ impl ReplicaManager {
             let partition = &spec.id;
             let offset = start.offset;
             tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
-            log.begin_behind(start, now)?;
+            log.restart_after_remote_log(start, now)?;
         }
         if let Some(saved_end) = lost_end {
             self.resume_lost_log(spec, &mut log, saved_end)?;
@@ -212,7 +212,7 @@ impl ReplicaManager {
 
     /// Opens every partition that has a directory.
     pub fn open_stored(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
-        let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
+        let closed: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
         for partition in closed {
             if let Some(Err(error)) = self.open_in_background(&partition, &spec) {
                 self.log_open_failure(&partition, &error.to_string());

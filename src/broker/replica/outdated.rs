@@ -47,7 +47,7 @@ impl OutdatedLogs {
 impl Partition {
     /// Returns whether this follower's log predates the assignment in `spec`.
     pub(super) fn is_outdated(&self, spec: &PartitionSpec) -> Result<bool, StorageError> {
-        let has_other_leader = spec.leader >= 0 && spec.leader != spec.local;
+        let has_other_leader = spec.leader >= 0 && spec.leader != spec.local_id;
         let is_current = spec.partition_epoch >= self.partition_epoch();
         if spec.assignment_epoch.is_none() || !has_other_leader || !is_current {
             return Ok(false);
@@ -63,7 +63,7 @@ impl ReplicaManager {
         partition: &Partition,
         spec: &PartitionSpec,
     ) -> Result<Arc<Partition>, StorageError> {
-        debug_assert!(!spec.isr.contains(&spec.local), "the cluster does not rely on this replica");
+        debug_assert!(!spec.isr.contains(&spec.local_id), "the cluster does not rely on this replica");
         let _claim = self.openings.claim(&spec.id);
 
         // The checkpointed high watermark may still be 0 after a crash.
@@ -90,7 +90,7 @@ impl ReplicaManager {
             if leader_high_watermark.max(partition.high_watermark()) >= old.high_watermark {
                 self.delete_outdated_log(&old)?;
             } else if is_in_isr && self.outdated_logs.take(&old) {
-                let kept = old.keep(&self.dir)?;
+                let kept = old.keep_as_stray(&self.dir)?;
                 tracing::warn!(
                     partition = %partition.id(),
                     "kept the log from an earlier assignment as {}, because it has records that the leader lacks",

@@ -81,7 +81,7 @@ pub(super) struct PartitionInner {
 pub struct Partition {
     pub(super) id: TopicPartition,
     topic_id: Uuid,
-    pub(super) local: NodeId,
+    pub(super) local_id: NodeId,
     pub(super) inner: DiskMutex<PartitionInner>,
     pub(super) reader: LogReader,
     /// Written under the lock, but atomic so that readers never wait for disk I/O.
@@ -132,7 +132,7 @@ impl Partition {
             max_fetch_epoch: Mutex::new(None),
             id: spec.id.clone(),
             topic_id: spec.topic_id,
-            local: spec.local,
+            local_id: spec.local_id,
             reader: log.reader(),
             inner: DiskMutex::new(PartitionInner {
                 log,
@@ -180,7 +180,7 @@ impl Partition {
         inner.isr.clone_from(&spec.isr);
         inner.log.set_replicated(spec.replicas.len() > 1);
 
-        let effects = if spec.leader == spec.local {
+        let effects = if spec.leader == spec.local_id {
             if has_new_leader_epoch {
                 inner.log.assign_leader_epoch(spec.leader_epoch);
                 self.record_election(&mut inner, spec);
@@ -206,7 +206,7 @@ impl Partition {
                     let log_end = self.committable(inner.log.log_end_offset());
                     let max_lag = self.shared_state.max_lag();
                     let (leadership, effects) =
-                        LeaderState::new(spec.local, &metadata, high_watermark, log_end, max_lag, now, eligible);
+                        LeaderState::new(spec.local_id, &metadata, high_watermark, log_end, max_lag, now, eligible);
                     inner.role = ReplicaRole::Leading(Box::new(leadership));
                     self.early_ack_end.store(0, Ordering::Release);
                     effects
@@ -252,7 +252,7 @@ impl Partition {
         let missing = inner.log.log_end_offset()..std::mem::take(&mut inner.leader_high_watermark);
         if !missing.is_empty() {
             tracing::error!(partition = %self.id, offsets = ?missing, "the new leader lacks committed records, which are lost");
-            self.shared_state.losses.record(&self.id, RecordLoss::Offsets(missing));
+            self.shared_state.record_losses.record(&self.id, RecordLoss::Offsets(missing));
         }
     }
 
@@ -371,7 +371,7 @@ impl Partition {
 
     /// Returns whether this broker is the leader.
     pub fn is_leader(&self) -> bool {
-        self.leader_id() == self.local
+        self.leader_id() == self.local_id
     }
 
     /// The leader's broker id, -1 if there is none.
@@ -409,12 +409,12 @@ impl Partition {
 
     /// Returns whether this replica is in the ISR, according to the last metadata image.
     pub(super) fn is_in_isr(&self) -> bool {
-        self.inner.lock().isr.contains(&self.local)
+        self.inner.lock().isr.contains(&self.local_id)
     }
 
     /// Returns whether the partition has no other replica.
     pub(super) fn is_sole_replica(&self) -> bool {
-        self.inner.lock().replicas == [self.local]
+        self.inner.lock().replicas == [self.local_id]
     }
 
     /// Returns whether every assigned replica is in the ISR, and so has all records below the high watermark.
@@ -441,7 +441,7 @@ impl Partition {
         }
 
         tracing::warn!(partition = %self.id, offset = start.offset, "the leader has no records: continuing after those in the object store");
-        inner.log.begin_behind(start, now)?;
+        inner.log.restart_after_remote_log(start, now)?;
         inner.log.assign_leader_epoch(self.leader_epoch());
 
         let end = self.committable(inner.log.log_end_offset());

@@ -20,19 +20,19 @@ const MIN_WORK_PER_PARTITION: Duration = Duration::from_micros(20);
 #[derive(Debug, Default)]
 pub(super) struct FollowerCatchUpThrottle {
     /// How long the task has worked on lagging partitions since the last pause.
-    worked: Duration,
+    work_time: Duration,
 }
 
 impl FollowerCatchUpThrottle {
     /// Adds time that was spent on a lagging partition.
-    pub(super) fn worked(&mut self, took: Duration) {
-        self.worked += took;
+    pub(super) fn record_work(&mut self, took: Duration) {
+        self.work_time += took;
     }
 
     /// Returns how long the `lagging` partitions must pause now, if a pause is due.
-    pub(super) fn due(&mut self, lagging: usize) -> Option<Duration> {
+    pub(super) fn take_due_pause(&mut self, lagging: usize) -> Option<Duration> {
         let min_work = MIN_WORK_PER_PARTITION.saturating_mul(u32::try_from(lagging).unwrap_or(u32::MAX));
-        (self.worked >= MIN_PAUSE.max(min_work)).then(|| std::mem::take(&mut self.worked))
+        (self.work_time >= MIN_PAUSE.max(min_work)).then(|| std::mem::take(&mut self.work_time))
     }
 }
 
@@ -45,20 +45,20 @@ mod tests {
     #[test]
     fn lagging_partitions_pause_as_long_as_they_were_processed() {
         let mut pauses = FollowerCatchUpThrottle::default();
-        pauses.worked(MS);
+        pauses.record_work(MS);
         // Too short for a timer, but added to the next pause.
-        assert_eq!(pauses.due(1), None);
-        pauses.worked(2 * MS);
-        assert_eq!(pauses.due(1), Some(3 * MS));
-        assert_eq!(pauses.due(1), None);
+        assert_eq!(pauses.take_due_pause(1), None);
+        pauses.record_work(2 * MS);
+        assert_eq!(pauses.take_due_pause(1), Some(3 * MS));
+        assert_eq!(pauses.take_due_pause(1), None);
     }
 
     #[test]
     fn more_lagging_partitions_mean_longer_work_between_pauses() {
         let mut pauses = FollowerCatchUpThrottle::default();
-        pauses.worked(19 * MS);
-        assert_eq!(pauses.due(1_000), None);
-        pauses.worked(MS);
-        assert_eq!(pauses.due(1_000), Some(20 * MS));
+        pauses.record_work(19 * MS);
+        assert_eq!(pauses.take_due_pause(1_000), None);
+        pauses.record_work(MS);
+        assert_eq!(pauses.take_due_pause(1_000), Some(20 * MS));
     }
 }

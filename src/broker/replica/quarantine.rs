@@ -44,7 +44,7 @@ impl QuarantinedLog {
     }
 
     /// Turns the log into an ordinary stray directory, which only the user deletes. Returns its new path.
-    pub(super) fn keep(&self, dir: &LogDir) -> Result<PathBuf, StorageError> {
+    pub(super) fn keep_as_stray(&self, dir: &LogDir) -> Result<PathBuf, StorageError> {
         let kept = self.path.with_extension(format!("{:032x}-stray", u128::from_be_bytes(Uuid::random().0)));
         let fs = dir.file_cache().fs().as_ref();
         ownership::move_log(fs, &self.path, &kept).map_err(StorageError::io("renaming", &self.path))?;

@@ -30,9 +30,9 @@ const QUARANTINE_REASON: &str = "damaged";
 #[derive(Debug, Default)]
 pub(super) struct ReplicaRepairTracker {
     /// The damaged logs whose replacements are not in sync yet.
-    set_aside: Mutex<Vec<QuarantinedLog>>,
+    quarantined: Mutex<Vec<QuarantinedLog>>,
     /// When each partition's repairs began.
-    started: Mutex<HashMap<TopicPartition, Vec<Duration>>>,
+    start_times: Mutex<HashMap<TopicPartition, Vec<Duration>>>,
 }
 
 /// A corrupt replica on this broker.
@@ -50,7 +50,7 @@ impl ReplicaRepairTracker {
     /// Finds the repairs that an earlier run has left unfinished.
     pub(super) fn load(dir: &LogDir) -> Result<ReplicaRepairTracker, StorageError> {
         let set_aside = QuarantinedLog::find_all(dir, QUARANTINE_REASON)?;
-        Ok(ReplicaRepairTracker { set_aside: Mutex::new(set_aside), started: Mutex::default() })
+        Ok(ReplicaRepairTracker { quarantined: Mutex::new(set_aside), start_times: Mutex::default() })
     }
 }
 
@@ -114,12 +114,12 @@ impl ReplicaManager {
 
     fn repair_obstacle(&self, partition: &Partition) -> Option<&'static str> {
         let now = self.clock.monotonic();
-        let started = self.repairs.started.lock();
+        let started = self.repairs.start_times.lock();
         let recent = started.get(partition.id()).into_iter().flatten().filter(|at| now < **at + REPAIR_WINDOW);
 
         if recent.count() >= MAX_REPAIRS {
             Some("it has already been repaired three times in a day: replace the disk")
-        } else if !self.shared_state.disks.has_space_for(partition.size()) {
+        } else if !self.shared_state.disk_status.has_space_for(partition.size()) {
             Some("the disk has no room for a second copy: free up space")
         } else {
             None
@@ -145,11 +145,11 @@ impl ReplicaManager {
 
     /// Returns how many repairs have begun since startup.
     pub fn repair_count(&self) -> usize {
-        self.repairs.started.lock().values().map(Vec::len).sum()
+        self.repairs.start_times.lock().values().map(Vec::len).sum()
     }
 
     fn unfinished_repairs(&self) -> Vec<(Arc<Partition>, QuarantinedLog)> {
-        let set_aside = self.repairs.set_aside.lock().clone();
+        let set_aside = self.repairs.quarantined.lock().clone();
         self.with_replacements(set_aside)
     }
 
@@ -177,7 +177,9 @@ impl ReplicaManager {
                 let is_current =
                     |spec: &PartitionSpec| spec.topic_id == partition.topic_id() && spec.leader_epoch == epoch;
                 match current().filter(is_current) {
-                    Some(spec) if has_kept_promise && !spec.isr.contains(&spec.local) => self.replace(partition, &spec),
+                    Some(spec) if has_kept_promise && !spec.isr.contains(&spec.local_id) => {
+                        self.replace(partition, &spec)
+                    }
                     // The decision is stale. The next heartbeat will get a new one.
                     _ => Ok(()),
                 }
@@ -205,15 +207,18 @@ impl ReplicaManager {
     }
 
     fn replace(&self, partition: &Partition, spec: &PartitionSpec) -> Result<(), StorageError> {
-        debug_assert!(spec.leader >= 0 && !spec.isr.contains(&spec.local), "another replica has the committed records");
+        debug_assert!(
+            spec.leader >= 0 && !spec.isr.contains(&spec.local_id),
+            "another replica has the committed records"
+        );
 
         let id = partition.id();
         let old = QuarantinedLog::new(&self.dir, partition, QUARANTINE_REASON, partition.high_watermark());
         self.evict(partition, |log| self.dir.move_log(log, old.path.clone()))?;
 
         tracing::warn!(partition = %id, path = %old.path.display(), "set a damaged log aside: fetching it again from broker {}", spec.leader);
-        self.repairs.set_aside.lock().push(old);
-        self.repairs.started.lock().entry(id.clone()).or_default().push(self.clock.monotonic());
+        self.repairs.quarantined.lock().push(old);
+        self.repairs.start_times.lock().entry(id.clone()).or_default().push(self.clock.monotonic());
 
         self.update_fetcher(&self.open_replacement(spec)?);
         Ok(())
@@ -222,7 +227,7 @@ impl ReplicaManager {
     /// Returns whether [`ReplicaManager::finish_repairs`] may have work to do.
     pub fn may_have_repairs(&self) -> bool {
         self.dir.file_cache().integrity().has_found_damage()
-            || !self.repairs.set_aside.lock().is_empty()
+            || !self.repairs.quarantined.lock().is_empty()
             || !self.outdated_logs.all().is_empty()
     }
 
@@ -247,12 +252,13 @@ impl ReplicaManager {
 
             let job = partition.with_log(|log| log.flush_job());
             if let Some(result) = job.map(|job| job.run()) {
-                partition.with_log(|log| log.flushed(result, self.clock.now()).and_then(|()| log.save_manifest()))?;
+                partition
+                    .with_log(|log| log.complete_flush(result, self.clock.now()).and_then(|()| log.save_manifest()))?;
             }
             if self.dir.strays()?.contains(&old.path) {
                 self.release_old_log(&partition, &old)?;
             }
-            self.repairs.set_aside.lock().retain(|other| other.path != old.path);
+            self.repairs.quarantined.lock().retain(|other| other.path != old.path);
             tracing::info!(partition = %partition.id(), "repaired a damaged log: the replica is in sync again");
         }
         self.release_outdated_logs()
@@ -264,7 +270,7 @@ impl ReplicaManager {
             return self.dir.remove_log_dir(&old.path);
         }
 
-        let kept = old.keep(&self.dir)?;
+        let kept = old.keep_as_stray(&self.dir)?;
         tracing::warn!(
             partition = %partition.id(),
             "kept the damaged log as {}, because it may contain records that `verify --drop-damaged` dropped from the leader",

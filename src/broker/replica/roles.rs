@@ -24,9 +24,9 @@ use super::{IsrState, Partition, PartitionSpec, ReplicaManager};
 #[derive(Clone)]
 pub struct FetcherOptions {
     /// The id of this broker.
-    pub local: NodeId,
+    pub local_id: NodeId,
     /// Returns this broker's current epoch, or -1 if it is not registered.
-    pub local_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
+    pub broker_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
     /// Connects to leaders. Its clock also times the fetchers' waits.
     pub dialer: NodeDialer,
     /// Returns the address of a broker.
@@ -34,19 +34,19 @@ pub struct FetcherOptions {
     /// Stops all fetching.
     pub shutdown: Shutdown,
     /// `num.replica.fetchers`
-    pub fetchers: i32,
+    pub fetcher_count: i32,
     /// `replica.fetch.*`
     pub limits: FetchLimits,
     /// `replica.socket.timeout.ms`
     pub socket_timeout: Duration,
     /// Determines where a follower restarts its log when the records it needs are in tiered storage.
-    pub old_records: Option<RemoteLogSource>,
+    pub remote_log_source: Option<RemoteLogSource>,
 }
 
 impl fmt::Debug for FetcherOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FetcherOptions")
-            .field("local", &self.local)
+            .field("local", &self.local_id)
             .field("limits", &self.limits)
             .finish_non_exhaustive()
     }
@@ -62,7 +62,7 @@ impl ReplicaManager {
         let mut removed = Vec::new();
         for spec in specs {
             let id = spec.id.clone();
-            if !spec.replicas.contains(&spec.local) {
+            if !spec.replicas.contains(&spec.local_id) {
                 removed.push(spec);
             } else if let Err(error) = self.apply_one(spec) {
                 self.log_open_failure(&id, &error.to_string());
@@ -78,7 +78,7 @@ impl ReplicaManager {
 
     fn apply_one(&self, spec: PartitionSpec) -> Result<(), StorageError> {
         let _roles = self.role_changes.lock();
-        let is_leader = spec.leader == spec.local;
+        let is_leader = spec.leader == spec.local_id;
         let partition = match self.get(&spec.id.topic, spec.id.partition) {
             Some(partition) => partition,
             // Leave an unused partition closed if this broker leads it or it has no leader. The exception is a
@@ -110,7 +110,7 @@ impl ReplicaManager {
     /// Starts or stops fetching a partition, according to its role.
     pub(super) fn update_fetcher(&self, partition: &Arc<Partition>) {
         match partition.leader_id() {
-            leader if leader == partition.local || leader < 0 => self.fetchers.unfollow(partition.id()),
+            leader if leader == partition.local_id || leader < 0 => self.fetchers.unfollow(partition.id()),
             leader => self.fetchers.follow(leader, partition),
         }
     }
@@ -148,14 +148,14 @@ impl ReplicaManager {
     }
 
     /// Takes the receiver for the ISR change requests of partitions led by this broker, or returns `None` if it was
-    /// already taken. Each request must be answered exactly once, in order, with [`ReplicaManager::isr_answered`].
+    /// already taken. Each request must be answered exactly once, in order, with [`ReplicaManager::handle_isr_response`].
     pub fn isr_requests(&self) -> Option<mpsc::UnboundedReceiver<IsrChangeRequest>> {
         self.shared_state.take_isr_requests()
     }
 
     /// Handles the controller's response to an ISR change request. After a transient error, the request is retried
     /// automatically. A response for a deleted topic with the same name is ignored.
-    pub fn isr_answered(&self, id: &TopicPartition, topic_id: Uuid, response: Result<IsrState, ErrorCode>) {
+    pub fn handle_isr_response(&self, id: &TopicPartition, topic_id: Uuid, response: Result<IsrState, ErrorCode>) {
         if let Some(partition) = self.get(&id.topic, id.partition).filter(|open| open.topic_id() == topic_id) {
             partition.handle_isr_response(response.as_ref().map_err(|code| *code), self.clock.monotonic());
         }
@@ -172,38 +172,39 @@ impl ReplicaManager {
     /// Starts fetching the followed partitions, until shutdown.
     pub fn start_fetchers(self: &Arc<Self>, options: FetcherOptions) {
         let FetcherOptions {
-            local,
-            local_epoch,
+            local_id,
+            broker_epoch,
             dialer,
             address_of,
             shutdown,
-            fetchers,
+            fetcher_count,
             limits,
             socket_timeout,
-            old_records,
+            remote_log_source,
         } = options;
 
-        let waits = dialer.connector().clock.clone();
-        let leaders = Arc::new(Arc::new(NetworkLeaderConnector { local, dialer, address_of, timeout: socket_timeout }));
+        let socket_clock = dialer.connector().clock.clone();
+        let leader_connector =
+            Arc::new(Arc::new(NetworkLeaderConnector { local_id, dialer, address_of, timeout: socket_timeout }));
         let clock = self.clock.clone();
         self.start_fetchers_over(FetcherConfig {
-            local,
-            local_epoch,
-            leaders,
+            local_id,
+            broker_epoch,
+            leader_connector,
             clock,
-            waits,
+            socket_clock,
             throttles: self.shared_state.throttles.clone(),
             shutdown,
-            fetchers,
+            fetcher_count,
             limits,
-            old_records,
+            remote_log_source,
             manager: Arc::downgrade(self),
         });
     }
 
     /// Returns whether `leader` has just become unreachable, and is therefore probably gone.
-    pub fn has_lost(&self, leader: NodeId, now: Duration) -> bool {
-        self.fetchers.lost.is_lost(leader, now)
+    pub fn is_leader_unreachable(&self, leader: NodeId, now: Duration) -> bool {
+        self.fetchers.unreachable_leaders.is_unreachable(leader, now)
     }
 
     /// Returns how long each leader with an outstanding fetch has been unresponsive.

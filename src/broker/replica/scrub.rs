@@ -17,7 +17,7 @@ pub struct LogScrubProgress {
     current: Option<LogScrubber>,
     origin: usize,
     /// How many bytes the last step read beyond its budget, because batches are verified whole.
-    debt: u64,
+    excess_bytes: u64,
 }
 
 impl LogScrubProgress {
@@ -28,7 +28,7 @@ impl LogScrubProgress {
 
         let count = remaining.len().max(1);
         remaining.rotate_left(origin % count);
-        LogScrubProgress { remaining, current: None, origin: origin / count, debt: 0 }
+        LogScrubProgress { remaining, current: None, origin: origin / count, excess_bytes: 0 }
     }
 
     /// Returns whether every log has been verified.
@@ -38,7 +38,7 @@ impl LogScrubProgress {
 
     /// Verifies about `budget` bytes. Blocks on disk I/O.
     pub fn step(&mut self, replicas: &ReplicaManager, budget: u64) {
-        let mut spent = self.debt;
+        let mut spent = self.excess_bytes;
 
         while spent < budget {
             let Some(scrubber) = &mut self.current else {
@@ -59,7 +59,7 @@ impl LogScrubProgress {
             }
         }
 
-        self.debt = spent.saturating_sub(budget);
+        self.excess_bytes = spent.saturating_sub(budget);
     }
 }
 

@@ -4,7 +4,7 @@
 //! A [`FollowerFetchPlan`] tracks the partitions fetched from one leader and their positions.
 //! [`FollowerFetchPlan::request`] builds the next request. Without a session, the request lists every ready partition.
 //! With a session, it lists only the partitions whose position changed since it was last sent, and the partitions to
-//! remove. [`FollowerFetchPlan::answered`] updates the session from a response, and
+//! remove. [`FollowerFetchPlan::handle_response`] updates the session from a response, and
 //! [`FollowerFetchPlan::requested_position`] returns the position that a partition's data was requested at.
 //!
 //! Requests can be pipelined, so that a new partition does not wait for a long poll to end. They are numbered, and a
@@ -79,9 +79,9 @@ impl FetchLimits {
 struct FollowedPartition {
     position: FetchPosition,
     /// The last position that was sent to the leader.
-    sent: Option<FetchPosition>,
-    /// The sequence number of the request that carried `sent`.
-    sent_in: u64,
+    sent_position: Option<FetchPosition>,
+    /// The sequence number of the request that carried `sent_position`.
+    sent_in_request: u64,
     /// Whether the partition is in the session.
     in_session: bool,
     /// The partition is not fetched before this time.
@@ -112,20 +112,20 @@ pub(super) struct FollowerFetchPlan {
     /// The session ID (0 if there is no session) and the session epoch of the next request.
     session: (i32, i32),
     /// Whether the leader has answered the request to create a session, whether or not it created one.
-    settled: bool,
+    is_session_negotiated: bool,
     /// The sequence number of the last request.
-    number: u64,
+    request_sequence: u64,
     followed: HashMap<PartitionKey, FollowedPartition, RandomState>,
     /// The partitions whose position differs from the one in the session, in the order of their changes.
     changed: Vec<PartitionKey>,
     /// The partitions to remove from the session.
-    left: HashSet<PartitionKey, RandomState>,
+    removed: HashSet<PartitionKey, RandomState>,
     /// The paused partitions, keyed by when their pause ends.
     paused_by_deadline: BTreeMap<Duration, Vec<PartitionKey>>,
     /// The partitions subject to the follower quota.
     throttled: HashSet<PartitionKey>,
     /// The number of partitions currently held back by the quota.
-    held: usize,
+    held_count: usize,
     /// The partitions that were behind the high watermark after they last received records.
     lagging: HashSet<PartitionKey, RandomState>,
 }
@@ -135,27 +135,27 @@ impl FollowerFetchPlan {
         FollowerFetchPlan {
             limits,
             session: (0, 0),
-            settled: false,
-            number: 0,
+            is_session_negotiated: false,
+            request_sequence: 0,
             followed: HashMap::default(),
             changed: Vec::new(),
-            left: HashSet::default(),
+            removed: HashSet::default(),
             paused_by_deadline: BTreeMap::new(),
             throttled: HashSet::new(),
-            held: 0,
+            held_count: 0,
             lagging: HashSet::default(),
         }
     }
 
     /// Starts fetching a partition from `position`.
     pub(super) fn follow(&mut self, key: PartitionKey, position: FetchPosition, is_throttled: bool) {
-        let in_session = self.leave(key) || self.left.contains(&key);
-        self.left.remove(&key);
+        let in_session = self.unfollow(key) || self.removed.contains(&key);
+        self.removed.remove(&key);
 
         let followed = FollowedPartition {
             position,
-            sent: None,
-            sent_in: 0,
+            sent_position: None,
+            sent_in_request: 0,
             in_session,
             paused_until: None,
             backoff_count: 0,
@@ -171,13 +171,13 @@ impl FollowerFetchPlan {
     }
 
     /// Removes a partition. Returns whether it is still in the session.
-    pub(super) fn leave(&mut self, key: PartitionKey) -> bool {
+    pub(super) fn unfollow(&mut self, key: PartitionKey) -> bool {
         self.throttled.remove(&key);
         self.lagging.remove(&key);
         let Some(left) = self.followed.remove(&key) else { return false };
-        self.held -= usize::from(left.is_held);
+        self.held_count -= usize::from(left.is_held);
         if left.in_session {
-            self.left.insert(key);
+            self.removed.insert(key);
         }
         left.in_session
     }
@@ -186,7 +186,7 @@ impl FollowerFetchPlan {
     pub(super) fn set_throttled(&mut self, throttled: HashSet<PartitionKey>) {
         for key in std::mem::replace(&mut self.throttled, throttled) {
             if !self.throttled.contains(&key) {
-                self.hold(key, false);
+                self.set_held(key, false);
             }
         }
     }
@@ -215,7 +215,7 @@ impl FollowerFetchPlan {
     }
 
     /// Returns the number of lagging partitions.
-    pub(super) fn lagging(&self) -> usize {
+    pub(super) fn lagging_count(&self) -> usize {
         self.lagging.len()
     }
 
@@ -226,7 +226,7 @@ impl FollowerFetchPlan {
             if let Some(followed) = self.followed.get_mut(&key).filter(|known| known.paused_until.is_none()) {
                 followed.paused_until = Some(until);
                 if std::mem::take(&mut followed.in_session) {
-                    self.left.insert(key);
+                    self.removed.insert(key);
                 }
                 self.paused_by_deadline.entry(until).or_default().push(key);
             }
@@ -240,37 +240,37 @@ impl FollowerFetchPlan {
         }
 
         let is_exceeded = is_exceeded();
-        if !is_exceeded && self.held == 0 {
+        if !is_exceeded && self.held_count == 0 {
             return;
         }
 
         for key in self.throttled.iter().copied().collect::<Vec<_>>() {
             let lags = self.followed.get(&key).is_some_and(|followed| followed.lag.is_none_or(|lag| lag > 0));
-            self.hold(key, is_exceeded && lags);
+            self.set_held(key, is_exceeded && lags);
         }
     }
 
-    fn hold(&mut self, key: PartitionKey, is_held: bool) {
+    fn set_held(&mut self, key: PartitionKey, is_held: bool) {
         let Some(followed) = self.followed.get_mut(&key).filter(|known| known.is_held != is_held) else { return };
         followed.is_held = is_held;
         if is_held {
-            self.held += 1;
+            self.held_count += 1;
             if std::mem::take(&mut followed.in_session) {
-                self.left.insert(key);
+                self.removed.insert(key);
             }
         } else {
-            self.held -= 1;
+            self.held_count -= 1;
             self.changed.push(key);
         }
     }
 
     /// Returns whether any partition is held back by the quota.
     pub(super) fn holds_back(&self) -> bool {
-        self.held > 0
+        self.held_count > 0
     }
 
     /// Updates a partition's position after a successful fetch, and resets its backoff.
-    pub(super) fn moved(&mut self, key: PartitionKey, position: FetchPosition) {
+    pub(super) fn update_position(&mut self, key: PartitionKey, position: FetchPosition) {
         if let Some(followed) = self.followed.get_mut(&key) {
             // Do not resend a position if only its high watermark changed, because that value came from the leader.
             let with_new_high_watermark =
@@ -290,10 +290,10 @@ impl FollowerFetchPlan {
                 now + (INITIAL_BACKOFF * 2u32.saturating_pow(followed.backoff_count.min(16))).min(self.limits.backoff);
             followed.backoff_count += 1;
             if std::mem::take(&mut followed.in_session) {
-                self.left.insert(key);
+                self.removed.insert(key);
             }
             followed.paused_until = Some(until);
-            followed.sent = None;
+            followed.sent_position = None;
             self.paused_by_deadline.entry(until).or_default().push(key);
         }
     }
@@ -315,7 +315,7 @@ impl FollowerFetchPlan {
     pub(super) fn has_more(&mut self, now: Duration) -> bool {
         self.resume_due_partitions(now);
         let ready = |key| self.followed.get(key).is_some_and(FollowedPartition::is_ready);
-        self.session.0 != 0 && (!self.left.is_empty() || self.changed.iter().any(ready))
+        self.session.0 != 0 && (!self.removed.is_empty() || self.changed.iter().any(ready))
     }
 
     /// Returns the next request and its number, or `None` if no partition is ready.
@@ -342,10 +342,10 @@ impl FollowerFetchPlan {
             let position = followed.position;
             // The leader processes additions before removals, so a partition listed as both would drop out of the
             // session.
-            self.left.remove(&key);
+            self.removed.remove(&key);
 
-            followed.sent = Some(position);
-            followed.sent_in = self.number + 1;
+            followed.sent_position = Some(position);
+            followed.sent_in_request = self.request_sequence + 1;
             followed.in_session = true;
 
             let partition = FetchPartition {
@@ -369,23 +369,23 @@ impl FollowerFetchPlan {
         if is_incremental {
             self.session.1 = session_epoch.checked_add(1).unwrap_or(1);
         }
-        self.number += 1;
+        self.request_sequence += 1;
         let request = FetchRequest {
             replica_state: ReplicaState { replica_id: local, replica_epoch: broker_epoch },
-            max_wait_ms: if self.settled { self.limits.max_wait_ms } else { 0 },
+            max_wait_ms: if self.is_session_negotiated { self.limits.max_wait_ms } else { 0 },
             min_bytes: self.limits.min_bytes,
             max_bytes: self.limits.max_bytes,
             session_id,
             session_epoch,
             topics,
-            forgotten_topics_data: self.forgotten(session_id),
+            forgotten_topics_data: self.take_forgotten_topics(session_id),
             ..Default::default()
         };
-        Some((self.number, request))
+        Some((self.request_sequence, request))
     }
 
-    fn forgotten(&mut self, session_id: i32) -> Vec<ForgottenTopic> {
-        let left = std::mem::take(&mut self.left);
+    fn take_forgotten_topics(&mut self, session_id: i32) -> Vec<ForgottenTopic> {
+        let left = std::mem::take(&mut self.removed);
         if session_id == 0 || left.is_empty() {
             return Vec::new();
         }
@@ -419,7 +419,7 @@ impl FollowerFetchPlan {
     /// # Errors
     /// The response's top-level error code. Session errors are not returned: they reset the session, and the next
     /// request starts a new one.
-    pub(super) fn answered(&mut self, code: ErrorCode, session_id: i32) -> Result<(), ErrorCode> {
+    pub(super) fn handle_response(&mut self, code: ErrorCode, session_id: i32) -> Result<(), ErrorCode> {
         match code {
             ErrorCode::NONE => {
                 match session_id {
@@ -427,7 +427,7 @@ impl FollowerFetchPlan {
                     0 => self.restart(),
                     id => self.session = (id, 1),
                 }
-                self.settled = true;
+                self.is_session_negotiated = true;
                 Ok(())
             }
             ErrorCode::FETCH_SESSION_ID_NOT_FOUND
@@ -442,16 +442,16 @@ impl FollowerFetchPlan {
 
     fn restart(&mut self) {
         self.session = (0, 0);
-        self.settled = false;
-        self.left.clear();
+        self.is_session_negotiated = false;
+        self.removed.clear();
         self.followed.values_mut().for_each(|followed| followed.in_session = false);
     }
 
     /// Returns the position at which request `number` fetched a partition. Returns `None` if the response is stale,
     /// because the partition is no longer followed or no longer at that position.
     pub(super) fn requested_position(&self, key: PartitionKey, number: u64) -> Option<FetchPosition> {
-        let followed = self.followed.get(&key).filter(|followed| followed.sent_in <= number)?;
-        let sent = followed.sent.filter(|_| followed.paused_until.is_none())?;
+        let followed = self.followed.get(&key).filter(|followed| followed.sent_in_request <= number)?;
+        let sent = followed.sent_position.filter(|_| followed.paused_until.is_none())?;
         (sent.offset == followed.position.offset && sent.leader_epoch == followed.position.leader_epoch).then_some(sent)
     }
 }

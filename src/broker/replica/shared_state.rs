@@ -54,14 +54,14 @@ pub struct IsrChangeRequest {
 pub(super) struct SharedReplicaState {
     pub(super) clock: SharedClock,
     max_lag_ms: AtomicU64,
-    eligible: RwLock<IsrEligibility>,
+    isr_eligibility: RwLock<IsrEligibility>,
     pub(super) throttles: Arc<ReplicationThrottles>,
     isr_requests: mpsc::UnboundedSender<IsrChangeRequest>,
     isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrChangeRequest>>>,
     truncation_hook: OnceLock<LogTruncationHook>,
     pub(super) clock_check: OnceLock<WallClockTrustCheck>,
     pub(super) metrics: Metrics,
-    pub(super) disks: DiskStatus,
+    pub(super) disk_status: DiskStatus,
     /// The file system, if the log dir is in an object store.
     bucket: OnceLock<SharedFs>,
     pub(super) stalls: DiskStallMonitor,
@@ -69,7 +69,7 @@ pub(super) struct SharedReplicaState {
     /// Whether a log start offset has moved and needs to be checkpointed.
     pub(super) has_new_log_start: AtomicBool,
     pub(super) election_times: ElectionTimes,
-    pub(super) losses: RecordLosses,
+    pub(super) record_losses: RecordLosses,
 }
 
 impl SharedReplicaState {
@@ -79,7 +79,7 @@ impl SharedReplicaState {
         Arc::new(SharedReplicaState {
             clock,
             max_lag_ms: AtomicU64::new(30_000),
-            eligible: RwLock::new(Arc::new(|_, _| true)),
+            isr_eligibility: RwLock::new(Arc::new(|_, _| true)),
             throttles: Arc::default(),
             isr_requests,
             isr_receiver: Mutex::new(Some(isr_receiver)),
@@ -88,11 +88,11 @@ impl SharedReplicaState {
             stalls: DiskStallMonitor::new(socket_clock, metrics.clone()),
             slow_followers: SlowFollowers::default(),
             metrics,
-            disks: DiskStatus::default(),
+            disk_status: DiskStatus::default(),
             bucket: OnceLock::new(),
             has_new_log_start: AtomicBool::new(false),
             election_times: ElectionTimes::default(),
-            losses: RecordLosses::default(),
+            record_losses: RecordLosses::default(),
         })
     }
 
@@ -115,12 +115,12 @@ impl SharedReplicaState {
     }
 
     pub(super) fn is_eligible(&self, node: NodeId, broker_epoch: i64) -> bool {
-        let eligible = self.eligible.read().clone();
+        let eligible = self.isr_eligibility.read().clone();
         eligible(node, broker_epoch)
     }
 
     pub(super) fn set_eligible(&self, eligible: IsrEligibility) {
-        *self.eligible.write() = eligible;
+        *self.isr_eligibility.write() = eligible;
     }
 
     /// Counts an ISR shrink or expansion in the metrics, given the ISR sizes before and after.
@@ -156,7 +156,7 @@ impl SharedReplicaState {
     ///
     /// # Errors
     /// [`FollowerAppendError::Storage`] if the checkpoint cannot be written, and the errors of `cut`.
-    pub(super) fn cut(
+    pub(super) fn with_lowered_checkpoints(
         &self,
         id: &TopicPartition,
         to: Offset,

@@ -43,9 +43,9 @@ pub struct LeaderPartitionSnapshot {
 #[derive(Debug, Default)]
 pub struct ReplicaManagerSnapshot {
     /// The partitions that the broker led.
-    pub led: Vec<LeaderPartitionSnapshot>,
+    pub leader_partitions: Vec<LeaderPartitionSnapshot>,
     /// The other open partitions that have records.
-    pub followed: Vec<TopicPartition>,
+    pub follower_partitions: Vec<TopicPartition>,
 }
 
 impl ReplicaManager {
@@ -55,7 +55,7 @@ impl ReplicaManager {
         let mut attempts = 0;
         loop {
             // Holding this lock prevents partitions from being opened.
-            let open = self.open.read();
+            let open = self.open_partitions.read();
             let (led, others): (Vec<&Arc<Partition>>, Vec<_>) =
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
 
@@ -83,18 +83,18 @@ impl ReplicaManagerSnapshot {
         let mut snapshot = ReplicaManagerSnapshot::default();
         for (partition, inner) in led.iter().zip(inners) {
             match inner.role {
-                ReplicaRole::Leading(_) => snapshot.led.push(LeaderPartitionSnapshot {
+                ReplicaRole::Leading(_) => snapshot.leader_partitions.push(LeaderPartitionSnapshot {
                     id: partition.id().clone(),
                     topic_id: partition.topic_id(),
                     leader_epoch: partition.leader_epoch(),
                     log: inner.log.take_cut(),
                 }),
-                ReplicaRole::Following => snapshot.followed.push(partition.id().clone()),
+                ReplicaRole::Following => snapshot.follower_partitions.push(partition.id().clone()),
             }
         }
 
         let has_records = |partition: &&&Arc<Partition>| partition.log_end_offset() > partition.log_start_offset();
-        snapshot.followed.extend(others.iter().filter(has_records).map(|partition| partition.id().clone()));
+        snapshot.follower_partitions.extend(others.iter().filter(has_records).map(|partition| partition.id().clone()));
         snapshot
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct DiskStallMonitor {
 struct InFlightAppendCounter {
     in_progress: AtomicUsize,
     /// Set when the monitor is dropped, to stop the watchdog.
-    have_ended: AtomicBool,
+    completed: AtomicBool,
 }
 
 /// Counts an append until it is dropped.
@@ -147,7 +147,7 @@ impl DiskStallMonitor {
 
 impl Drop for DiskStallMonitor {
     fn drop(&mut self) {
-        self.appends.have_ended.store(true, Ordering::SeqCst);
+        self.appends.completed.store(true, Ordering::SeqCst);
         if let Some(Some(watchdog)) = self.watchdog.get() {
             watchdog.unpark();
         }
@@ -172,7 +172,7 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
         return None;
     }
     let run = move || {
-        while !appends.have_ended.load(Ordering::SeqCst) {
+        while !appends.completed.load(Ordering::SeqCst) {
             // Do not use the broker's clock: its timers depend on the stalled worker.
             thread::sleep(TICK);
             match appends.in_progress.load(Ordering::SeqCst) {
@@ -226,7 +226,7 @@ mod tests {
             recovery_point: 0,
             log_start_offset: 0,
             cleaned_to: 0,
-            clean: false,
+            was_clean: false,
             now: 0,
         };
         Log::open(options).unwrap().0

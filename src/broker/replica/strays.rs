@@ -30,18 +30,18 @@ impl ReplicaManager {
     /// Marks the first metadata images as possibly outdated. Until [`ReplicaManager::end_deferring`], a directory is
     /// opened in the background only if its topic ID matches the image.
     pub fn begin_deferring(&mut self) {
-        *self.deferred.get_mut() = Some(BTreeSet::new());
+        *self.deferred_partitions.get_mut() = Some(BTreeSet::new());
     }
 
     /// Returns the partitions whose opening was deferred. Call it once the image is current, then apply their state
     /// again.
     pub fn end_deferring(&self) -> BTreeSet<TopicPartition> {
-        self.deferred.lock().take().unwrap_or_default()
+        self.deferred_partitions.lock().take().unwrap_or_default()
     }
 
     /// Returns whether a partition must stay closed until the image is current, and records it as deferred if so.
     pub(super) fn defers(&self, spec: &PartitionSpec) -> bool {
-        if self.deferred.lock().is_none() || !self.closed.lock().contains(&spec.id) {
+        if self.deferred_partitions.lock().is_none() || !self.unopened_partitions.lock().contains(&spec.id) {
             return false;
         }
         let is_doubtful = self.dir.topic_id(&spec.id).is_ok_and(|id| id != Some(spec.topic_id));
@@ -50,7 +50,7 @@ impl ReplicaManager {
 
     /// Records that a partition's state must be applied again once the image is current. Returns `false` if it is.
     pub(super) fn defer(&self, id: &TopicPartition) -> bool {
-        self.deferred.lock().as_mut().map(|deferred| deferred.insert(id.clone())).is_some()
+        self.deferred_partitions.lock().as_mut().map(|deferred| deferred.insert(id.clone())).is_some()
     }
 
     /// Forgets the unopened directories for whose name and topic ID `is_copy` returns `true`. The user has copied a
@@ -59,10 +59,12 @@ impl ReplicaManager {
     /// # Errors
     /// File system errors.
     pub fn ignore_copies(&self, is_copy: impl Fn(&TopicPartition, Uuid) -> bool) -> Result<(), StorageError> {
-        let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
+        let closed: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
         for id in &closed {
-            if self.dir.topic_id(id)?.is_some_and(|topic_id| is_copy(id, topic_id)) && self.closed.lock().remove(id) {
-                self.copies.lock().insert(id.clone());
+            if self.dir.topic_id(id)?.is_some_and(|topic_id| is_copy(id, topic_id))
+                && self.unopened_partitions.lock().remove(id)
+            {
+                self.user_copies.lock().insert(id.clone());
                 let path = self.dir.path_of(id);
                 tracing::warn!(
                     "ignoring {}, a copy of another partition: move it out of the data directory",
@@ -75,7 +77,7 @@ impl ReplicaManager {
 
     /// Rejects a new partition whose name belongs to a user's copy, until the user has moved that copy.
     pub(super) fn check_not_copy(&self, id: &TopicPartition) -> Result<(), StorageError> {
-        let is_copy = self.copies.lock().contains(id);
+        let is_copy = self.user_copies.lock().contains(id);
         if is_copy && self.dir.holds_records(id).unwrap_or(false) {
             let text = "a new partition needs this name, but it is a copy of another partition: move it out of the data directory";
             return Err(StorageError::Foreign { path: self.dir.path_of(id), text: text.to_owned() });
@@ -88,14 +90,14 @@ impl ReplicaManager {
     /// # Errors
     /// File system errors.
     pub fn remove_deleted(&self, is_deleted: impl Fn(&TopicPartition, Uuid) -> bool) -> Result<(), StorageError> {
-        let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
+        let closed: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
         let mut removed = BTreeSet::new();
 
         for id in &closed {
             let _claim = self.openings.claim(id);
             if self.dir.topic_id(id)?.is_some_and(|topic_id| is_deleted(id, topic_id))
                 && !self.has_two_topic_ids(id)?
-                && self.closed.lock().remove(id)
+                && self.unopened_partitions.lock().remove(id)
             {
                 self.dir.remove_log_dir(&self.dir.path_of(id))?;
                 tracing::info!(
@@ -126,11 +128,11 @@ impl ReplicaManager {
     /// Chooses how to handle a directory without a topic ID.
     pub(super) fn missing_topic_id_policy(&self, spec: &PartitionSpec) -> MissingTopicIdPolicy {
         let may_be_eligible = self.dir.was_clean() && !self.has_lost_logs;
-        if spec.replicas == [spec.local] || spec.leader == spec.local {
+        if spec.replicas == [spec.local_id] || spec.leader == spec.local_id {
             MissingTopicIdPolicy::Adopt
-        } else if spec.leader < 0 || !spec.replicas.contains(&spec.local) {
+        } else if spec.leader < 0 || !spec.replicas.contains(&spec.local_id) {
             MissingTopicIdPolicy::Wait
-        } else if may_be_eligible || spec.isr.contains(&spec.local) {
+        } else if may_be_eligible || spec.isr.contains(&spec.local_id) {
             MissingTopicIdPolicy::Adopt
         } else {
             MissingTopicIdPolicy::SetAside
@@ -144,7 +146,7 @@ impl ReplicaManager {
     /// File system errors.
     pub fn identify(&self, partition: Arc<Partition>, spec: &PartitionSpec) -> Result<Arc<Partition>, StorageError> {
         let id = &spec.id;
-        if !self.unidentified.lock().contains(id) {
+        if !self.logs_without_topic_id.lock().contains(id) {
             return Ok(partition);
         }
 
@@ -152,7 +154,7 @@ impl ReplicaManager {
             MissingTopicIdPolicy::Wait => Ok(partition),
             MissingTopicIdPolicy::Adopt => {
                 partition.with_log(|log| adopt(log, spec));
-                self.unidentified.lock().remove(id);
+                self.logs_without_topic_id.lock().remove(id);
                 Ok(partition)
             }
             MissingTopicIdPolicy::SetAside => {

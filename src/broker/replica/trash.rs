@@ -29,20 +29,20 @@ impl RemovedLogFiles for RemovedSegments {
 /// The files to unlink, with their due times.
 #[derive(Debug, Default)]
 pub(super) struct FileDeletionQueue {
-    waiting: Mutex<Vec<(Timestamp, Box<dyn RemovedLogFiles>)>>,
+    scheduled: Mutex<Vec<(Timestamp, Box<dyn RemovedLogFiles>)>>,
 }
 
 impl FileDeletionQueue {
     /// Schedules `removed` to be unlinked at `due`.
-    pub(super) fn put(&self, removed: impl RemovedLogFiles + 'static, due: Timestamp) {
-        self.waiting.lock().push((due, Box::new(removed)));
+    pub(super) fn schedule(&self, removed: impl RemovedLogFiles + 'static, due: Timestamp) {
+        self.scheduled.lock().push((due, Box::new(removed)));
     }
 
     /// Unlinks the files that are due. Any that fail are recognized by their names at the next startup.
     pub(super) fn empty(&self, now: Timestamp) {
         let (due, waiting): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut *self.waiting.lock()).into_iter().partition(|(due_at, _)| *due_at <= now);
-        self.waiting.lock().extend(waiting);
+            std::mem::take(&mut *self.scheduled.lock()).into_iter().partition(|(due_at, _)| *due_at <= now);
+        self.scheduled.lock().extend(waiting);
 
         for (_, removed) in due {
             if let Err(error) = removed.unlink() {

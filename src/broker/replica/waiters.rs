@@ -96,7 +96,7 @@ impl ChangedSessionPartitions {
     }
 
     /// Returns the numbers of the watches that were marked since the last call.
-    pub fn take(&self) -> Vec<usize> {
+    pub fn take_marked(&self) -> Vec<usize> {
         std::mem::take(&mut *self.marked.lock())
     }
 
@@ -114,27 +114,31 @@ impl ChangedSessionPartitions {
 /// A fetch session's watch on one partition. Dropping it ends the watch.
 #[derive(Debug)]
 pub struct FetchSessionPartitionWatch {
-    marks: Arc<ChangedSessionPartitions>,
-    number: usize,
+    changed_partitions: Arc<ChangedSessionPartitions>,
+    slot: usize,
     is_marked: AtomicBool,
 }
 
 impl FetchSessionPartitionWatch {
-    /// Creates a watch that reports `number` to `marks`. It starts out marked, because the partition has not been read
+    /// Creates a watch that reports `slot` to `marks`. It starts out marked, because the partition has not been read
     /// yet.
-    pub fn new(marks: &Arc<ChangedSessionPartitions>, number: usize) -> Arc<FetchSessionPartitionWatch> {
-        Arc::new(FetchSessionPartitionWatch { marks: marks.clone(), number, is_marked: AtomicBool::new(true) })
+    pub fn new(marks: &Arc<ChangedSessionPartitions>, slot: usize) -> Arc<FetchSessionPartitionWatch> {
+        Arc::new(FetchSessionPartitionWatch {
+            changed_partitions: marks.clone(),
+            slot,
+            is_marked: AtomicBool::new(true),
+        })
     }
 
     /// Clears the mark. Call it before reading the partition, so that later changes mark the watch again.
-    pub fn begin(&self) {
+    pub fn clear_mark(&self) {
         self.is_marked.store(false, Ordering::SeqCst);
     }
 
     fn mark(&self) {
         if !self.is_marked.swap(true, Ordering::SeqCst) {
-            self.marks.marked.lock().push(self.number);
-            self.marks.waiter.wake();
+            self.changed_partitions.marked.lock().push(self.slot);
+            self.changed_partitions.waiter.wake();
         }
     }
 }
@@ -196,12 +200,12 @@ mod tests {
         watches.add(&first);
         watches.add(&second);
         watches.mark();
-        assert_eq!(marks.take(), [0; 0], "nothing is known of it yet anyway");
-        first.begin();
+        assert_eq!(marks.take_marked(), [0; 0], "nothing is known of it yet anyway");
+        first.clear_mark();
         watches.mark();
         watches.mark();
         marks.woken().await;
-        assert_eq!(marks.take(), [1]);
+        assert_eq!(marks.take_marked(), [1]);
         drop((first, second));
         watches.add(&FetchSessionPartitionWatch::new(&marks, 3));
         assert_eq!(watches.list.lock().len(), 1);

@@ -34,19 +34,19 @@ fn shares_round(overlap: RequestConcurrencyClass) -> bool {
 pub(super) struct ObjectStoreRequestPipeline {
     entries: VecDeque<QueuedRequest>,
     /// The sequence number of the first entry.
-    first: u64,
+    first_sequence: u64,
     /// How many entries at the back of the queue have not started.
-    deferred: usize,
+    deferred_count: usize,
     /// How many requests of each class have started and not yet completed.
-    running: BTreeMap<RequestConcurrencyClass, usize>,
-    held: InFlightRequestBytes,
+    running_by_class: BTreeMap<RequestConcurrencyClass, usize>,
+    held_bytes: InFlightRequestBytes,
     wakeups: Arc<Mutex<WokenRequestSet>>,
 }
 
 struct QueuedRequest {
     slot: InFlightRequest,
     waker: Waker,
-    held: InFlightRequestBytes,
+    held_bytes: InFlightRequestBytes,
 }
 
 /// The bytes that count towards the write limit and towards the limit for other requests.
@@ -103,22 +103,23 @@ impl ObjectStoreRequestPipeline {
     fn allows(&self, next: RequestConcurrencyClass) -> bool {
         let allows =
             |running: RequestConcurrencyClass| running.allows(next) || shares_round(running) && shares_round(next);
-        self.running.iter().all(|(overlap, count)| *count == 0 || allows(*overlap))
+        self.running_by_class.iter().all(|(overlap, count)| *count == 0 || allows(*overlap))
     }
 
     fn poll_entry(&mut self, index: usize) {
         let Some(entry) = self.entries.get_mut(index) else { return };
         let InFlightRequest::Working(work) = &mut entry.slot else { return };
-        let overlap = work.overlap;
+        let overlap = work.concurrency_class;
 
         // Bypass tokio's task budget. A request that exhausted it would not queue for the lock, and a later request
         // could overtake it.
         let polled = pin!(unconstrained(work.reply.as_mut())).poll(&mut Context::from_waker(&entry.waker));
         if let Poll::Ready(reply) = polled {
             entry.slot = InFlightRequest::Done(reply);
-            *self.running.entry(overlap).or_default() -= 1;
+            *self.running_by_class.entry(overlap).or_default() -= 1;
         }
-        self.held.update(&mut entry.held, InFlightRequestBytes::for_request(&entry.slot, shares_round(overlap)));
+        self.held_bytes
+            .update(&mut entry.held_bytes, InFlightRequestBytes::for_request(&entry.slot, shares_round(overlap)));
     }
 }
 
@@ -138,42 +139,42 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
     }
 
     fn may_read(&self) -> bool {
-        self.held.by_writes < MAX_WRITE_BYTES && self.held.by_others < MAX_BUFFERED_BYTES
+        self.held_bytes.by_writes < MAX_WRITE_BYTES && self.held_bytes.by_others < MAX_BUFFERED_BYTES
     }
 
     fn may_begin(&self, next: RequestConcurrencyClass) -> bool {
         // The produce requests of a burst have not queued for the lock yet, so a commit would overtake them.
-        next != RequestConcurrencyClass::Group && self.deferred == 0 && self.allows(next)
+        next != RequestConcurrencyClass::Group && self.deferred_count == 0 && self.allows(next)
     }
 
     fn has_writes(&self) -> bool {
-        self.held.by_writes > 0
+        self.held_bytes.by_writes > 0
     }
 
     fn push(&mut self, slot: InFlightRequest) {
-        let sequence = self.first + self.entries.len() as u64;
+        let sequence = self.first_sequence + self.entries.len() as u64;
         let is_write = match &slot {
             InFlightRequest::Working(work) if work.has_begun => {
-                *self.running.entry(work.overlap).or_default() += 1;
+                *self.running_by_class.entry(work.concurrency_class).or_default() += 1;
                 // Schedule a poll, which registers the request's own waker.
                 self.wakeups.lock().requests.insert(sequence);
-                shares_round(work.overlap)
+                shares_round(work.concurrency_class)
             }
             InFlightRequest::Working(work) => {
-                self.deferred += 1;
+                self.deferred_count += 1;
                 // A commit that is about to start must not stop the connection from reading.
-                self.deferred == 1 && shares_round(work.overlap) && self.allows(work.overlap)
+                self.deferred_count == 1 && shares_round(work.concurrency_class) && self.allows(work.concurrency_class)
             }
             // If writes are waiting, this completed request must be a write, because nothing else could have started.
             InFlightRequest::Done(_) => {
-                self.running.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap))
+                self.running_by_class.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap))
             }
         };
 
-        let mut held = InFlightRequestBytes::default();
-        self.held.update(&mut held, InFlightRequestBytes::for_request(&slot, is_write));
+        let mut held_bytes = InFlightRequestBytes::default();
+        self.held_bytes.update(&mut held_bytes, InFlightRequestBytes::for_request(&slot, is_write));
         let waker = Waker::from(Arc::new(RequestWaker { sequence, wakeups: self.wakeups.clone() }));
-        self.entries.push_back(QueuedRequest { slot, waker, held });
+        self.entries.push_back(QueuedRequest { slot, waker, held_bytes });
     }
 
     fn advance(&mut self, context: &mut Context<'_>) {
@@ -183,27 +184,27 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
             std::mem::take(&mut wakeups.requests)
         };
 
-        for sequence in woken.range(self.first..) {
-            self.poll_entry((sequence - self.first) as usize);
+        for sequence in woken.range(self.first_sequence..) {
+            self.poll_entry((sequence - self.first_sequence) as usize);
         }
 
-        while self.deferred > 0 {
-            let index = self.entries.len() - self.deferred;
+        while self.deferred_count > 0 {
+            let index = self.entries.len() - self.deferred_count;
             match &self.entries[index].slot {
-                InFlightRequest::Working(work) if self.allows(work.overlap) => {
-                    *self.running.entry(work.overlap).or_default() += 1
+                InFlightRequest::Working(work) if self.allows(work.concurrency_class) => {
+                    *self.running_by_class.entry(work.concurrency_class).or_default() += 1
                 }
                 _ => break,
             }
-            self.deferred -= 1;
+            self.deferred_count -= 1;
             self.poll_entry(index);
         }
     }
 
     fn pop_reply(&mut self) -> Option<ResponseAction> {
         let mut entry = self.entries.pop_front_if(|entry| matches!(entry.slot, InFlightRequest::Done(_)))?;
-        self.first += 1;
-        self.held.update(&mut entry.held, InFlightRequestBytes::default());
+        self.first_sequence += 1;
+        self.held_bytes.update(&mut entry.held_bytes, InFlightRequestBytes::default());
         match entry.slot {
             InFlightRequest::Done(reply) => Some(reply),
             InFlightRequest::Working(_) => None,

@@ -85,7 +85,7 @@ enum ConnectionCloseReason {
 /// Serves one connection until it ends. Large, rarely used futures are boxed to keep idle connections small.
 pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, peer: SocketAddr) {
     let supervisor = session.shutdown.supervisor().clone();
-    let mut identity = ClientIdentity { user: None, logins: session.security.logins.clone() };
+    let mut identity = ClientIdentity { user: None, sasl_settings: session.security.logins.clone() };
     let mut stream = match &session.security.tls {
         None => stream,
         Some(tls) => {
@@ -107,7 +107,7 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
         Box::pin(process_requests::<VecDeque<InFlightRequest>>(&mut session, &connection, &mut stream))
     };
     let result = supervisor.isolate(requests).await.unwrap_or(Err(ConnectionCloseReason::Panicked));
-    session.broker.disconnected(&connection);
+    session.broker.handle_disconnect(&connection);
 
     match result {
         Ok(()) => debug!(%peer, "connection closed"),
@@ -200,7 +200,7 @@ async fn process_requests<P: RequestPipeline>(
     let mut open_burst: Option<(ProduceCoalescingGuard<'_>, usize)> = None;
 
     loop {
-        if let Some(login) = &connection.login {
+        if let Some(login) = &connection.sasl_session {
             reader.limit(login.largest_frame());
         }
 
@@ -210,7 +210,7 @@ async fn process_requests<P: RequestPipeline>(
                 let throttle_time = writer.send_reply(stream, reply, &mut pipeline).await?;
                 throttle = throttle_time.map(|duration| clock.sleep(duration)).or(throttle);
             }
-            () = expired(&mut throttle) => throttle = None,
+            () = wait_for_timer(&mut throttle) => throttle = None,
             frame = reader.next(stream), if throttle.is_none() && pipeline.may_read() => {
                 let burst = open_burst.take();
                 let Ok(Some(frame)) = frame else {
@@ -251,7 +251,7 @@ async fn process_requests<P: RequestPipeline>(
             }
             // No further request is readable, so close the burst instead of waiting for one.
             () = std::future::ready(()), if open_burst.is_some() => open_burst = None,
-            () = expired(&mut idle_timer) => {
+            () = wait_for_timer(&mut idle_timer) => {
                 let idle = clock.monotonic().saturating_sub(last_request_at);
                 let remaining = check_idle(idle, max_idle.unwrap_or_default(), !pipeline.is_empty())?;
                 idle_timer = Some(clock.sleep(remaining));
@@ -282,7 +282,7 @@ fn check_idle(idle: Duration, max_idle: Duration, has_requests: bool) -> Result<
 }
 
 /// Waits for a timer, or forever if there is none.
-async fn expired(timer: &mut Option<SleepFuture>) {
+async fn wait_for_timer(timer: &mut Option<SleepFuture>) {
     match timer {
         Some(timer) => timer.await,
         None => std::future::pending().await,
@@ -466,7 +466,7 @@ mod tests {
     async fn in_flight_requests_progress_while_a_response_is_unread() {
         let clock: SharedClock = ManualClock::new(0);
         let shutdown = Shutdown::new();
-        let permit = ConnectionLimiter::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
+        let permit = ConnectionLimiter::default().admit([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
         let writer = ResponseWriter { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         // The client does not read.
         let (server, _client) = tokio::io::duplex(16);
@@ -495,7 +495,7 @@ mod tests {
     async fn ready_responses_are_coalesced_in_order_even_for_slow_client() {
         let clock: SharedClock = ManualClock::new(0);
         let shutdown = Shutdown::new();
-        let permit = ConnectionLimiter::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
+        let permit = ConnectionLimiter::default().admit([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
         let writer = ResponseWriter { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         let frame = |byte: u8, len| Frame::sized(Bytes::from(vec![byte; len]));
         let done = |byte, len| InFlightRequest::Done(ResponseAction::Send(frame(byte, len)));

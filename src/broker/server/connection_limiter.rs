@@ -27,14 +27,14 @@ pub(super) struct ConnectionLimiter {
 
 #[derive(Debug, Default)]
 struct ConnectionLimiterInner {
-    here: Mutex<OpenConnections>,
-    left: Notify,
+    open_connections: Mutex<OpenConnections>,
+    connection_closed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct OpenConnections {
-    next: u64,
-    members: HashMap<u64, Arc<TrackedConnection>>,
+    next_id: u64,
+    connections: HashMap<u64, Arc<TrackedConnection>>,
     by_address: HashMap<IpAddr, usize>,
 }
 
@@ -51,48 +51,48 @@ struct TrackedConnection {
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     id: u64,
-    member: Arc<TrackedConnection>,
-    gate: ConnectionLimiter,
+    connection: Arc<TrackedConnection>,
+    limiter: ConnectionLimiter,
 }
 
 impl ConnectionLimiter {
     /// Returns the number of connections.
     pub(super) fn count(&self) -> usize {
-        self.inner.here.lock().members.len()
+        self.inner.open_connections.lock().connections.len()
     }
 
     /// Admits a connection from `address`. If the address already has `limit` connections, returns its connection count
     /// as the error.
-    pub(super) fn enter(&self, address: IpAddr, limit: usize, now: Duration) -> Result<ConnectionPermit, usize> {
-        let mut connections = self.inner.here.lock();
+    pub(super) fn admit(&self, address: IpAddr, limit: usize, now: Duration) -> Result<ConnectionPermit, usize> {
+        let mut connections = self.inner.open_connections.lock();
         let count = connections.by_address.get(&address).copied().unwrap_or(0);
         if count >= limit {
             return Err(count);
         }
 
         connections.by_address.insert(address, count + 1);
-        let member = Arc::new(TrackedConnection {
+        let connection = Arc::new(TrackedConnection {
             address,
             active_at: AtomicU64::new(nanos(now)),
             must_close: Notify::new(),
             closer: OnceLock::new(),
         });
 
-        let id = connections.next;
-        connections.next += 1;
-        connections.members.insert(id, member.clone());
-        Ok(ConnectionPermit { id, member, gate: self.clone() })
+        let id = connections.next_id;
+        connections.next_id += 1;
+        connections.connections.insert(id, connection.clone());
+        Ok(ConnectionPermit { id, connection, limiter: self.clone() })
     }
 
     /// Closes the least recently used connections until at most `limit` remain.
     pub(super) fn shrink(&self, limit: usize) {
-        let connections = self.inner.here.lock();
-        let excess = connections.members.len().saturating_sub(limit);
+        let connections = self.inner.open_connections.lock();
+        let excess = connections.connections.len().saturating_sub(limit);
         if excess == 0 {
             return;
         }
 
-        let mut members: Vec<&Arc<TrackedConnection>> = connections.members.values().collect();
+        let mut members: Vec<&Arc<TrackedConnection>> = connections.connections.values().collect();
         members.sort_unstable_by_key(|member| member.active_at.load(Ordering::Relaxed));
         for member in &members[..excess] {
             member.must_close.notify_one();
@@ -103,7 +103,7 @@ impl ConnectionLimiter {
     /// were closed.
     pub(super) fn close_inactive(&self, since: Duration) -> usize {
         let mut count = 0;
-        for member in self.inner.here.lock().members.values() {
+        for member in self.inner.open_connections.lock().connections.values() {
             let is_inactive = member.active_at.load(Ordering::Relaxed) < nanos(since);
             if is_inactive && member.closer.get().is_some_and(StreamHandle::close) {
                 member.must_close.notify_one();
@@ -114,40 +114,40 @@ impl ConnectionLimiter {
     }
 
     /// Waits until a connection has closed since the last call.
-    pub(super) async fn left(&self) {
-        self.inner.left.notified().await;
+    pub(super) async fn wait_for_close(&self) {
+        self.inner.connection_closed.notified().await;
     }
 }
 
 impl ConnectionPermit {
     /// Lets [`ConnectionLimiter::close_inactive`] close the connection's stream.
     pub(super) fn set_closer(&self, closer: StreamHandle) {
-        self.member.closer.get_or_init(|| closer);
+        self.connection.closer.get_or_init(|| closer);
     }
 
     /// Records activity on the connection.
     pub(super) fn touch(&self, now: Duration) {
-        self.member.active_at.store(nanos(now), Ordering::Relaxed);
+        self.connection.active_at.store(nanos(now), Ordering::Relaxed);
     }
 
     /// Waits until the connection must be closed.
     pub(super) async fn must_close(&self) {
-        self.member.must_close.notified().await;
+        self.connection.must_close.notified().await;
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut connections = self.gate.inner.here.lock();
-        connections.members.remove(&self.id);
-        if let Some(count) = connections.by_address.get_mut(&self.member.address) {
+        let mut connections = self.limiter.inner.open_connections.lock();
+        connections.connections.remove(&self.id);
+        if let Some(count) = connections.by_address.get_mut(&self.connection.address) {
             *count -= 1;
             if *count == 0 {
-                connections.by_address.remove(&self.member.address);
+                connections.by_address.remove(&self.connection.address);
             }
         }
         drop(connections);
-        self.gate.inner.left.notify_one();
+        self.limiter.inner.connection_closed.notify_one();
     }
 }
 
@@ -168,22 +168,22 @@ mod tests {
     #[test]
     fn per_address_slots_are_independent_and_released_on_drop() {
         let limiter = ConnectionLimiter::default();
-        let first = limiter.enter(LOCAL_ADDRESS, 2, NOW).unwrap();
-        let _second = limiter.enter(LOCAL_ADDRESS, 2, NOW).unwrap();
-        assert_eq!(limiter.enter(LOCAL_ADDRESS, 2, NOW).unwrap_err(), 2);
-        let remote = limiter.enter(REMOTE_ADDRESS, 2, NOW).unwrap();
-        assert_eq!((limiter.count(), limiter.left().now_or_never()), (3, None));
+        let first = limiter.admit(LOCAL_ADDRESS, 2, NOW).unwrap();
+        let _second = limiter.admit(LOCAL_ADDRESS, 2, NOW).unwrap();
+        assert_eq!(limiter.admit(LOCAL_ADDRESS, 2, NOW).unwrap_err(), 2);
+        let remote = limiter.admit(REMOTE_ADDRESS, 2, NOW).unwrap();
+        assert_eq!((limiter.count(), limiter.wait_for_close().now_or_never()), (3, None));
         drop(first);
-        assert_eq!((limiter.count(), limiter.left().now_or_never()), (2, Some(())));
-        limiter.enter(LOCAL_ADDRESS, 2, NOW).unwrap();
+        assert_eq!((limiter.count(), limiter.wait_for_close().now_or_never()), (2, Some(())));
+        limiter.admit(LOCAL_ADDRESS, 2, NOW).unwrap();
         drop(remote);
-        assert!(!limiter.inner.here.lock().by_address.contains_key(&REMOTE_ADDRESS));
+        assert!(!limiter.inner.open_connections.lock().by_address.contains_key(&REMOTE_ADDRESS));
     }
 
     #[test]
     fn shrink_closes_least_recently_used_connections() {
         let limiter = ConnectionLimiter::default();
-        let permits: Vec<ConnectionPermit> = (0..4).map(|_| limiter.enter(LOCAL_ADDRESS, 9, NOW).unwrap()).collect();
+        let permits: Vec<ConnectionPermit> = (0..4).map(|_| limiter.admit(LOCAL_ADDRESS, 9, NOW).unwrap()).collect();
         for (permit, seconds) in permits.iter().zip([40, 10, 30, 20]) {
             permit.touch(Duration::from_secs(seconds));
         }

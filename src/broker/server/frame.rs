@@ -128,7 +128,7 @@ impl fmt::Debug for MemoryPermitFuture {
 /// A frame that holds its memory permit until dropped.
 struct FrameWithMemoryPermit {
     frame: Bytes,
-    _share: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl AsRef<[u8]> for FrameWithMemoryPermit {
@@ -142,8 +142,8 @@ impl AsRef<[u8]> for FrameWithMemoryPermit {
 struct PartialFrame {
     memory: FrameBuffer,
     /// The frame's total size, including the length prefix.
-    whole: usize,
-    share: Option<OwnedSemaphorePermit>,
+    total_len: usize,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 #[derive(Debug)]
@@ -155,7 +155,7 @@ enum FrameBuffer {
 }
 
 impl FrameBuffer {
-    fn filled(&self) -> usize {
+    fn filled_len(&self) -> usize {
         match self {
             FrameBuffer::Small(bytes) => bytes.len(),
             FrameBuffer::Large(_, filled) => *filled,
@@ -181,12 +181,12 @@ impl FrameBuffer {
 pub struct FrameReader {
     memory_pool: RequestMemoryPool,
     /// Bytes that have been read but not yet assigned to a frame.
-    stash: BytesMut,
+    unparsed: BytesMut,
     /// An optional frame size limit that applies in addition to the pool's limit.
     max_frame_bytes: Option<usize>,
     /// The memory permit that the next frame is waiting for.
-    share: Option<MemoryPermitFuture>,
-    body: Option<PartialFrame>,
+    pending_permit: Option<MemoryPermitFuture>,
+    partial_frame: Option<PartialFrame>,
     low_watermark: Option<ReceiveLowWatermark>,
 }
 
@@ -195,10 +195,10 @@ impl FrameReader {
     pub fn new(memory_pool: RequestMemoryPool) -> FrameReader {
         FrameReader {
             memory_pool,
-            stash: BytesMut::new(),
+            unparsed: BytesMut::new(),
             max_frame_bytes: None,
-            share: None,
-            body: None,
+            pending_permit: None,
+            partial_frame: None,
             low_watermark: None,
         }
     }
@@ -215,7 +215,7 @@ impl FrameReader {
 
     /// Returns whether bytes of the next request are already buffered.
     pub fn has_more(&self) -> bool {
-        !self.stash.is_empty()
+        !self.unparsed.is_empty()
     }
 
     /// Returns the next complete request without its length prefix, or `None` if the client closed the connection
@@ -226,7 +226,9 @@ impl FrameReader {
             // always reset before a read, and raised only afterwards.
             self.update_low_watermark(0)?;
             let frame = self.poll_next(Pin::new(&mut *stream), context)?;
-            self.update_low_watermark(self.body.as_ref().map_or(0, |body| body.whole - body.memory.filled()))?;
+            self.update_low_watermark(
+                self.partial_frame.as_ref().map_or(0, |body| body.total_len - body.memory.filled_len()),
+            )?;
             frame.map(Ok)
         })
         .await
@@ -242,27 +244,27 @@ impl FrameReader {
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<Bytes>, FrameError>> {
         loop {
-            if let Some(PartialFrame { memory, whole, .. }) = &mut self.body {
-                while memory.filled() < *whole {
+            if let Some(PartialFrame { memory, total_len, .. }) = &mut self.partial_frame {
+                while memory.filled_len() < *total_len {
                     if ready!(memory.poll_read(stream.as_mut(), context))? == 0 {
-                        return Poll::Ready(Err(FrameError::Truncated { missing: *whole - memory.filled() }));
+                        return Poll::Ready(Err(FrameError::Truncated { missing: *total_len - memory.filled_len() }));
                     }
                 }
             }
 
-            if let Some(PartialFrame { memory, whole, share }) = self.body.take() {
+            if let Some(PartialFrame { memory, total_len, permit }) = self.partial_frame.take() {
                 let frame = match memory {
                     FrameBuffer::Small(mut bytes) => {
                         // Any extra bytes belong to the next frame. If there are any, the stash is empty, so the order
                         // is preserved.
-                        self.stash.extend_from_slice(&bytes[whole..]);
-                        bytes.truncate(whole);
+                        self.unparsed.extend_from_slice(&bytes[total_len..]);
+                        bytes.truncate(total_len);
                         Bytes::from(bytes)
                     }
                     FrameBuffer::Large(buffer, _) => buffer.freeze(),
                 };
-                let mut frame = match share {
-                    Some(share) => Bytes::from_owner(FrameWithMemoryPermit { frame, _share: share }),
+                let mut frame = match permit {
+                    Some(permit) => Bytes::from_owner(FrameWithMemoryPermit { frame, _permit: permit }),
                     None => frame,
                 };
                 frame.advance(PREFIX);
@@ -276,62 +278,62 @@ impl FrameReader {
             let mut scratch = [const { MaybeUninit::uninit() }; SCRATCH_BYTES];
             let mut scratch = ReadBuf::uninit(&mut scratch);
             ready!(stream.as_mut().poll_read(context, &mut scratch))?;
-            match (scratch.filled(), self.stash.len()) {
+            match (scratch.filled(), self.unparsed.len()) {
                 ([], 0) => return Poll::Ready(Ok(None)),
                 ([], received) => {
-                    let length = self.stash.first_chunk().map_or(0, |prefix| u32::from_be_bytes(*prefix) as usize);
+                    let length = self.unparsed.first_chunk().map_or(0, |prefix| u32::from_be_bytes(*prefix) as usize);
                     return Poll::Ready(Err(FrameError::Truncated { missing: PREFIX + length - received }));
                 }
-                (read, _) => self.stash.extend_from_slice(read),
+                (read, _) => self.unparsed.extend_from_slice(read),
             }
         }
     }
 
     /// Allocates a buffer for the frame whose length is in the stash, and moves the stashed bytes into it.
     fn poll_begin(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, FrameError>> {
-        let Some(prefix) = self.stash.first_chunk::<PREFIX>() else {
+        let Some(prefix) = self.unparsed.first_chunk::<PREFIX>() else {
             return Poll::Ready(Ok(false));
         };
 
         let length = i32::from_be_bytes(*prefix);
         let limit =
             self.max_frame_bytes.map_or(self.memory_pool.limit, |max_bytes| max_bytes.min(self.memory_pool.limit));
-        let whole = match usize::try_from(length) {
+        let total_len = match usize::try_from(length) {
             Ok(length) if length <= limit => PREFIX + length,
             _ => return Poll::Ready(Err(FrameError::Length { length, limit })),
         };
 
-        if self.memory_pool.budgets.is_some() && self.stash.len() < whole.min(PREFIX + API_KEY_LEN) {
+        if self.memory_pool.budgets.is_some() && self.unparsed.len() < total_len.min(PREFIX + API_KEY_LEN) {
             return Poll::Ready(Ok(false));
         }
 
-        if self.share.is_none() {
-            self.share = self.memory_pool.acquire_permit(whole - PREFIX, &self.stash[PREFIX..]);
+        if self.pending_permit.is_none() {
+            self.pending_permit = self.memory_pool.acquire_permit(total_len - PREFIX, &self.unparsed[PREFIX..]);
         }
-        let share = match &mut self.share {
+        let permit = match &mut self.pending_permit {
             // The semaphore is never closed.
-            Some(share) => ready!(share.0.as_mut().poll(context)).ok(),
+            Some(permit) => ready!(permit.0.as_mut().poll(context)).ok(),
             None => None,
         };
-        self.share = None;
+        self.pending_permit = None;
 
-        let filled = whole.min(self.stash.len());
-        let memory = if whole < LARGE_FRAME_BYTES {
-            let mut bytes = Vec::with_capacity(whole + PREFIX);
-            bytes.extend_from_slice(&self.stash[..filled]);
+        let filled = total_len.min(self.unparsed.len());
+        let memory = if total_len < LARGE_FRAME_BYTES {
+            let mut bytes = Vec::with_capacity(total_len + PREFIX);
+            bytes.extend_from_slice(&self.unparsed[..filled]);
             FrameBuffer::Small(bytes)
         } else {
-            let mut buffer = self.memory_pool.pool.take(whole)?;
-            buffer.bytes_mut()[..filled].copy_from_slice(&self.stash[..filled]);
+            let mut buffer = self.memory_pool.pool.take(total_len)?;
+            buffer.bytes_mut()[..filled].copy_from_slice(&self.unparsed[..filled]);
             FrameBuffer::Large(buffer, filled)
         };
 
-        self.stash.advance(filled);
-        if self.stash.is_empty() {
+        self.unparsed.advance(filled);
+        if self.unparsed.is_empty() {
             // An idle connection holds no buffer.
-            self.stash = BytesMut::new();
+            self.unparsed = BytesMut::new();
         }
-        self.body = Some(PartialFrame { memory, whole, share });
+        self.partial_frame = Some(PartialFrame { memory, total_len, permit });
         Poll::Ready(Ok(true))
     }
 }
@@ -395,7 +397,7 @@ mod tests {
             let mut reader = reader();
             let (mut first, rest) = bytes.split_at(end + arrived);
             assert_eq!(reader.next(&mut first).await.unwrap().unwrap(), bodies[0]);
-            assert_eq!(reader.stash.len(), arrived.min(PREFIX));
+            assert_eq!(reader.unparsed.len(), arrived.min(PREFIX));
             assert_eq!(all(&mut reader, &[first, rest].concat()).await.unwrap(), bodies[1..]);
         }
     }
@@ -421,7 +423,7 @@ mod tests {
     async fn idle_reader_holds_no_buffer() {
         let mut reader = reader();
         assert_eq!(all(&mut reader, &framed(&[vec![1; 9], vec![2; 9]])).await.unwrap().len(), 2);
-        assert_eq!((reader.stash.capacity(), reader.body.is_none()), (0, true));
+        assert_eq!((reader.unparsed.capacity(), reader.partial_frame.is_none()), (0, true));
     }
 
     #[tokio::test]

@@ -126,7 +126,7 @@ impl Server {
     }
 
     /// Reloads the certificates and keys for new connections after a config change.
-    pub fn follow(&self, values: &ConfigValues) {
+    pub fn reload_security(&self, values: &ConfigValues) {
         match self.security.follow(values, &self.spec) {
             Ok(true) => {
                 info!(
@@ -169,7 +169,7 @@ impl Server {
     async fn accept(self, broker: Arc<Broker>, clock: SharedClock, shutdown: Shutdown) {
         let mut configs = broker.node().watch_values();
         let mut values = configs.borrow().clone();
-        self.follow(&values);
+        self.reload_security(&values);
 
         let memory_pool = request_memory_pool(&values);
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
@@ -183,7 +183,7 @@ impl Server {
         loop {
             let current = configs.borrow_and_update().clone();
             if !Arc::ptr_eq(&current, &values) {
-                self.follow(&current);
+                self.reload_security(&current);
                 values = current;
             }
 
@@ -195,7 +195,7 @@ impl Server {
                 () = shutdown.begun() => return,
                 // This cannot fail, because the broker is alive here and owns the sender.
                 _ = configs.changed() => continue,
-                () = limiter.left(), if is_full => continue,
+                () = limiter.wait_for_close(), if is_full => continue,
                 accepted = self.listener.accept(), if !is_full => accepted,
             };
 
@@ -260,7 +260,7 @@ fn admit(
     peer: SocketAddr,
     now: Duration,
 ) -> Option<ConnectionPermit> {
-    match limiter.enter(peer.ip(), limits.limit_for(peer.ip()), now) {
+    match limiter.admit(peer.ip(), limits.limit_for(peer.ip()), now) {
         Ok(permit) => Some(permit),
         Err(count) => {
             info!(%peer, "connection closed: its address already has {count} connections (max.connections.per.ip)");

@@ -76,10 +76,10 @@ pub(super) enum InFlightRequest {
 pub(super) struct RunningRequest {
     pub(super) reply: ResponseActionFuture,
     request_bytes: usize,
-    pub(super) overlap: RequestConcurrencyClass,
+    pub(super) concurrency_class: RequestConcurrencyClass,
     pub(super) has_begun: bool,
     /// Skips polls until the request is woken. Without it, the request is polled on every connection event.
-    alarm: Option<RequestWakeTracker>,
+    wake_tracker: Option<RequestWakeTracker>,
 }
 
 impl RunningRequest {
@@ -87,12 +87,13 @@ impl RunningRequest {
     pub(super) fn new(
         reply: ResponseActionFuture,
         request_bytes: usize,
-        overlap: RequestConcurrencyClass,
+        concurrency_class: RequestConcurrencyClass,
         is_first: bool,
     ) -> RunningRequest {
         // Only produce requests queue in large numbers. The append lock orders them even if polls are skipped.
-        let alarm = (overlap == RequestConcurrencyClass::Produce && !is_first).then(RequestWakeTracker::default);
-        RunningRequest { reply, request_bytes, overlap, has_begun: false, alarm }
+        let wake_tracker =
+            (concurrency_class == RequestConcurrencyClass::Produce && !is_first).then(RequestWakeTracker::default);
+        RunningRequest { reply, request_bytes, concurrency_class, has_begun: false, wake_tracker }
     }
 
     /// Performs the first poll of a request in a burst. No waker is needed, because every request is polled again when
@@ -108,7 +109,7 @@ impl RunningRequest {
     #[inline]
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<ResponseAction> {
         self.has_begun = true;
-        match &mut self.alarm {
+        match &mut self.wake_tracker {
             Some(alarm) => alarm.poll(&mut self.reply, context),
             None => self.reply.as_mut().poll(context),
         }
@@ -182,7 +183,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
         let mut other_bytes = 0;
         for slot in self {
             match slot {
-                InFlightRequest::Working(request) if request.overlap == RequestConcurrencyClass::Produce => {
+                InFlightRequest::Working(request) if request.concurrency_class == RequestConcurrencyClass::Produce => {
                     produce_bytes += request.request_bytes;
                 }
                 other => other_bytes += other.buffered_bytes(),
@@ -201,7 +202,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
             matches!(
                 slot,
                 InFlightRequest::Working(RunningRequest {
-                    overlap: RequestConcurrencyClass::Produce,
+                    concurrency_class: RequestConcurrencyClass::Produce,
                     has_begun: true,
                     ..
                 })
@@ -217,7 +218,9 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
     fn advance(&mut self, context: &mut Context<'_>) {
         for index in 0..self.len() {
             let may_poll = match &self[index] {
-                InFlightRequest::Working(work) => work.has_begun || may_begin(self.iter().take(index), work.overlap),
+                InFlightRequest::Working(work) => {
+                    work.has_begun || may_begin(self.iter().take(index), work.concurrency_class)
+                }
                 InFlightRequest::Done(_) => false,
             };
 
@@ -256,7 +259,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
 /// Returns whether every unfinished request in `earlier` allows `next` to begin.
 fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a InFlightRequest>, next: RequestConcurrencyClass) -> bool {
     earlier.all(|slot| match slot {
-        InFlightRequest::Working(work) => work.overlap.allows(next),
+        InFlightRequest::Working(work) => work.concurrency_class.allows(next),
         InFlightRequest::Done(_) => true,
     })
 }

@@ -459,8 +459,8 @@ impl NetworkClient {
             let opened = Connection::dial_watched(&self.connector, host, *port, options, &on_progress).await;
             let stage = *progress.borrow();
             opened.map_err(|error| match (&error, self.connector.transport.explain_silence()) {
-                (ClientError::Timeout { .. }, Some(cause)) => error.with(&format!(" ({cause})")),
-                _ if stage <= ConnectStage::Handshaking => error.with(&origin),
+                (ClientError::Timeout { .. }, Some(cause)) => error.with_origin(&format!(" ({cause})")),
+                _ if stage <= ConnectStage::Handshaking => error.with_origin(&origin),
                 _ => error,
             })
         };
@@ -477,8 +477,9 @@ impl NetworkClient {
             }
         }
 
-        let cause = self.connector.transport.explain_silence().unwrap_or_else(|| stage.borrow().silence().to_owned());
-        let error = ClientError::disconnected(name, cause).with(&origin);
+        let cause =
+            self.connector.transport.explain_silence().unwrap_or_else(|| stage.borrow().describe_silence().to_owned());
+        let error = ClientError::disconnected(name, cause).with_origin(&origin);
         self.troubles.failed_since(name, started_at, clock.monotonic(), &error);
         opening.await
     }
@@ -568,7 +569,7 @@ impl NetworkClient {
                 let result = tokio::select! {
                     result = self.refresh(MetadataRequestScope::Topics(std::slice::from_ref(name)), create) => result,
                     () = clock.sleep(remaining) => {
-                        return Err(ClientError::timeout(format!("metadata of {subject}"), within).because(self.trouble()));
+                        return Err(ClientError::timeout(format!("metadata of {subject}"), within).with_cause(self.trouble()));
                     }
                 };
 

@@ -106,7 +106,7 @@ impl RetryState<'_> {
 
     fn timed_out(&mut self) -> ClientError {
         let cause = self.last_error.take().or_else(|| self.network.trouble());
-        ClientError::timeout("the call", self.within).because(cause)
+        ClientError::timeout("the call", self.within).with_cause(cause)
     }
 
     /// Records a failed attempt and waits out the backoff.

@@ -213,7 +213,7 @@ impl World {
         {
             let up = self.up(id).unwrap();
             up.epoch = Some(epoch);
-            up.manager.registered(epoch);
+            up.manager.set_broker_epoch(epoch);
             self.trace(|| format!("{id} has epoch {epoch}"));
             return;
         }
@@ -459,7 +459,7 @@ impl World {
             Message::Granted { to, id, answer } => {
                 let topic_id = self.controllers.image.topic(TOPIC).unwrap().id;
                 if let Some(up) = self.up(to) {
-                    up.manager.isr_answered(&id, topic_id, answer);
+                    up.manager.handle_isr_response(&id, topic_id, answer);
                 }
             }
             Message::Repair { to, partition, action } => self.repair(to, &partition, action),
@@ -488,7 +488,7 @@ fn begins_before(data: &LeaderFetchData, at: &FetchPosition) -> bool {
 
 pub(super) fn spec(
     image: &MetadataImage,
-    local: NodeId,
+    local_id: NodeId,
     min_in_sync_replicas: i32,
     config: LogConfig,
 ) -> Option<PartitionSpec> {
@@ -497,13 +497,13 @@ pub(super) fn spec(
     Some(PartitionSpec {
         id: TopicPartition::new(TOPIC, 0),
         topic_id: topic.id,
-        local,
+        local_id,
         leader: partition.leader,
         leader_epoch: partition.leader_epoch,
         partition_epoch: partition.partition_epoch,
         replicas: partition.replicas.clone(),
         isr: partition.isr.clone(),
-        assignment_epoch: partition.assignment_epochs.get(&local).copied(),
+        assignment_epoch: partition.assignment_epochs.get(&local_id).copied(),
         config,
         min_in_sync_replicas,
         throttled: ThrottledReplicaRoles::default(),

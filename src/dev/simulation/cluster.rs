@@ -104,7 +104,7 @@ impl Broker {
         let spec = PartitionSpec {
             id: self.id.clone(),
             topic_id: topic_id(&self.id.topic),
-            local: LEADER,
+            local_id: LEADER,
             leader: LEADER,
             leader_epoch: self.epoch,
             partition_epoch: self.epoch,
@@ -330,7 +330,7 @@ impl Cluster {
     ) -> Result<oneshot::Receiver<<GroupCoordinatorShard as Coordinator>::Reply>, ErrorCode> {
         let token = self.token();
         let (shard, _) = self.groups.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
-        Ok(shard.ask(token, ask))
+        Ok(shard.send_request(token, ask))
     }
 
     /// Sends a request to the transaction coordinator.
@@ -343,7 +343,7 @@ impl Cluster {
     ) -> Result<oneshot::Receiver<<TxnCoordinatorShard as Coordinator>::Reply>, ErrorCode> {
         let token = self.token();
         let (shard, _) = self.transactions.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
-        let reply = shard.ask(token, ask);
+        let reply = shard.send_request(token, ask);
         self.take_calls();
         Ok(reply)
     }

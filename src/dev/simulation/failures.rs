@@ -165,10 +165,15 @@ impl World {
             return;
         }
         let soon = self.one_of(10);
-        let written = self.one_of(200);
+        let partial_write_bytes = self.one_of(200);
         let node = self.nodes.get_mut(&id).unwrap();
         let at = node.fs.operations() + soon;
-        node.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written }));
+        node.fs.fail_at(Some(MemoryFsFault {
+            at,
+            kind: io::ErrorKind::StorageFull,
+            is_permanent: true,
+            partial_write_bytes,
+        }));
         node.full = true;
         self.trace(|| format!("the disk of {id} is full"));
     }
@@ -203,7 +208,11 @@ impl World {
             if let Some(up) = self.up(id) {
                 up.patience = 0;
                 // An ISR request that was lost gets no response, so the broker treats it as failed.
-                up.manager.isr_answered(&TopicPartition::new(TOPIC, 0), topic_id, Err(ErrorCode::REQUEST_TIMED_OUT));
+                up.manager.handle_isr_response(
+                    &TopicPartition::new(TOPIC, 0),
+                    topic_id,
+                    Err(ErrorCode::REQUEST_TIMED_OUT),
+                );
             }
         }
     }

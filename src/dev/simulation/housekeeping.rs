@@ -35,7 +35,7 @@ impl World {
 
         let (what, done) = match which {
             0 if wrong == InjectedBug::TrustsWhatIsNotSynced => {
-                let trusted = partition.with_log(|log| log.flush_job().map(|job| log.flushed(job.skip(), now)));
+                let trusted = partition.with_log(|log| log.flush_job().map(|job| log.complete_flush(job.skip(), now)));
                 ("synced", trusted.unwrap_or(Ok(())))
             }
             0 => ("synced", partition.with_log(|log| log.flush(now))),

@@ -178,8 +178,8 @@ impl Simulation {
     ) -> Option<T> {
         self.next_token += 1;
         let (shard, inbox) = self.coordinator.as_mut()?;
-        let mut reply =
-            shard.ask(PendingRequestId(self.next_token), |machine, token, now| ask(machine, token.into(), now));
+        let mut reply = shard
+            .send_request(PendingRequestId(self.next_token), |machine, token, now| ask(machine, token.into(), now));
 
         while let Ok(call) = inbox.calls.try_recv() {
             let partition = self.broker.partition()?;

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use object_store::memory::InMemory;
-use strandline_broker::tiered::{apply_to_log, examined};
+use strandline_broker::tiered::{apply_to_log, collect_log_state};
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, Offset};
 use strandline_log::fs::memory::choices;
@@ -235,7 +235,8 @@ impl Simulation {
     fn work(&mut self) -> bool {
         let partition = self.partition();
         let now = self.clock.now();
-        let local = examined(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
+        let local =
+            collect_log_state(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
         assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.event_log);
         let Some(task) = self.manager.next(&local, now) else { return false };
 
@@ -266,7 +267,8 @@ impl Simulation {
     fn work_late(&mut self) {
         let Some((partition, mut manager)) = self.former.pop() else { return };
         let local =
-            examined(&partition, RemoteTopicMetadata::default(), manager.stored_end(), self.clock.now()).unwrap();
+            collect_log_state(&partition, RemoteTopicMetadata::default(), manager.stored_end(), self.clock.now())
+                .unwrap();
         let Some(task) = manager.next(&local, self.clock.now()) else { return };
         self.choose_store_faults();
         let done = execute_task(&self.files, &partition, manager.epoch(), &task).now_or_never();

@@ -39,11 +39,11 @@ async fn with_a_table(clock: &Arc<ManualClock>, store: &FaultyStore) -> Arc<Brok
         transport: TcpTransport::shared(),
         metrics: Metrics::default(),
         file_system: Arc::new(MemoryFs::new()),
-        durable: false,
+        sync_metadata: false,
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),
-        tables: Some(crate::PROVIDER),
+        iceberg_sink_factory: Some(crate::PROVIDER),
         object_store: Some(Store::over(Arc::new(store.clone()), Default::default(), "faulty")),
     };
     let broker = Broker::open(options).await.unwrap();

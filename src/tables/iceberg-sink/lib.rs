@@ -207,7 +207,7 @@ impl IcebergTables {
     /// Fails if the store cannot be read, or if it holds an older version than this broker has already seen.
     async fn newest_metadata(&self, topic: Uuid, dir: &TableDir) -> Result<Option<(u64, TableMetadata)>, TableError> {
         match self.broker.store_checkpoint() {
-            Some(checkpoint) => checkpoint.checked(topic, dir.metadata_path(), dir.newest_metadata()).await,
+            Some(checkpoint) => checkpoint.read_validated(topic, dir.metadata_path(), dir.newest_metadata()).await,
             None => Ok(None),
         }
     }
@@ -343,7 +343,7 @@ impl IcebergTables {
 
         if let Some(checkpoint) = self.broker.store_checkpoint() {
             let (dir, version) = tables.version();
-            checkpoint.note(led.id, dir.metadata_path(), version);
+            checkpoint.record_file(led.id, dir.metadata_path(), version);
         }
         self.record_committed_offsets(
             led.id,

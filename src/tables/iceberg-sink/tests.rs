@@ -112,7 +112,7 @@ impl Topic {
                 recovery_point: 0,
                 log_start_offset: 0,
                 cleaned_to: 0,
-                clean: false,
+                was_clean: false,
                 now: NOW,
             };
             Log::open(options).unwrap().0

@@ -131,8 +131,8 @@ mod tests {
         let mut bytes = CellBytes { buffers: Some(buffers.clone()), ..CellBytes::default() };
         bytes.extend_from_slice(&vec![1; 2 * POOLED_FROM]);
         let column = bytes.finish();
-        assert_eq!(buffers.pool.kept(), 0);
+        assert_eq!(buffers.pool.pooled_bytes(), 0);
         drop(column);
-        assert_eq!(buffers.pool.kept(), 2 * POOLED_FROM);
+        assert_eq!(buffers.pool.pooled_bytes(), 2 * POOLED_FROM);
     }
 }

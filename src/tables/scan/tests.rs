@@ -46,7 +46,7 @@ fn new_log(partition: i32) -> Log {
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
-        clean: false,
+        was_clean: false,
         now: NOW,
     };
     Log::open(options).unwrap().0
@@ -178,7 +178,7 @@ fn scan_of_mapped_segment_is_zero_copy() {
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
-        clean: false,
+        was_clean: false,
         now: NOW,
     };
     let mut log = Log::open(options).unwrap().0;

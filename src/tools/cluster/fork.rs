@@ -277,7 +277,7 @@ impl LocalCluster {
                 if selection.verify {
                     cut.verify(selection.topics)?;
                 }
-                Ok(BrokerCopyParts { broker: id, dir, led, followed: cut.followed().to_vec() })
+                Ok(BrokerCopyParts { broker: id, dir, led, followed: cut.followed_partitions().to_vec() })
             };
             let parts = brokers.iter().zip(cuts).map(write).collect::<Result<_, _>>()?;
             Ok(Some((parts, image)))

@@ -39,7 +39,7 @@ impl Conditions {
 pub(super) async fn check(broker: &Broker, conditions: &Conditions) -> Option<String> {
     let problem = broker.controller().read(|image| problem(image, conditions));
     if problem.is_none() {
-        broker.published().await;
+        broker.wait_until_published().await;
     }
     problem.map(|what| format!("according to broker {}, {what}", broker.node().id))
 }
@@ -54,7 +54,7 @@ pub(super) async fn until<T>(broker: &Arc<Broker>, find: impl Fn(&MetadataImage)
     let mut updates = broker.controller().subscribe();
     loop {
         if let Some(found) = broker.controller().read(&find) {
-            broker.published().await;
+            broker.wait_until_published().await;
             return found;
         }
         if updates.recv().await.is_none() {

@@ -135,7 +135,11 @@ impl CommandTarget {
             BrokerCommand::Refuse(fault) => self.broker.request_faults().add(fault),
             BrokerCommand::EndRefusal(id) => self.broker.request_faults().end(id),
             BrokerCommand::RefusalsLeft(id) => {
-                return self.broker.request_faults().left(id).map_or(BrokerReply::NoRefusal, BrokerReply::Left);
+                return self
+                    .broker
+                    .request_faults()
+                    .remaining_count(id)
+                    .map_or(BrokerReply::NoRefusal, BrokerReply::Left);
             }
             BrokerCommand::UntilRefused(id) => {
                 return BrokerReply::Refused(self.broker.request_faults().until_used(id).await);
@@ -181,7 +185,7 @@ impl CommandTarget {
                     let now = SystemClock::shared().now();
                     write_metadata(fs.as_ref(), &dir, &image, &[], FsyncMode::Lazy, now)?;
 
-                    let followed = cut.followed().iter().map(|id| (id.topic.clone(), id.partition));
+                    let followed = cut.followed_partitions().iter().map(|id| (id.topic.clone(), id.partition));
                     Ok(BrokerReply::Written(led, followed.collect(), applied))
                 };
                 let written = tokio::task::block_in_place(writing);

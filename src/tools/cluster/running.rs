@@ -591,11 +591,11 @@ fn broker_options(
         transport: settings.transport.clone(),
         metrics: if settings.has_metrics { Metrics::counting() } else { Metrics::default() },
         file_system: data_dir.clone(),
-        durable: settings.durable,
+        sync_metadata: settings.durable,
         cluster_id: settings.cluster_id.clone(),
         controller_listener,
         voters,
-        tables: Some(strandline_iceberg_sink::PROVIDER),
+        iceberg_sink_factory: Some(strandline_iceberg_sink::PROVIDER),
         object_store: None,
     }
 }
@@ -604,7 +604,7 @@ fn broker_options(
 /// configs are known only after the broker has joined.
 fn check_listeners(broker: &Arc<Broker>, clients: &[Server]) -> Result<(), StartError> {
     for server in clients {
-        server.follow(&broker.node().values());
+        server.reload_security(&broker.node().values());
     }
 
     let checked = clients.iter().try_for_each(Server::check).and_then(|()| broker.check_certificates());

@@ -98,13 +98,13 @@ fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, Truncate
 
 /// Records each producer's latest commit, starting [`LONGEST_TRANSACTION`] before the restore point.
 fn note_commits(reader: &LogReader, as_of: &mut PointInTimeRestore) -> Result<(), TruncateToTimeError> {
-    let Some(since) = reader.offset_for_timestamp(as_of.moment.saturating_sub(LONGEST_TRANSACTION))? else {
+    let Some(since) = reader.offset_for_timestamp(as_of.restore_time.saturating_sub(LONGEST_TRANSACTION))? else {
         return Ok(());
     };
 
     let note_commit = |batch: &Batch<'_>| {
         if outcome(batch) == Some(true) {
-            let last = as_of.committed.entry(batch.producer_id()).or_default();
+            let last = as_of.committed_txns.entry(batch.producer_id()).or_default();
             *last = (batch.max_timestamp(), batch.producer_epoch()).max(*last);
         }
     };
@@ -117,10 +117,10 @@ impl AssembledLogDir {
     pub(super) fn cut_at(
         &mut self,
         fs: &SharedFs,
-        moment: Timestamp,
+        restore_time: Timestamp,
         now: Timestamp,
     ) -> Result<PointInTimeRestore, CopyError> {
-        let mut as_of = PointInTimeRestore { moment, ..PointInTimeRestore::default() };
+        let mut as_of = PointInTimeRestore { restore_time, ..PointInTimeRestore::default() };
         let remote = self.remote_ranges(fs.as_ref())?;
         let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
 
@@ -135,23 +135,23 @@ impl AssembledLogDir {
 
             let reader = log.reader();
             let start = self.start_offsets.get(&id).copied().unwrap_or(0);
-            let cut = reader.end_at(moment).map_err(fail)?;
+            let cut = reader.end_at(restore_time).map_err(fail)?;
             let log_start = reader.log_start_offset();
             if remote.contains_key(&id) && (cut == Some(log_start) || log_start == reader.log_end_offset()) {
                 return Err(CopyError::RemoteMoment { partition: id, offset: log_start });
             }
 
-            as_of.cuts.extend(cut.map(|cut| (id.clone(), cut)));
+            as_of.truncation_offsets.extend(cut.map(|cut| (id.clone(), cut)));
             let is_internal = id.topic.starts_with("__");
             let cut_offset = cut.unwrap_or(reader.log_end_offset());
             let last_record_end = after_last_record(&reader, cut_offset).map_err(fail)?;
             if last_record_end < cut_offset {
-                as_of.unknown.insert(id.clone(), last_record_end);
+                as_of.unknown_from.insert(id.clone(), last_record_end);
             }
 
             if let Some(cause) = self.data_loss_reason(&id, &reader, start, cut_offset).map_err(fail)? {
                 if is_internal {
-                    as_of.lossy.insert(id.clone());
+                    as_of.lossy_partitions.insert(id.clone());
                 } else {
                     lost.entry(cause).or_default().insert(id.topic.clone());
                 }
@@ -196,7 +196,7 @@ impl AssembledLogDir {
     ) -> Result<bool, CopyError> {
         let dir = self.root.join(id.to_string());
         let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
-        let moment = as_of.moment;
+        let moment = as_of.restore_time;
         let start = self.start_offsets.get(id).copied().unwrap_or(0);
         let is_internal = id.topic.starts_with("__");
 
@@ -213,7 +213,7 @@ impl AssembledLogDir {
         let note_outcome = |batch: &Batch<'_>| {
             if let Some(committed) = outcome(batch) {
                 let key = (id.clone(), batch.producer_id());
-                as_of.outcomes.entry(key).or_insert((committed, batch.producer_epoch()));
+                as_of.txn_outcomes.entry(key).or_insert((committed, batch.producer_epoch()));
             }
         };
         walk(reader, cut, note_outcome).map_err(fail)?;
@@ -237,7 +237,7 @@ impl AssembledLogDir {
     /// topic `NAME-state`, where they cannot be clamped to the log end, and also commits them as the group `NAME`.
     fn max_pipeline_position(&self, as_of: &PointInTimeRestore, id: &TopicPartition) -> Offset {
         let is_pipeline = |group: &str| self.image.topic(&job_names::state_topic(group)).is_some();
-        let read = as_of.highest.iter().filter(|((group, read), _)| read == id && is_pipeline(group));
+        let read = as_of.highest_commits.iter().filter(|((group, read), _)| read == id && is_pipeline(group));
         read.map(|(_, offset)| *offset).max().unwrap_or(0)
     }
 

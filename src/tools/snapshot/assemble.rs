@@ -130,7 +130,7 @@ pub(super) fn open_log(
     fs: &SharedFs,
     root: &Path,
     partition: &TopicPartition,
-    clean: bool,
+    was_clean: bool,
     now: Timestamp,
 ) -> Result<Log, StorageError> {
     let options = LogOptions {
@@ -141,7 +141,7 @@ pub(super) fn open_log(
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
-        clean,
+        was_clean,
         now,
     };
     Ok(Log::open(options)?.0)

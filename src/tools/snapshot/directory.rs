@@ -391,8 +391,8 @@ mod tests {
             fs.fail_at(Some(MemoryFsFault {
                 at: fs.operations() + step,
                 kind: io::ErrorKind::Other,
-                stays: true,
-                written: 0,
+                is_permanent: true,
+                partial_write_bytes: 0,
             }));
             let is_complete = publish(&workspace, false).is_ok();
             drop(workspace);

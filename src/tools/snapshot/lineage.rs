@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use strandline_broker::{PointInTimeRestore, SnapshotRecoveryInput, is_tiered, settle};
+use strandline_broker::{PointInTimeRestore, SnapshotRecoveryInput, finalize, is_tiered};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_config::tiered::{RolledBackRecords, TopicOrigin};
 use strandline_config::{ConfigValues, mirror, topic as key};
@@ -119,29 +119,29 @@ impl AssembledLogDir {
     ) -> Result<String, CopyError> {
         // Save the end offsets before recovery appends markers that the origin does not have.
         let mut continued = self.end_offsets.clone();
-        continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.cuts.clone()));
+        continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.truncation_offsets.clone()));
 
         let copy = SnapshotRecoveryInput {
             root: &self.root,
             image: &self.image,
-            ends: &self.end_offsets,
-            unchecked: &self.unchecked_partitions,
+            end_offsets: &self.end_offsets,
+            unchecked_partitions: &self.unchecked_partitions,
             as_of: lineage.as_of,
         };
-        let settled = settle(fs.clone(), &copy, values, now)?;
-        self.end_offsets.extend(settled.ends);
-        self.notes.extend(settled.notes);
+        let settled = finalize(fs.clone(), &copy, values, now)?;
+        self.end_offsets.extend(settled.end_offsets);
+        self.notes.extend(settled.warnings);
 
         let next_epoch = |topic: &str, index: i32| {
             let in_metadata = self.image.partition(topic, index)?.leader_epoch;
-            let in_log = settled.epochs.get(&TopicPartition::new(topic, index));
+            let in_log = settled.leader_epochs.get(&TopicPartition::new(topic, index));
             Some(in_log.map_or(in_metadata, |in_log| in_metadata.max(*in_log)).saturating_add(1))
         };
         self.image = self.image.copy(|_| true, None, next_epoch)?;
         self.image.set_next_producer_id(settled.next_producer_id)?;
 
         self.end_mirrors()?;
-        self.record_origins(fs.as_ref(), lineage, &continued, &settled.aborted)?;
+        self.record_origins(fs.as_ref(), lineage, &continued, &settled.first_aborted_offsets)?;
         Ok(Uuid::random().to_string())
     }
 
@@ -212,8 +212,8 @@ impl AssembledLogDir {
             let by_partition = |offsets: &CheckpointOffsets| -> BTreeMap<i32, Offset> {
                 ids().filter_map(|id| Some((id.partition, *offsets.get(&id)?))).collect()
             };
-            let unknown = lineage.as_of.map(|as_of| by_partition(&as_of.unknown)).unwrap_or_default();
-            let as_of = if unknown.is_empty() { None } else { lineage.as_of.map(|as_of| as_of.moment) };
+            let unknown = lineage.as_of.map(|as_of| by_partition(&as_of.unknown_from)).unwrap_or_default();
+            let as_of = if unknown.is_empty() { None } else { lineage.as_of.map(|as_of| as_of.restore_time) };
             let mut undone = RolledBackRecords { aborted: by_partition(aborted), as_of, unknown };
             for (index, first) in earlier.iter().flat_map(|earlier| &earlier.undone.aborted) {
                 undone.aborted.entry(*index).and_modify(|known| *known = *first.min(known)).or_insert(*first);

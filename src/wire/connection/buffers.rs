@@ -75,7 +75,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn kept(buffers: &ResponseBuffers) -> usize {
-        buffers.current.lock().as_ref().map_or(0, |(pool, _)| pool.kept())
+        buffers.current.lock().as_ref().map_or(0, |(pool, _)| pool.pooled_bytes())
     }
 
     #[test]

@@ -21,7 +21,7 @@ fn explanation(code: ErrorCode, message: Option<&str>) -> String {
 }
 
 /// Describes the range of lost offsets, from `end` (negative if unknown) to just before `position`.
-pub fn lost(end: Offset, position: Offset) -> String {
+pub fn describe_lost_offsets(end: Offset, position: Offset) -> String {
     match end {
         ..0 => format!("up to offset {}", position - 1),
         _ => format!("from offset {end} to {}", position - 1),
@@ -137,7 +137,7 @@ pub enum ClientError {
     #[error(
         "{partition} lost records that this consumer has read, {}: its leader was elected from outside the in-sync \
          replicas. Seek to resume, or set auto.offset.reset",
-        lost(*end, *position)
+        describe_lost_offsets(*end, *position)
     )]
     Truncated {
         /// The partition.
@@ -263,7 +263,7 @@ impl ClientError {
     }
 
     /// Attaches `error` as the cause of a timeout. Other errors, and timeouts that already have a cause, are unchanged.
-    pub fn because(mut self, error: Option<ClientError>) -> ClientError {
+    pub fn with_cause(mut self, error: Option<ClientError>) -> ClientError {
         if let (ClientError::Timeout { cause: cause @ None, .. }, Some(error)) = (&mut self, error) {
             *cause = Some(error.to_string().into());
         }
@@ -296,7 +296,7 @@ impl ClientError {
     }
 
     /// Appends `origin`, which describes where the address came from, to a connection error or timeout.
-    pub fn with(mut self, origin: &str) -> ClientError {
+    pub fn with_origin(mut self, origin: &str) -> ClientError {
         match &mut self {
             ClientError::Disconnected { cause: text, .. }
             | ClientError::Tls { cause: text, .. }
@@ -397,9 +397,9 @@ mod tests {
     #[test]
     fn timeout_reports_cause_of_last_failure() {
         let refused = ClientError::disconnected(&"a:1".into(), "refused");
-        let error = ClientError::timeout("the call", Duration::from_secs(1)).because(Some(refused.clone()));
+        let error = ClientError::timeout("the call", Duration::from_secs(1)).with_cause(Some(refused.clone()));
         assert_eq!(error.to_string(), "the call took longer than 1000 ms: no connection to a:1: refused");
-        assert_eq!(refused.clone().because(Some(error)).to_string(), refused.to_string());
+        assert_eq!(refused.clone().with_cause(Some(error)).to_string(), refused.to_string());
     }
 
     #[test]

@@ -55,8 +55,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 pub use buffers::ResponseBuffers;
 pub use connector::ConnectionFactory;
-pub use error::{ClientError, Result, lost};
-use login::{Reauthentication, renew};
+pub use error::{ClientError, Result, describe_lost_offsets};
+use login::{Reauthentication, reauthenticate};
 pub use node_dialer::{HostLookupError, NodeDialer};
 pub use progress::TransferProgress;
 use read::{is_other_server, read};
@@ -87,10 +87,10 @@ pub struct Connection {
     shared: Arc<ConnectionState>,
     outgoing: mpsc::UnboundedSender<OutgoingRequest>,
     /// Requests held back until reauthentication finishes, or `None` if no reauthentication is in progress.
-    held: Mutex<Option<Vec<OutgoingRequest>>>,
-    renewals: mpsc::UnboundedSender<Reauthentication>,
+    held_requests: Mutex<Option<Vec<OutgoingRequest>>>,
+    reauthentications: mpsc::UnboundedSender<Reauthentication>,
     versions: OnceLock<Vec<(ApiKey, ApiVersionRange)>>,
-    correlation: AtomicI32,
+    next_correlation_id: AtomicI32,
     options: ConnectionOptions,
     connector: ConnectionFactory,
 }
@@ -98,16 +98,16 @@ pub struct Connection {
 #[derive(Debug)]
 struct ConnectionState {
     address: Arc<str>,
-    closed: AtomicBool,
+    is_closed: AtomicBool,
     /// Whether the broker has responded to a request other than ApiVersions.
     has_served_request: AtomicBool,
     /// Whether the connection ended on the read side, typically because the broker closed it.
     is_closed_by_peer: AtomicBool,
-    close: Notify,
+    close_signal: Notify,
     /// Why the connection was closed.
-    cause: Mutex<Option<ClientError>>,
+    close_cause: Mutex<Option<ClientError>>,
     /// The correlation ID and response channel of each in-flight request, oldest first.
-    waiting: InFlightRequests,
+    pending_responses: InFlightRequests,
     in_flight: AtomicUsize,
     /// Whether the connection has carried order-dependent requests, which [`Connection::start`] and
     /// [`Connection::send`] queue.
@@ -125,7 +125,7 @@ struct ConnectionState {
 #[derive(Debug)]
 struct OutgoingRequest {
     frame: Frame,
-    correlation: i32,
+    correlation_id: i32,
     reply: RequestCompletionSender,
 }
 
@@ -237,12 +237,12 @@ impl Connection {
         let (outgoing, queue) = mpsc::unbounded_channel();
         let shared = Arc::new(ConnectionState {
             address,
-            closed: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             has_served_request: AtomicBool::new(false),
             is_closed_by_peer: AtomicBool::new(false),
-            close: Notify::new(),
-            cause: Mutex::new(None),
-            waiting: InFlightRequests::default(),
+            close_signal: Notify::new(),
+            close_cause: Mutex::new(None),
+            pending_responses: InFlightRequests::default(),
             in_flight: AtomicUsize::new(0),
             is_ordered: AtomicBool::new(false),
             last_used: AtomicU64::new(connector.clock.monotonic().as_millis() as u64),
@@ -251,16 +251,16 @@ impl Connection {
             muted_until: AtomicU64::new(0),
         });
 
-        let (renewals, renewal_queue) = mpsc::unbounded_channel();
+        let (reauthentications, renewal_queue) = mpsc::unbounded_channel();
         connector.spawn(run(shared.clone(), stream, queue, renewal_queue, connector.clone(), options.clone()));
 
         let connection = Connection {
             shared,
             outgoing,
-            held: Mutex::default(),
-            renewals,
+            held_requests: Mutex::default(),
+            reauthentications,
             versions: OnceLock::new(),
-            correlation: AtomicI32::new(0),
+            next_correlation_id: AtomicI32::new(0),
             options,
             connector: connector.clone(),
         };
@@ -314,7 +314,7 @@ impl Connection {
 
     /// Returns whether the connection is closed.
     pub fn is_closed(&self) -> bool {
-        self.shared.closed.load(Ordering::Acquire)
+        self.shared.is_closed.load(Ordering::Acquire)
     }
 
     /// Returns whether the connection is open and has not waited `patience` or longer for its next response. Cancelled
@@ -337,7 +337,7 @@ impl Connection {
             return false;
         }
         let is_throttled = self.connector.clock.monotonic() < self.muted_until() + patience;
-        let is_abandoned = self.shared.waiting.lock().front().is_some_and(|(_, caller)| caller.is_closed());
+        let is_abandoned = self.shared.pending_responses.lock().front().is_some_and(|(_, caller)| caller.is_closed());
         is_abandoned && !is_throttled
     }
 
@@ -412,7 +412,7 @@ impl Connection {
     pub fn send<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<PendingResponse<R>> {
         let (sender, receiver) = oneshot::channel();
         self.shared.is_ordered.store(true, Ordering::Relaxed);
-        self.post(request, version, RequestCompletionSender::Write(sender), false)?;
+        self.enqueue_request(request, version, RequestCompletionSender::Write(sender), false)?;
         Ok(PendingResponse { connection: self.clone(), receiver, version, has_response: false, request: PhantomData })
     }
 
@@ -423,20 +423,20 @@ impl Connection {
     pub fn start<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<PendingResponse<R>> {
         let (sender, receiver) = oneshot::channel();
         self.shared.is_ordered.store(true, Ordering::Relaxed);
-        self.post(request, version, RequestCompletionSender::Response(sender), false)?;
+        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), false)?;
         Ok(PendingResponse { connection: self.clone(), receiver, version, has_response: true, request: PhantomData })
     }
 
     async fn exchange<R: Request>(&self, request: &R, version: i16, timeout: Duration) -> Result<Bytes> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, RequestCompletionSender::Response(sender), false)?;
+        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), false)?;
         self.reply(R::KEY, receiver, timeout).await
     }
 
     /// Sends a SASL request, bypassing the requests that are held back during authentication.
     async fn call_sasl<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, RequestCompletionSender::Response(sender), true)?;
+        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), true)?;
         let frame = self.reply(R::KEY, receiver, self.options.request_timeout).await?;
         self.decode::<R>(frame, version)
     }
@@ -472,17 +472,17 @@ impl Connection {
         Err(ClientError::timeout(format!("{api} to {}", self.shared.address), timeout))
     }
 
-    fn post<R: Request>(
+    fn enqueue_request<R: Request>(
         &self,
         request: &R,
         version: i16,
         reply: RequestCompletionSender,
         is_login: bool,
     ) -> Result<()> {
-        self.post_any(R::KEY, request, version, reply, is_login)
+        self.enqueue_any_request(R::KEY, request, version, reply, is_login)
     }
 
-    fn post_any(
+    fn enqueue_any_request(
         &self,
         api_key: ApiKey,
         request: &dyn AnyMessage,
@@ -494,16 +494,16 @@ impl Connection {
             return Err(self.closed_error());
         }
 
-        let correlation = self.correlation.fetch_add(1, Ordering::Relaxed) & i32::MAX;
+        let correlation_id = self.next_correlation_id.fetch_add(1, Ordering::Relaxed) & i32::MAX;
         let client_id = Some(self.options.client_id.clone());
-        let header = RequestHeader { api_key, api_version, correlation_id: correlation, client_id };
+        let header = RequestHeader { api_key, api_version, correlation_id, client_id };
         let frame = encode_any_request(&header, request)?;
         if !is_login {
             self.options.traffic.record_request(frame.remaining());
         }
 
         self.shared.touch(&self.connector);
-        self.enqueue(OutgoingRequest { frame, correlation, reply }, is_login)
+        self.enqueue(OutgoingRequest { frame, correlation_id, reply }, is_login)
     }
 
     fn decode<R: Request>(&self, frame: Bytes, version: i16) -> Result<R::Response> {
@@ -529,7 +529,7 @@ impl Connection {
     }
 
     fn closed_error(&self) -> ClientError {
-        let cause = self.shared.cause.lock().clone();
+        let cause = self.shared.close_cause.lock().clone();
         cause.unwrap_or_else(|| ClientError::disconnected(&self.shared.address, "it was closed"))
     }
 }
@@ -563,10 +563,10 @@ impl Drop for Connection {
 
 impl ConnectionState {
     fn fail(&self, cause: ClientError) {
-        self.cause.lock().get_or_insert(cause);
-        self.closed.store(true, Ordering::Release);
+        self.close_cause.lock().get_or_insert(cause);
+        self.is_closed.store(true, Ordering::Release);
         // `notify_one` stores a permit, so the task is woken even if it is not waiting yet.
-        self.close.notify_one();
+        self.close_signal.notify_one();
     }
 
     /// Restarts the timer for the next response from the connection's last use.
@@ -632,8 +632,8 @@ async fn run(
             cause.map_or_else(|cause| disconnected(&cause.to_string()), |()| disconnected("it was closed"))
         }
         () = idle(&shared, &connector, options.max_idle) => disconnected("it was idle for connections.max.idle.ms"),
-        () = shared.close.notified() => disconnected("it was closed"),
-        cause = renew(renewal_queue, &connector) => cause,
+        () = shared.close_signal.notified() => disconnected("it was closed"),
+        cause = reauthenticate(renewal_queue, &connector) => cause,
     };
 
     tracing::debug!(address = %shared.address, %cause, "connection closed");
@@ -641,7 +641,7 @@ async fn run(
     options.buffers.release();
     shared.fail(cause);
     shared.in_flight.store(0, Ordering::Relaxed);
-    // Dropping the senders in `waiting` and in the queue returns an error to every caller.
+    // Dropping the senders in `pending_responses` and in the queue returns an error to every caller.
 }
 
 /// Closes a connection and fails its waiting callers when its task ends, even by a panic or cancellation.
@@ -650,7 +650,7 @@ struct ConnectionCloseGuard<'a>(&'a ConnectionState);
 impl Drop for ConnectionCloseGuard<'_> {
     fn drop(&mut self) {
         self.0.fail(ClientError::disconnected(&self.0.address, "its task ended unexpectedly"));
-        self.0.waiting.lock().clear();
+        self.0.pending_responses.lock().clear();
     }
 }
 

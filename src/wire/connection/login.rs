@@ -23,19 +23,19 @@ const MIN_REAUTH_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Reauthentication {
     connection: Weak<Connection>,
-    after: Duration,
+    delay: Duration,
 }
 
 /// Runs each scheduled reauthentication. Returns only if one fails.
-pub(super) async fn renew(
+pub(super) async fn reauthenticate(
     mut renewal_queue: mpsc::UnboundedReceiver<Reauthentication>,
     connector: &ConnectionFactory,
 ) -> ClientError {
-    while let Some(Reauthentication { connection, after }) = renewal_queue.recv().await {
-        connector.clock.sleep(after).await;
+    while let Some(Reauthentication { connection, delay }) = renewal_queue.recv().await {
+        connector.clock.sleep(delay).await;
         let Some(connection) = connection.upgrade() else { break };
 
-        let _held = connection.hold();
+        let _held = connection.pause_requests();
         if let Err(error) = connection.log_in(&|| {}).await {
             // This listener has accepted authentication before, so the credentials are not at fault and a new
             // connection can succeed.
@@ -54,7 +54,7 @@ struct ReauthPauseGuard<'a>(&'a Connection);
 impl Drop for ReauthPauseGuard<'_> {
     fn drop(&mut self) {
         // Hold the lock until every held request is queued, so that later requests cannot overtake them.
-        let mut held = self.0.held.lock();
+        let mut held = self.0.held_requests.lock();
         for outgoing in held.take().into_iter().flatten() {
             // If the connection is closed, this drops the request, and its caller gets an error.
             let _ = self.0.outgoing.send(outgoing);
@@ -63,8 +63,8 @@ impl Drop for ReauthPauseGuard<'_> {
 }
 
 impl Connection {
-    fn hold(&self) -> ReauthPauseGuard<'_> {
-        self.held.lock().get_or_insert_default();
+    fn pause_requests(&self) -> ReauthPauseGuard<'_> {
+        self.held_requests.lock().get_or_insert_default();
         ReauthPauseGuard(self)
     }
 
@@ -74,7 +74,7 @@ impl Connection {
             return self.outgoing.send(outgoing).map_err(|_| self.closed_error());
         }
         // Hold the lock until the request is queued, so that it cannot be interleaved with a SASL exchange.
-        let mut held = self.held.lock();
+        let mut held = self.held_requests.lock();
         match &mut *held {
             Some(held) => held.push(outgoing),
             None => self.outgoing.send(outgoing).map_err(|_| self.closed_error())?,
@@ -87,9 +87,9 @@ impl Connection {
         let Some(login) = &self.connector.security.login else { return Ok(()) };
         let lifetime = self.exchange_login(login, on_progress).await?;
         if !lifetime.is_zero() {
-            let after = lifetime.mul_f64(rand::random_range(0.85..0.95)).max(MIN_REAUTH_DELAY);
+            let delay = lifetime.mul_f64(rand::random_range(0.85..0.95)).max(MIN_REAUTH_DELAY);
             // The receiver exists as long as the connection is open.
-            let _ = self.renewals.send(Reauthentication { connection: Arc::downgrade(self), after });
+            let _ = self.reauthentications.send(Reauthentication { connection: Arc::downgrade(self), delay });
         }
         Ok(())
     }

@@ -77,7 +77,7 @@ async fn deliver_responses(
         shared.touch(connector);
         shared.await_response();
 
-        let Some((expected_id, reply)) = shared.waiting.lock().pop_front() else {
+        let Some((expected_id, reply)) = shared.pending_responses.lock().pop_front() else {
             return io::Error::new(io::ErrorKind::InvalidData, "the broker sent a response without a request");
         };
         shared.in_flight.fetch_sub(1, Ordering::Relaxed);

@@ -14,7 +14,11 @@ pub(super) fn permission(api: ApiKey, code: ErrorCode) -> Option<String> {
         _ => return None,
     };
 
-    let declared = api.spec().needs.iter().find(|need| need.on == resource || need.on == RequiredAclResource::Config);
+    let declared = api
+        .spec()
+        .required_permissions
+        .iter()
+        .find(|need| need.resource == resource || need.resource == RequiredAclResource::Config);
     let operation = match (declared, api) {
         (Some(need), _) => need.operation,
         // The API table omits the permissions that handlers check themselves.

@@ -38,7 +38,7 @@ struct HostLookupState {
 
 impl HostLookupState {
     /// Marks a lookup as in flight if one is due, and returns whether the caller must start it.
-    fn begin(&mut self, now: Duration) -> bool {
+    fn try_begin_lookup(&mut self, now: Duration) -> bool {
         let is_due = self.in_flight_since.is_none() && now >= self.next_lookup_at;
         if is_due {
             self.in_flight_since = Some(now);
@@ -79,7 +79,7 @@ impl HostResolver {
         }
 
         let state = self.hosts.lock().entry(host.to_owned()).or_default().clone();
-        if state.send_if_modified(|state| state.begin(connector.clock.monotonic())) {
+        if state.send_if_modified(|state| state.try_begin_lookup(connector.clock.monotonic())) {
             connector.spawn(look_up(connector.clone(), host.to_owned(), state.clone()));
         }
 

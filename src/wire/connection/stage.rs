@@ -20,7 +20,7 @@ pub enum ConnectStage {
 
 impl ConnectStage {
     /// Describes a broker that stops responding at this stage, with the likely cause, for use in an error message.
-    pub fn silence(self) -> &'static str {
+    pub fn describe_silence(self) -> &'static str {
         match self {
             ConnectStage::Connecting => "it has not responded yet",
             ConnectStage::ReachingProxy => "the SOCKS5 proxy has not responded: check socks5.proxy",

@@ -51,7 +51,7 @@ pub struct FakeBroker {
     /// If set, the broker waits this long after each read, and before each byte that it writes.
     pub transfer_delay: Mutex<Option<Duration>>,
     /// The brokers at other hosts.
-    others: Mutex<HashMap<String, Arc<FakeBroker>>>,
+    other_hosts: Mutex<HashMap<String, Arc<FakeBroker>>>,
 }
 
 impl std::fmt::Debug for FakeBroker {
@@ -70,7 +70,7 @@ impl FakeBroker {
             connects: AtomicUsize::new(0),
             refuses: AtomicBool::new(false),
             transfer_delay: Mutex::default(),
-            others: Mutex::default(),
+            other_hosts: Mutex::default(),
         });
         broker.on(|_: ApiVersionsRequest, _| ScriptedResponse::Reply(all_versions()));
         broker.on(move |request: MetadataRequest, _| ScriptedResponse::Reply(metadata(&request, partitions)));
@@ -100,7 +100,7 @@ impl FakeBroker {
 
     /// Adds another broker at another host, with the same port.
     pub fn join(&self, host: &str, other: &Arc<FakeBroker>) {
-        self.others.lock().insert(host.to_owned(), other.clone());
+        self.other_hosts.lock().insert(host.to_owned(), other.clone());
     }
 
     /// Returns how many requests of an API were received.
@@ -162,7 +162,7 @@ impl Transport for FakeTransport {
 
     fn connect<'a>(&'a self, host: &'a str, _: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
-            let broker = self.0.others.lock().get(host).cloned().unwrap_or_else(|| self.0.clone());
+            let broker = self.0.other_hosts.lock().get(host).cloned().unwrap_or_else(|| self.0.clone());
             broker.connects.fetch_add(1, Ordering::SeqCst);
             if broker.refuses.load(Ordering::SeqCst) {
                 return Err(io::ErrorKind::ConnectionRefused.into());

@@ -52,7 +52,7 @@ impl TrafficCounters {
         };
 
         for connection in self.0.connections.lock().iter().filter_map(Weak::upgrade) {
-            if !connection.closed.load(Ordering::Acquire) {
+            if !connection.is_closed.load(Ordering::Acquire) {
                 snapshot.connections += 1;
                 snapshot.requests_in_flight += connection.in_flight.load(Ordering::Relaxed) as u64;
             }

@@ -18,7 +18,7 @@ pub(super) async fn write(
     mut queue: mpsc::UnboundedReceiver<OutgoingRequest>,
     connector: &ConnectionFactory,
 ) -> io::Result<()> {
-    while let Some(OutgoingRequest { mut frame, correlation, reply }) = queue.recv().await {
+    while let Some(OutgoingRequest { mut frame, correlation_id, reply }) = queue.recv().await {
         let muted_until = shared.muted_until.load(Ordering::Relaxed);
         if muted_until > 0 {
             let throttle_time = Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic());
@@ -27,7 +27,7 @@ pub(super) async fn write(
 
         let write_completion = match reply {
             RequestCompletionSender::Response(reply) => {
-                shared.waiting.lock().push_back((correlation, reply));
+                shared.pending_responses.lock().push_back((correlation_id, reply));
                 if shared.in_flight.load(Ordering::Relaxed) == 0 {
                     shared.await_response();
                 }

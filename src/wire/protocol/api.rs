@@ -44,9 +44,9 @@ pub struct ApiSpec {
     /// Whether only the active controller can handle the API. Other brokers forward its requests.
     pub on_controller: bool,
     /// Whether only brokers and controllers use the API. If so, it is served only on controller listeners.
-    pub internal: bool,
+    pub is_internal: bool,
     /// The permissions that a request requires.
-    pub needs: &'static [RequiredPermission],
+    pub required_permissions: &'static [RequiredPermission],
     /// Whether the handler checks the permissions.
     pub checked_by_handler: bool,
 }
@@ -57,9 +57,9 @@ pub struct RequiredPermission {
     /// The operation.
     pub operation: Operation,
     /// The resources on which the permission is required.
-    pub on: RequiredAclResource,
+    pub resource: RequiredAclResource,
     /// A cluster-level operation that is accepted as an alternative.
-    pub or: Option<Operation>,
+    pub cluster_alternative: Option<Operation>,
 }
 
 /// The resources on which a request needs a permission.
@@ -81,8 +81,11 @@ pub enum RequiredAclResource {
 const FIRST_PRIVATE_KEY: i16 = 10_000;
 
 /// The permission for requests between nodes.
-const CLUSTER_ACTION: &[RequiredPermission] =
-    &[RequiredPermission { operation: Operation::ClusterAction, on: RequiredAclResource::Cluster, or: None }];
+const CLUSTER_ACTION: &[RequiredPermission] = &[RequiredPermission {
+    operation: Operation::ClusterAction,
+    resource: RequiredAclResource::Cluster,
+    cluster_alternative: None,
+}];
 
 /// Invokes the macro `$then` with the API table as its input.
 #[macro_export]
@@ -233,12 +236,12 @@ macro_rules! apis {
                             advertised,
                             flexible: flexible!($flexible),
                             on_controller: is_given!($($controller)?),
-                            internal: is_given!($($nodes)?),
-                            needs: if is_given!($($nodes)?) {
+                            is_internal: is_given!($($nodes)?),
+                            required_permissions: if is_given!($($nodes)?) {
                                 CLUSTER_ACTION
                             } else {
                                 &[$($(
-                                    RequiredPermission { operation: Operation::$operation, on: RequiredAclResource::$on, or: or!($($or)?) },
+                                    RequiredPermission { operation: Operation::$operation, resource: RequiredAclResource::$on, cluster_alternative: or!($($or)?) },
                                 )*)?]
                             },
                             checked_by_handler: is_given!($($handler)?),
@@ -278,7 +281,7 @@ impl ApiKey {
 
     /// Returns whether only brokers and controllers use the API. Such APIs are not advertised to clients.
     pub const fn is_internal(self) -> bool {
-        self.spec().internal || self.spec().key >= FIRST_PRIVATE_KEY
+        self.spec().is_internal || self.spec().key >= FIRST_PRIVATE_KEY
     }
 
     /// Returns the header version of a request in `version`, even if that version is not served.
@@ -408,7 +411,7 @@ mod tests {
         for api in ApiKey::ALL.iter().filter(|api| !open.contains(api)) {
             let spec = api.spec();
             let row = "add `needs (...)` or `checked by handler` to its row";
-            assert!(spec.checked_by_handler == spec.needs.is_empty(), "{api}: {row}");
+            assert!(spec.checked_by_handler == spec.required_permissions.is_empty(), "{api}: {row}");
         }
     }
 

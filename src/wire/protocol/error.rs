@@ -206,12 +206,12 @@ impl ErrorCode {
         self.0
     }
 
-    fn known(self) -> Option<&'static ErrorCodeDefinition> {
+    fn definition(self) -> Option<&'static ErrorCodeDefinition> {
         DEFINITIONS.get(usize::try_from(i32::from(self.0) + 1).ok()?)
     }
 
     fn line(self) -> &'static ErrorCodeDefinition {
-        self.known().unwrap_or(&DEFINITIONS[0])
+        self.definition().unwrap_or(&DEFINITIONS[0])
     }
 
     /// Returns Kafka's name for the code, or `UNKNOWN_SERVER_ERROR` if the code is unknown.
@@ -231,7 +231,7 @@ impl ErrorCode {
 
     /// Returns whether the code is in the table.
     pub fn is_known(self) -> bool {
-        self.known().is_some()
+        self.definition().is_some()
     }
 
     /// Returns whether the code means success.

@@ -75,11 +75,11 @@ impl Default for BatchOptions {
 pub struct BatchBuilder {
     options: BatchOptions,
     buffer: Vec<u8>,
-    count: i32,
+    record_count: i32,
     base_timestamp: Timestamp,
     max_timestamp: Timestamp,
     /// The expected ratio of compressed to uncompressed size.
-    ratio: f32,
+    expected_ratio: f32,
 }
 
 impl BatchBuilder {
@@ -92,7 +92,7 @@ impl BatchBuilder {
     pub fn with_buffer(options: BatchOptions, mut buffer: Vec<u8>) -> BatchBuilder {
         buffer.clear();
         buffer.resize(HEADER_LEN, 0);
-        BatchBuilder { options, buffer, count: 0, base_timestamp: -1, max_timestamp: -1, ratio: 1.0 }
+        BatchBuilder { options, buffer, record_count: 0, base_timestamp: -1, max_timestamp: -1, expected_ratio: 1.0 }
     }
 
     /// Appends a record and returns its index in the batch.
@@ -107,7 +107,7 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: impl Iterator<Item = Header<'h>> + Clone,
     ) -> i32 {
-        let index = self.count;
+        let index = self.record_count;
         if index == 0 {
             self.base_timestamp = timestamp;
             self.max_timestamp = timestamp;
@@ -151,7 +151,7 @@ impl BatchBuilder {
             push_bytes(&mut self.buffer, header.value);
         }
 
-        self.count += 1;
+        self.record_count += 1;
         index
     }
 
@@ -159,12 +159,12 @@ impl BatchBuilder {
     /// Returns whether the records were appended.
     pub fn append_all(&mut self, other: &BatchBuilder, limit: usize) -> bool {
         let len = self.buffer.len();
-        let may_fit = self.count > 0 && len + other.buffer.len() - HEADER_LEN <= limit;
+        let may_fit = self.record_count > 0 && len + other.buffer.len() - HEADER_LEN <= limit;
         if !may_fit || self.copy_records(other).is_none() || self.buffer.len() > limit {
             self.buffer.truncate(len);
             return false;
         }
-        self.count += other.count;
+        self.record_count += other.record_count;
         self.max_timestamp = self.max_timestamp.max(other.max_timestamp);
         true
     }
@@ -173,7 +173,7 @@ impl BatchBuilder {
     fn copy_records(&mut self, other: &BatchBuilder) -> Option<()> {
         let bytes = other.buffer.as_slice();
         let mut at = HEADER_LEN;
-        for index in self.count..self.count.checked_add(other.count)? {
+        for index in self.record_count..self.record_count.checked_add(other.record_count)? {
             let length = usize::try_from(read_varint(bytes, &mut at)?).ok()?;
             let end = at + length;
 
@@ -205,13 +205,13 @@ impl BatchBuilder {
     /// Returns the number of records.
     #[inline]
     pub fn record_count(&self) -> i32 {
-        self.count
+        self.record_count
     }
 
     /// Returns whether there are no records.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.count == 0
+        self.record_count == 0
     }
 
     /// Returns the largest timestamp so far, or -1 without records.
@@ -228,7 +228,7 @@ impl BatchBuilder {
     /// Sets the expected ratio of compressed to uncompressed size (1.0 by default). Callers estimate it from earlier
     /// batches.
     pub fn set_expected_ratio(&mut self, ratio: f32) {
-        self.ratio = ratio;
+        self.expected_ratio = ratio;
     }
 
     /// Returns the expected length of the finished batch. It is exact without compression.
@@ -237,7 +237,7 @@ impl BatchBuilder {
         if self.options.compression.codec() == Codec::None {
             self.buffer.len()
         } else {
-            HEADER_LEN + ((self.buffer.len() - HEADER_LEN) as f32 * self.ratio) as usize
+            HEADER_LEN + ((self.buffer.len() - HEADER_LEN) as f32 * self.expected_ratio) as usize
         }
     }
 
@@ -251,7 +251,7 @@ impl BatchBuilder {
     /// The first record always fits.
     #[inline]
     pub fn has_room(&self, bound: usize, limit: usize) -> bool {
-        self.count == 0 || self.estimated_size() + bound <= limit
+        self.record_count == 0 || self.estimated_size() + bound <= limit
     }
 
     /// Sets the producer, after its id is known.
@@ -273,7 +273,7 @@ impl BatchBuilder {
     /// # Errors
     /// The errors of [`BatchBuilder::build`].
     pub fn build_vec(self) -> Result<Vec<u8>, BatchError> {
-        let BatchBuilder { options, mut buffer, count, base_timestamp, max_timestamp, .. } = self;
+        let BatchBuilder { options, mut buffer, record_count, base_timestamp, max_timestamp, .. } = self;
         let codec = options.compression.codec();
         if codec != Codec::None {
             let mut compressed = Vec::with_capacity(buffer.len() / 2 + 128);
@@ -309,13 +309,13 @@ impl BatchBuilder {
         put(header, LEADER_EPOCH_AT, &options.leader_epoch.to_be_bytes());
         put(header, MAGIC_AT, &MAGIC.to_be_bytes());
         put(header, ATTRIBUTES_AT, &attributes.to_be_bytes());
-        put(header, LAST_DELTA_AT, &(count - 1).to_be_bytes());
+        put(header, LAST_DELTA_AT, &(record_count - 1).to_be_bytes());
         put(header, BASE_TIMESTAMP_AT, &base_timestamp.to_be_bytes());
         put(header, MAX_TIMESTAMP_AT, &max_timestamp.to_be_bytes());
         put(header, PRODUCER_ID_AT, &options.producer.id.to_be_bytes());
         put(header, PRODUCER_EPOCH_AT, &options.producer.epoch.to_be_bytes());
         put(header, BASE_SEQUENCE_AT, &options.producer.base_sequence.to_be_bytes());
-        put(header, COUNT_AT, &count.to_be_bytes());
+        put(header, COUNT_AT, &record_count.to_be_bytes());
 
         seal(&mut buffer);
         Ok(buffer)

@@ -213,12 +213,12 @@ fn compress_zstd(level: i32, input: &[u8], out: &mut Vec<u8>) -> Result<(), Comp
             _ => &mut cached.insert((level, zstd::bulk::Compressor::new(level).map_err(malformed)?)).1,
         };
         let capacity = zstd::zstd_safe::compress_bound(input.len());
-        compressor.compress_to_buffer(input, &mut spare(out, capacity)).map(drop).map_err(malformed)
+        compressor.compress_to_buffer(input, &mut reserve_cursor(out, capacity)).map(drop).map_err(malformed)
     })
 }
 
 /// Reserves `capacity` uninitialized bytes at the end of `out`, and returns a cursor through which zstd can fill them.
-fn spare(out: &mut Vec<u8>, capacity: usize) -> Cursor<&mut Vec<u8>> {
+fn reserve_cursor(out: &mut Vec<u8>, capacity: usize) -> Cursor<&mut Vec<u8>> {
     out.reserve(capacity);
     let end = out.len() as u64;
     let mut spare = Cursor::new(out);
@@ -250,7 +250,7 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
         let mut capacity = input.len().saturating_mul(8).max(MIN_CAPACITY).min(max_capacity);
 
         loop {
-            match decompressor.decompress(&mut spare(out, capacity), input) {
+            match decompressor.decompress(&mut reserve_cursor(out, capacity), input) {
                 Ok(written) if written > limit => return Err(CompressionError::TooLarge { limit }),
                 Ok(_) => return Ok(()),
                 Err(ZSTD_BUFFER_TOO_SMALL) if capacity < max_capacity => {

@@ -121,11 +121,11 @@ impl<'a> Batch<'a> {
     pub fn records_from<'b>(&self, body: &'b [u8], at: usize, index: i32) -> RecordIter<'b> {
         RecordIter {
             body,
-            at: at.min(body.len()),
+            position: at.min(body.len()),
             index,
             count: self.record_count(),
             base_offset: self.base_offset(),
-            last_delta: self.last_offset_delta(),
+            last_offset_delta: self.last_offset_delta(),
             base_timestamp: self.base_timestamp(),
             append_time: (self.timestamp_type() == TimestampType::LogAppendTime).then(|| self.max_timestamp()),
         }
@@ -241,11 +241,11 @@ impl<'a> DecompressedBatch<'a> {
 #[derive(Debug, Clone)]
 pub struct RecordIter<'a> {
     body: &'a [u8],
-    at: usize,
+    position: usize,
     index: i32,
     count: i32,
     base_offset: Offset,
-    last_delta: i32,
+    last_offset_delta: i32,
     base_timestamp: Timestamp,
     append_time: Option<Timestamp>,
 }
@@ -253,7 +253,7 @@ pub struct RecordIter<'a> {
 impl RecordIter<'_> {
     /// Returns the position of the next record in the body.
     pub fn position(&self) -> usize {
-        self.at
+        self.position
     }
 
     /// Returns the index of the next record in the batch.
@@ -264,7 +264,7 @@ impl RecordIter<'_> {
     fn fail(&mut self, what: &'static str) -> BatchError {
         let error = BatchError::Record { base_offset: self.base_offset, index: self.index, what };
         self.count = self.index;
-        self.at = self.body.len();
+        self.position = self.body.len();
         error
     }
 }
@@ -275,18 +275,18 @@ impl<'a> Iterator for RecordIter<'a> {
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.index >= self.count {
-            if self.at < self.body.len() {
+            if self.position < self.body.len() {
                 return Some(Err(self.fail("bytes follow the last record")));
             }
             return None;
         }
 
-        let record = match read_record(self.body, &mut self.at) {
+        let record = match read_record(self.body, &mut self.position) {
             Ok(record) => record,
             Err(what) => return Some(Err(self.fail(what))),
         };
         // Compaction leaves gaps, so offset deltas need not be consecutive here, but they must fall within the batch.
-        if record.offset_delta < 0 || record.offset_delta > self.last_delta {
+        if record.offset_delta < 0 || record.offset_delta > self.last_offset_delta {
             return Some(Err(self.fail("its offset is outside the batch")));
         }
 
@@ -307,7 +307,7 @@ impl<'a> Iterator for RecordIter<'a> {
         // A record takes at least seven bytes. Cap the hint accordingly, so that a false count cannot make a caller
         // over-allocate.
         let remaining = (self.count - self.index).max(0) as usize;
-        (0, Some(remaining.min((self.body.len() - self.at) / 7 + 1)))
+        (0, Some(remaining.min((self.body.len() - self.position) / 7 + 1)))
     }
 }
 

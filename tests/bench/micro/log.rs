@@ -27,7 +27,7 @@ pub(crate) fn open(dir: &Path) -> Log {
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
-        clean: false,
+        was_clean: false,
         now: NOW,
     };
     Log::open(options).unwrap().0

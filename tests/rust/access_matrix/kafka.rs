@@ -227,7 +227,7 @@ pub(super) async fn check_all(server: &Server, topic_id: Uuid) -> Vec<String> {
         for version in (api.spec().served.min..=api.spec().served.max).rev() {
             let access = access(api, version);
             for (user, is_allowed) in access.callers() {
-                let client = if api.spec().internal {
+                let client = if api.spec().is_internal {
                     server.controller_client(user)
                 } else {
                     server.connect(user, Listener::Client, "SASL_PLAINTEXT")

@@ -62,7 +62,7 @@ fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
-        clean: false,
+        was_clean: false,
         now: NOW,
     })
     .unwrap();

@@ -55,14 +55,14 @@ impl CloseOnFork {
             }
         });
 
-        registered().push(resource);
+        lock_registry().push(resource);
         CloseOnFork(resource)
     }
 }
 
 impl Drop for CloseOnFork {
     fn drop(&mut self) {
-        let mut resources = registered();
+        let mut resources = lock_registry();
         if let Some(index) = resources.iter().position(|resource| *resource == self.0) {
             resources.swap_remove(index);
         }
@@ -80,13 +80,13 @@ impl Resource {
     }
 }
 
-fn registered() -> MutexGuard<'static, Vec<Resource>> {
+fn lock_registry() -> MutexGuard<'static, Vec<Resource>> {
     REGISTERED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 extern "C" fn before_fork() {
     // This fails only in a thread that is exiting.
-    let _ = HELD.try_with(|held| held.replace(Some(registered())));
+    let _ = HELD.try_with(|held| held.replace(Some(lock_registry())));
 }
 
 extern "C" fn in_parent() {

@@ -314,7 +314,7 @@ impl Broker {
     ///     If the release is unknown.
     fn advertise_versions(&self, py: Python<'_>, release: Option<&str>) -> PyResult<()> {
         let named = |name: &str| {
-            KafkaRelease::named(name).ok_or_else(|| {
+            KafkaRelease::find_by_name(name).ok_or_else(|| {
                 let known: Vec<String> = KafkaRelease::all().map(|release| release.to_string()).collect();
                 PyValueError::new_err(format!("release is {name:?}: it must be one of {}", known.join(", ")))
             })

@@ -55,7 +55,7 @@ pub(crate) fn super_users(properties: &ConfigValues) -> Result<Vec<Principal>, S
 pub(crate) struct Authorizer {
     controller: Arc<Controller>,
     super_users: Vec<Principal>,
-    allows_without_entry: bool,
+    allow_if_no_acl_found: bool,
 }
 
 impl Authorizer {
@@ -73,7 +73,7 @@ impl Authorizer {
         Ok(Some(Arc::new(Authorizer {
             controller: controller.clone(),
             super_users: super_users(properties)?,
-            allows_without_entry: properties.get(key::ALLOW_EVERYONE_IF_NO_ACL_FOUND),
+            allow_if_no_acl_found: properties.get(key::ALLOW_EVERYONE_IF_NO_ACL_FOUND),
         })))
     }
 
@@ -110,7 +110,7 @@ impl Authorizer {
         match decision {
             AclDecision::Allowed => true,
             AclDecision::Denied => false,
-            AclDecision::NoEntry => self.allows_without_entry,
+            AclDecision::NoEntry => self.allow_if_no_acl_found,
         }
     }
 }

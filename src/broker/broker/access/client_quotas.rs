@@ -55,14 +55,14 @@ pub(crate) struct ClientQuotaLimit {
     bucket_key: QuotaBucketKey,
     rate: f64,
     /// The token bucket capacity, in seconds at `rate`.
-    burst: f64,
+    burst_seconds: f64,
 }
 
 impl ClientQuotaLimit {
     /// Returns the token bucket capacity: the largest burst, in bytes, after an idle period.
     pub(crate) fn burst(&self) -> usize {
         // The cast saturates.
-        (self.rate * self.burst) as usize
+        (self.rate * self.burst_seconds) as usize
     }
 }
 
@@ -74,10 +74,10 @@ pub(crate) struct ClientQuotas {
 
 impl ClientQuotas {
     /// Calls `action` with the token bucket for `limit`.
-    fn with<T>(&self, limit: &ClientQuotaLimit, now: Duration, action: impl FnOnce(&mut TokenBucket) -> T) -> T {
-        let ClientQuotaLimit { bucket_key, rate, burst } = limit;
+    fn with_bucket<T>(&self, limit: &ClientQuotaLimit, now: Duration, action: impl FnOnce(&mut TokenBucket) -> T) -> T {
+        let ClientQuotaLimit { bucket_key, rate, burst_seconds } = limit;
         let mut buckets = self.buckets.lock();
-        let bucket = buckets.bucket(bucket_key.clone(), *rate, *burst, now);
+        let bucket = buckets.bucket(bucket_key.clone(), *rate, *burst_seconds, now);
         action(bucket)
     }
 }
@@ -89,7 +89,7 @@ pub(crate) struct ControllerMutationQuota {
     /// Whether to reject topics while the client is over its quota. Otherwise, the client is only throttled.
     is_strict: bool,
     /// The throttle time for the response.
-    pause: Mutex<Duration>,
+    throttle_time: Mutex<Duration>,
 }
 
 #[derive(Debug)]
@@ -105,11 +105,11 @@ impl ControllerMutationQuota {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if the quota is strict and already exceeded.
-    pub(crate) fn take(&self, partitions: usize) -> Result<(), ApiError> {
+    pub(crate) fn charge(&self, partitions: usize) -> Result<(), ApiError> {
         let Some(ControllerMutationLimit { quotas, client, now }) = &self.limit else { return Ok(()) };
 
-        let outcome = quotas.with(client, *now, |bucket| {
-            let wait = bucket.wait(*now);
+        let outcome = quotas.with_bucket(client, *now, |bucket| {
+            let wait = bucket.wait_time(*now);
             if self.is_strict && !wait.is_zero() {
                 return Err(wait);
             }
@@ -118,7 +118,7 @@ impl ControllerMutationQuota {
         });
 
         let (Ok(pause) | Err(pause)) = outcome;
-        let mut longest_pause = self.pause.lock();
+        let mut longest_pause = self.throttle_time.lock();
         *longest_pause = pause.max(*longest_pause);
 
         outcome.map(drop).map_err(|wait| {
@@ -129,8 +129,8 @@ impl ControllerMutationQuota {
     }
 
     /// Returns the throttle time for the response.
-    pub(crate) fn pause(&self) -> Duration {
-        *self.pause.lock()
+    pub(crate) fn throttle_time(&self) -> Duration {
+        *self.throttle_time.lock()
     }
 }
 
@@ -152,12 +152,13 @@ impl AccessControl {
         }
 
         let principal = connection.principal();
-        let burst = if key == CONTROLLER_MUTATION_RATE { self.bursts.mutations } else { self.bursts.traffic };
+        let burst_seconds =
+            if key == CONTROLLER_MUTATION_RATE { self.burst_windows.mutations } else { self.burst_windows.traffic };
         self.metadata.read(|image| {
             let (entity, rate) = image.quotas().find(key, &principal.name, client_id)?;
             let user = entity.contains_key(USER).then(|| principal.name.clone());
             let bucket_key = (key, user, entity.contains_key(CLIENT_ID).then(|| client_id.to_owned()));
-            Some(ClientQuotaLimit { bucket_key, rate, burst })
+            Some(ClientQuotaLimit { bucket_key, rate, burst_seconds })
         })
     }
 
@@ -174,7 +175,7 @@ impl AccessControl {
         }
         let Some(limit) = self.client_limit(key, connection, client_id) else { return Duration::ZERO };
         let now = self.node.socket_clock.monotonic();
-        self.client_quotas.with(&limit, now, |bucket| bucket.spend(bytes as f64, now))
+        self.client_quotas.with_bucket(&limit, now, |bucket| bucket.spend(bytes as f64, now))
     }
 
     /// Charges the record bytes of a fetch response to the quota, if the limit allows them.
@@ -183,14 +184,16 @@ impl AccessControl {
     /// Returns the throttle time if the bytes exceed the limit.
     pub(crate) fn allow_bytes(&self, limit: &ClientQuotaLimit, bytes: usize) -> Result<(), Duration> {
         let now = self.node.socket_clock.monotonic();
-        self.client_quotas.with(limit, now, |bucket| bucket.try_spend(bytes as f64, now))
+        self.client_quotas.with_bucket(limit, now, |bucket| bucket.try_spend(bytes as f64, now))
     }
 
     /// Charges a request's thread time to the quota, and returns the throttle time.
     pub(crate) fn count_time(&self, limit: &ClientQuotaLimit, time: Duration) -> Duration {
         let now = self.node.socket_clock.monotonic();
         let percent = time.as_secs_f64() * 100.0;
-        self.client_quotas.with(limit, now, |bucket| bucket.spend_and_forget(percent, now)).min(MAX_THROTTLE_TIME)
+        self.client_quotas
+            .with_bucket(limit, now, |bucket| bucket.spend_and_forget(percent, now))
+            .min(MAX_THROTTLE_TIME)
     }
 
     /// Returns the partition creation and deletion quota for a request. The controller listener is exempt.
@@ -209,7 +212,7 @@ impl AccessControl {
             client,
             now: self.node.socket_clock.monotonic(),
         });
-        Arc::new(ControllerMutationQuota { limit, is_strict, pause: Mutex::default() })
+        Arc::new(ControllerMutationQuota { limit, is_strict, throttle_time: Mutex::default() })
     }
 }
 
@@ -231,9 +234,10 @@ mod tests {
     /// Returns the quota for a request that starts `millis` milliseconds after the first request.
     fn quota(quotas: &Arc<ClientQuotas>, is_strict: bool, millis: u64) -> ControllerMutationQuota {
         let now = Duration::from_secs(500) + Duration::from_millis(millis);
-        let client = ClientQuotaLimit { bucket_key: (CONTROLLER_MUTATION_RATE, None, None), rate: 2.0, burst: 11.0 };
+        let client =
+            ClientQuotaLimit { bucket_key: (CONTROLLER_MUTATION_RATE, None, None), rate: 2.0, burst_seconds: 11.0 };
         let limit = Some(ControllerMutationLimit { quotas: quotas.clone(), client, now });
-        ControllerMutationQuota { limit, is_strict, pause: Mutex::default() }
+        ControllerMutationQuota { limit, is_strict, throttle_time: Mutex::default() }
     }
 
     #[test]
@@ -241,26 +245,26 @@ mod tests {
         let quotas = Arc::new(ClientQuotas::default());
         let first = quota(&quotas, true, 0);
         // The burst is 22 partitions.
-        first.take(20).unwrap();
-        first.take(5).unwrap();
-        assert_eq!(first.pause(), Duration::ZERO);
-        let refusal = first.take(1).unwrap_err();
+        first.charge(20).unwrap();
+        first.charge(5).unwrap();
+        assert_eq!(first.throttle_time(), Duration::ZERO);
+        let refusal = first.charge(1).unwrap_err();
         assert_eq!(refusal.code, ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         assert!(refusal.message.contains("retry in 1.5s"), "{}", refusal.message);
-        assert_eq!(first.pause(), Duration::from_millis(1500));
-        quota(&quotas, true, 1499).take(1).unwrap_err();
-        quota(&quotas, true, 1500).take(1).unwrap();
+        assert_eq!(first.throttle_time(), Duration::from_millis(1500));
+        quota(&quotas, true, 1499).charge(1).unwrap_err();
+        quota(&quotas, true, 1500).charge(1).unwrap();
     }
 
     #[test]
     fn lenient_quota_only_throttles_the_client() {
         let quotas = Arc::new(ClientQuotas::default());
         let request = quota(&quotas, false, 0);
-        request.take(22).unwrap();
-        assert_eq!(request.pause(), Duration::ZERO);
-        request.take(1).unwrap();
-        request.take(3).unwrap();
-        assert_eq!(request.pause(), Duration::from_secs(2));
-        ControllerMutationQuota::default().take(usize::MAX).unwrap();
+        request.charge(22).unwrap();
+        assert_eq!(request.throttle_time(), Duration::ZERO);
+        request.charge(1).unwrap();
+        request.charge(3).unwrap();
+        assert_eq!(request.throttle_time(), Duration::from_secs(2));
+        ControllerMutationQuota::default().charge(usize::MAX).unwrap();
     }
 }

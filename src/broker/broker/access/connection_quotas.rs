@@ -23,7 +23,7 @@ const MAX_CONNECTION_DELAY: Duration = Duration::from_secs(1);
 /// Token buckets for the broker-wide and per-address connection rates.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionQuotas {
-    all: Mutex<Option<TokenBucket>>,
+    broker_wide: Mutex<Option<TokenBucket>>,
     by_address: Mutex<QuotaBuckets<IpAddr>>,
 }
 
@@ -37,8 +37,8 @@ impl AccessControl {
 
         let rate = f64::from(rate);
         let now = self.node.socket_clock.monotonic();
-        let mut shared_bucket = self.connection_quotas.all.lock();
-        let bucket = shared_bucket.get_or_insert_with(|| TokenBucket::new(rate, self.bursts.traffic, now));
+        let mut shared_bucket = self.connection_quotas.broker_wide.lock();
+        let bucket = shared_bucket.get_or_insert_with(|| TokenBucket::new(rate, self.burst_windows.traffic, now));
         bucket.set_rate(rate, now);
         bucket.spend(1.0, now).min(MAX_CONNECTION_DELAY)
     }
@@ -49,7 +49,7 @@ impl AccessControl {
         let rate = self.metadata.read(|image| image.quotas().connection_rate(address))?;
         let now = self.node.socket_clock.monotonic();
         let mut by_address = self.connection_quotas.by_address.lock();
-        let bucket = by_address.bucket(address, rate, self.bursts.traffic, now);
+        let bucket = by_address.bucket(address, rate, self.burst_windows.traffic, now);
         bucket.try_spend(1.0, now).err().map(|wait| wait.min(MAX_CONNECTION_DELAY))
     }
 }

@@ -76,7 +76,7 @@ impl AccessControl {
     /// Handles a SASL message that is not wrapped in a SaslAuthenticate request. This legacy form cannot report an
     /// error, so a failure closes the connection.
     async fn handle_raw_sasl_message(self: Arc<Self>, connection: &Arc<Connection>, message: &Bytes) -> ResponseAction {
-        let progress = match &connection.login {
+        let progress = match &connection.sasl_session {
             Some(login) => self.log_in(login, connection, message).await,
             None => SaslLoginProgress::NoHandshake,
         };

@@ -24,7 +24,7 @@ pub struct AccessControl {
     /// `None` allows everything.
     pub(super) authorizer: Option<Arc<Authorizer>>,
     pub(super) client_quotas: Arc<ClientQuotas>,
-    pub(super) bursts: QuotaBurstWindows,
+    pub(super) burst_windows: QuotaBurstWindows,
     pub(super) connection_quotas: ConnectionQuotas,
 }
 
@@ -32,7 +32,7 @@ impl AccessControl {
     pub(super) fn new(metadata: Arc<ClusterMetadata>, authorizer: Option<Arc<Authorizer>>) -> AccessControl {
         AccessControl {
             node: metadata.node.clone(),
-            bursts: QuotaBurstWindows::from_config(&metadata.node.values()),
+            burst_windows: QuotaBurstWindows::from_config(&metadata.node.values()),
             metadata,
             authorizer,
             client_quotas: Arc::default(),

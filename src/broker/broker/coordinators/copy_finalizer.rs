@@ -83,31 +83,31 @@ struct ClusterSnapshotRecovery<'a> {
     /// The logs that were opened.
     logs: BTreeMap<TopicPartition, Log>,
     next_producer_id: ProducerId,
-    aborted: CheckpointOffsets,
-    notes: Vec<String>,
+    first_aborted_offsets: CheckpointOffsets,
+    warnings: Vec<String>,
 }
 
 /// Information about a copy whose logs were truncated to a point in time, the restore time.
 #[derive(Debug, Default)]
 pub struct PointInTimeRestore {
     /// The truncation offset of each log: the first offset written at or after the restore time, if there is one.
-    pub cuts: CheckpointOffsets,
+    pub truncation_offsets: CheckpointOffsets,
     /// The restore time.
-    pub moment: Timestamp,
+    pub restore_time: Timestamp,
     /// For each log, the offset from which all records up to the truncation offset or the log end are missing, because
     /// they were compacted or deleted.
-    pub unknown: CheckpointOffsets,
+    pub unknown_from: CheckpointOffsets,
     /// The partitions of internal topics that may be missing records that existed at the restore time.
-    pub lossy: BTreeSet<TopicPartition>,
+    pub lossy_partitions: BTreeSet<TopicPartition>,
     /// The timestamp and producer epoch of each producer's last commit marker.
-    pub committed: BTreeMap<ProducerId, (Timestamp, ProducerEpoch)>,
+    pub committed_txns: BTreeMap<ProducerId, (Timestamp, ProducerEpoch)>,
     /// Each producer's first marker after the restore time in each partition, as (is a commit, producer epoch).
-    pub outcomes: BTreeMap<(TopicPartition, ProducerId), (bool, ProducerEpoch)>,
+    pub txn_outcomes: BTreeMap<(TopicPartition, ProducerId), (bool, ProducerEpoch)>,
     /// The last offsets that groups committed after the restore time, used where a group has no earlier offset. `None`
     /// for transactional commits, because the transaction's records were removed too.
-    pub later: BTreeMap<(String, TopicPartition), Option<CommittedOffset>>,
+    pub later_commits: BTreeMap<(String, TopicPartition), Option<CommittedOffset>>,
     /// The highest offset that each group ever committed, including transactional commits.
-    pub highest: BTreeMap<(String, TopicPartition), Offset>,
+    pub highest_commits: BTreeMap<(String, TopicPartition), Offset>,
 }
 
 impl PointInTimeRestore {
@@ -119,7 +119,7 @@ impl PointInTimeRestore {
 
     /// Returns whether a job wrote its first state after the restore time.
     fn precedes_job(&self, name: &str) -> bool {
-        self.cuts.get(&TopicPartition::new(job_names::state_topic(name), 0)) == Some(&0)
+        self.truncation_offsets.get(&TopicPartition::new(job_names::state_topic(name), 0)) == Some(&0)
     }
 
     /// Collects the committed offsets from a `__consumer_offsets` log. Call this before truncating the log at `cut`.
@@ -152,10 +152,10 @@ impl PointInTimeRestore {
                     GroupRecord::decode(Bytes::copy_from_slice(key), value)
                 {
                     let key = (group_id, TopicPartition::new(topic, partition));
-                    let highest = self.highest.entry(key.clone()).or_default();
+                    let highest = self.highest_commits.entry(key.clone()).or_default();
                     *highest = value.as_ref().map_or(*highest, |committed| committed.offset.max(*highest));
                     if batch.next_offset() > cut {
-                        self.later.insert(key, value.filter(|_| !batch.is_transactional()));
+                        self.later_commits.insert(key, value.filter(|_| !batch.is_transactional()));
                     }
                 }
             }
@@ -172,10 +172,10 @@ pub struct SnapshotRecoveryInput<'a> {
     /// The copy's metadata.
     pub image: &'a MetadataImage,
     /// The end offset of each log.
-    pub ends: &'a CheckpointOffsets,
+    pub end_offsets: &'a CheckpointOffsets,
     /// The partitions that may contain an open transaction, or producer ids and leader epochs that are missing from the
     /// metadata.
-    pub unchecked: &'a [TopicPartition],
+    pub unchecked_partitions: &'a [TopicPartition],
     /// Set if the logs were truncated to a point in time.
     pub as_of: Option<&'a PointInTimeRestore>,
 }
@@ -184,22 +184,22 @@ pub struct SnapshotRecoveryInput<'a> {
 #[derive(Debug, Default)]
 pub struct SnapshotRecoveryReport {
     /// The new end offsets of the logs that were opened.
-    pub ends: CheckpointOffsets,
+    pub end_offsets: CheckpointOffsets,
     /// The latest leader epoch of each opened log.
-    pub epochs: BTreeMap<TopicPartition, LeaderEpoch>,
+    pub leader_epochs: BTreeMap<TopicPartition, LeaderEpoch>,
     /// The first producer id that was not assigned yet.
     pub next_producer_id: ProducerId,
     /// For each log in which finalization aborted transactions, the first offset of the earliest such transaction.
-    pub aborted: CheckpointOffsets,
+    pub first_aborted_offsets: CheckpointOffsets,
     /// Warnings about groups whose progress may differ from their progress at the restore time.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Finalizes a copy: ends its transactions, removes group members and clamps group offsets.
 ///
 /// # Errors
 /// A log cannot be read or written. The copy is left incomplete.
-pub fn settle(
+pub fn finalize(
     fs: SharedFs,
     copy: &SnapshotRecoveryInput<'_>,
     values: &ConfigValues,
@@ -208,8 +208,8 @@ pub fn settle(
     let mut recovery = ClusterSnapshotRecovery::new(fs, copy.root, copy.image, now);
 
     // Transactions go first, because they may commit group offsets.
-    recovery.settle_all::<TxnCoordinatorShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
-    for partition in copy.unchecked {
+    recovery.finalize_all::<TxnCoordinatorShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
+    for partition in copy.unchecked_partitions {
         recovery.end_orphaned_transactions(partition, copy.as_of)?;
     }
 
@@ -217,7 +217,7 @@ pub fn settle(
     recovery.limit_share_states(copy, values)?;
 
     // Share group calls are left unanswered: the coordinator repeats them when a broker loads it.
-    recovery.settle_all::<GroupCoordinatorShard>(&OFFSETS, values, |_, _| Ok(None))?;
+    recovery.finalize_all::<GroupCoordinatorShard>(&OFFSETS, values, |_, _| Ok(None))?;
     recovery.close()
 }
 
@@ -236,8 +236,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             now,
             logs: BTreeMap::new(),
             next_producer_id: image.next_producer_id(),
-            aborted: CheckpointOffsets::new(),
-            notes: Vec::new(),
+            first_aborted_offsets: CheckpointOffsets::new(),
+            warnings: Vec::new(),
         }
     }
 
@@ -245,8 +245,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
     fn close(self) -> Result<SnapshotRecoveryReport, SnapshotRecoveryError> {
         let mut report = SnapshotRecoveryReport {
             next_producer_id: self.next_producer_id,
-            aborted: self.aborted,
-            notes: self.notes,
+            first_aborted_offsets: self.first_aborted_offsets,
+            warnings: self.warnings,
             ..SnapshotRecoveryReport::default()
         };
 
@@ -255,8 +255,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             if let Some((last_producer_id, _)) = log.producers().describe().last() {
                 report.next_producer_id = report.next_producer_id.max(last_producer_id.saturating_add(1));
             }
-            report.epochs.extend(log.leader_epochs().latest().map(|epoch| (partition.clone(), epoch)));
-            report.ends.insert(partition, log.log_end_offset());
+            report.leader_epochs.extend(log.leader_epochs().latest().map(|epoch| (partition.clone(), epoch)));
+            report.end_offsets.insert(partition, log.log_end_offset());
         }
         Ok(report)
     }
@@ -275,7 +275,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 return Ok(None);
             }
 
-            let is_internal = InternalTopic::named(&partition.topic).is_some();
+            let is_internal = InternalTopic::find_by_name(&partition.topic).is_some();
             let options = LogOptions {
                 partition: partition.clone(),
                 dir,
@@ -289,7 +289,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 recovery_point: 0,
                 log_start_offset: 0,
                 cleaned_to: 0,
-                clean: true,
+                was_clean: true,
                 now: self.now,
             };
 
@@ -300,7 +300,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
     }
 
     /// Loads each coordinator shard of an internal topic and runs it until it has no clients left.
-    fn settle_all<C: Coordinator>(
+    fn finalize_all<C: Coordinator>(
         &mut self,
         topic: &InternalTopic,
         values: &ConfigValues,
@@ -418,8 +418,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 }
             };
 
-            let outcome = as_of.and_then(|as_of| as_of.outcomes.get(&(partition.clone(), id)));
-            let last_commit = as_of.and_then(|as_of| as_of.committed.get(&id));
+            let outcome = as_of.and_then(|as_of| as_of.txn_outcomes.get(&(partition.clone(), id)));
+            let last_commit = as_of.and_then(|as_of| as_of.committed_txns.get(&id));
             let committed = match (outcome, last_commit) {
                 // The producer's last commit belongs to this transaction if the marker bumped the producer epoch
                 // (KIP-890), or if the marker is newer than the transaction's first record.
@@ -468,7 +468,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         log.append(batch, epoch, append_options, now).map_err(|error: AppendError| fail(error.to_string()))?;
 
         if !end.committed {
-            let earliest = self.aborted.entry(partition.clone()).or_insert(first_offset);
+            let earliest = self.first_aborted_offsets.entry(partition.clone()).or_insert(first_offset);
             *earliest = first_offset.min(*earliest);
         }
         Ok(())

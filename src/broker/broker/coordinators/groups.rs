@@ -24,11 +24,11 @@ use crate::peers::controller_channel::ControllerChannel;
 #[derive(Debug)]
 pub(crate) struct GroupCoordinator {
     pub(crate) metadata: Arc<ClusterMetadata>,
-    to_controller: Arc<ControllerChannel>,
+    controller_channel: Arc<ControllerChannel>,
     pub(super) runtime: Arc<CoordinatorRuntime<GroupCoordinatorShard>>,
     /// Looks up partition offsets and share states for share groups.
     pub(crate) share_calls: Arc<ShareGroupRpcDispatcher>,
-    pub(super) lookups: RecentFindCoordinatorRequests,
+    pub(super) recent_lookups: RecentFindCoordinatorRequests,
     /// Creates the internal topics of streams applications.
     pub(crate) program_topics: Arc<StreamsTopicCreator>,
 }
@@ -41,16 +41,16 @@ impl GroupCoordinator {
         states: &Arc<ShareStatePersister>,
     ) -> GroupCoordinator {
         let calls = Arc::new(ShareGroupRpcDispatcher {
-            states: states.clone(),
+            persister: states.clone(),
             partitions: partitions.clone(),
             broker_channel: broker_channel.clone(),
         });
         GroupCoordinator {
             metadata: partitions.metadata.clone(),
-            to_controller: to_controller.clone(),
+            controller_channel: to_controller.clone(),
             runtime: CoordinatorRuntime::new(&OFFSETS, partitions.clone(), calls.clone()),
             share_calls: calls,
-            lookups: RecentFindCoordinatorRequests::default(),
+            recent_lookups: RecentFindCoordinatorRequests::default(),
             program_topics: Arc::new(StreamsTopicCreator::new(to_controller)),
         }
     }
@@ -59,13 +59,13 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// This broker is not the coordinator, the coordinator cannot be loaded, or the broker stops before it replies.
-    pub(crate) async fn ask<T: TryFrom<Reply>>(
+    pub(crate) async fn send_request<T: TryFrom<Reply>>(
         &self,
         group_id: &str,
         ask: impl FnOnce(&mut GroupCoordinatorShard, TypedPendingRequestId<T>, Timestamp) -> GroupCoordinatorResult,
     ) -> Result<T, ErrorCode> {
         let partition = self.partition_of(group_id).await?;
-        self.runtime.ask(partition, ask).await
+        self.runtime.send_request(partition, ask).await
     }
 
     /// Reads from the coordinator of a group.
@@ -96,7 +96,7 @@ impl GroupCoordinator {
 
     /// Returns a metrics snapshot of each group in the currently loaded shards, sorted by group id.
     pub(crate) fn progress(&self) -> Vec<GroupMetricsSnapshot> {
-        let shards = self.runtime.loaded();
+        let shards = self.runtime.loaded_shards();
         // The groups of a shard that has just been unloaded are reported by the next leader.
         let groups = shards.iter().flat_map(|shard| shard.read(GroupCoordinatorShard::progress).unwrap_or_default());
         let mut groups: Vec<GroupMetricsSnapshot> = groups.collect();
@@ -109,7 +109,7 @@ impl GroupCoordinator {
     /// # Errors
     /// COORDINATOR_NOT_AVAILABLE if the topic cannot be created now.
     pub(crate) async fn partition_of(&self, group_id: &str) -> Result<i32, ErrorCode> {
-        self.to_controller.ensure_internal_topic(&OFFSETS).await?;
+        self.controller_channel.ensure_internal_topic(&OFFSETS).await?;
         let partitions = self.metadata.read(|image| image.topic(OFFSETS.name).map(|topic| topic.partitions.len()));
         let partitions = partitions.and_then(|count| i32::try_from(count).ok()).unwrap_or(0);
         Ok(partition_for(group_id, partitions))

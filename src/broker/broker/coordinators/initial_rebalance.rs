@@ -37,40 +37,45 @@ const MAX_LOOKUPS: usize = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct RecentFindCoordinatorRequests {
     hasher: RandomState,
-    latest: Mutex<VecDeque<RecentFindCoordinatorRequest>>,
+    requests: Mutex<VecDeque<RecentFindCoordinatorRequest>>,
 }
 
 #[derive(Debug)]
 struct RecentFindCoordinatorRequest {
-    at: Duration,
+    received_at: Duration,
     /// The hash of the group id. A rare collision only delays an assignment briefly.
-    group: u64,
-    connection: u64,
+    group_hash: u64,
+    connection_id: u64,
 }
 
 impl RecentFindCoordinatorRequests {
-    fn note(&self, group_id: &str, connection: u64, now: Duration) {
-        let mut latest = self.latest.lock();
-        let is_old = |lookup: &RecentFindCoordinatorRequest| lookup.at + LOOKUP_WINDOW + EXPECTED_MEMBER_DELAY < now;
+    fn record(&self, group_id: &str, connection_id: u64, now: Duration) {
+        let mut latest = self.requests.lock();
+        let is_old =
+            |lookup: &RecentFindCoordinatorRequest| lookup.received_at + LOOKUP_WINDOW + EXPECTED_MEMBER_DELAY < now;
         while latest.len() >= MAX_LOOKUPS || latest.front().is_some_and(is_old) {
             latest.pop_front();
         }
-        latest.push_back(RecentFindCoordinatorRequest { at: now, group: self.hasher.hash_one(group_id), connection });
+        latest.push_back(RecentFindCoordinatorRequest {
+            received_at: now,
+            group_hash: self.hasher.hash_one(group_id),
+            connection_id,
+        });
     }
 
     /// Returns how many clients have looked up a group's coordinator since the given time.
-    fn clients(&self, group_id: &str, since: Duration) -> usize {
+    fn count_clients(&self, group_id: &str, since: Duration) -> usize {
         let group = self.hasher.hash_one(group_id);
-        let latest = self.latest.lock();
-        let group_lookups = latest.iter().filter(|lookup| lookup.group == group && lookup.at >= since);
-        group_lookups.map(|lookup| lookup.connection).collect::<BTreeSet<u64>>().len()
+        let latest = self.requests.lock();
+        let group_lookups = latest.iter().filter(|lookup| lookup.group_hash == group && lookup.received_at >= since);
+        group_lookups.map(|lookup| lookup.connection_id).collect::<BTreeSet<u64>>().len()
     }
 }
 
 impl GroupCoordinator {
     /// Records that a client has looked up the coordinator of a group.
     pub(crate) fn note_lookup(&self, group_id: &str, connection: u64) {
-        self.lookups.note(group_id, connection, self.metadata.node.socket_clock.monotonic());
+        self.recent_lookups.record(group_id, connection, self.metadata.node.socket_clock.monotonic());
     }
 
     /// Waits briefly if a group is forming and other members may join it. See the module documentation.
@@ -87,7 +92,8 @@ impl GroupCoordinator {
             });
             let Ok(Some(members)) = forming.await else { return };
 
-            let is_expected = self.lookups.clients(group_id, started_at.saturating_sub(LOOKUP_WINDOW)) > members;
+            let is_expected =
+                self.recent_lookups.count_clients(group_id, started_at.saturating_sub(LOOKUP_WINDOW)) > members;
             let max_delay = if is_expected { EXPECTED_MEMBER_DELAY } else { DEFAULT_DELAY };
             if clock.monotonic() >= started_at + max_delay {
                 return;
@@ -106,32 +112,35 @@ mod tests {
         let lookups = RecentFindCoordinatorRequests::default();
         let at = Duration::from_millis;
         for (group, connection, now) in [("g", 1, 1), ("g", 2, 60), ("g", 2, 61), ("h", 3, 62), ("g", 4, 63)] {
-            lookups.note(group, connection, at(now));
+            lookups.record(group, connection, at(now));
         }
-        assert_eq!((lookups.clients("g", at(0)), lookups.clients("g", at(50)), lookups.clients("h", at(0))), (3, 2, 1));
-        lookups.note("i", 5, at(500));
-        assert_eq!((lookups.clients("g", at(0)), lookups.latest.lock().len()), (0, 1));
+        assert_eq!(
+            (lookups.count_clients("g", at(0)), lookups.count_clients("g", at(50)), lookups.count_clients("h", at(0))),
+            (3, 2, 1)
+        );
+        lookups.record("i", 5, at(500));
+        assert_eq!((lookups.count_clients("g", at(0)), lookups.requests.lock().len()), (0, 1));
         for connection in 0..2_000 {
-            lookups.note("j", connection, at(500));
+            lookups.record("j", connection, at(500));
         }
-        assert_eq!(lookups.latest.lock().len(), MAX_LOOKUPS);
+        assert_eq!(lookups.requests.lock().len(), MAX_LOOKUPS);
     }
 
     #[test]
     fn concurrent_lookups_beyond_the_limit_evict_the_oldest() {
         let lookups = &RecentFindCoordinatorRequests::default();
-        lookups.note("oldest", 0, Duration::ZERO);
+        lookups.record("oldest", 0, Duration::ZERO);
         std::thread::scope(|scope| {
             for thread in 0..4_usize {
                 scope.spawn(move || {
                     for number in 0..MAX_LOOKUPS {
-                        lookups.note("g", (thread * MAX_LOOKUPS + number) as u64, Duration::ZERO);
+                        lookups.record("g", (thread * MAX_LOOKUPS + number) as u64, Duration::ZERO);
                     }
                 });
             }
         });
 
-        assert_eq!(lookups.clients("oldest", Duration::ZERO), 0);
-        assert_eq!(lookups.clients("g", Duration::ZERO), MAX_LOOKUPS);
+        assert_eq!(lookups.count_clients("oldest", Duration::ZERO), 0);
+        assert_eq!(lookups.count_clients("g", Duration::ZERO), MAX_LOOKUPS);
     }
 }

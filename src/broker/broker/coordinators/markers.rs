@@ -51,7 +51,7 @@ pub(crate) struct TxnMarkerWriter {
 struct PendingTxnMarker {
     end: CoordinatorEndTxnMarker,
     partition: TopicPartition,
-    written: oneshot::Sender<ErrorCode>,
+    result_sender: oneshot::Sender<ErrorCode>,
 }
 
 impl TxnMarkerWriter {
@@ -109,7 +109,7 @@ impl TxnMarkerWriter {
     }
 
     async fn end_offsets(&self, partition: i32, end: CoordinatorEndTxnMarker) -> Result<(), ErrorCode> {
-        match self.groups.runtime.ask(partition, |groups, token, _| groups.end_transaction(token, end)).await {
+        match self.groups.runtime.send_request(partition, |groups, token, _| groups.end_transaction(token, end)).await {
             Ok(TxnMarkerWriteResult(ErrorCode::NONE)) => Ok(()),
             Ok(TxnMarkerWriteResult(code)) => Err(code),
             // The transaction coordinator expects partition errors, not coordinator errors.
@@ -146,11 +146,11 @@ impl TxnMarkerWriter {
         partition: TopicPartition,
         end: CoordinatorEndTxnMarker,
     ) -> ErrorCode {
-        let (written, receiver) = oneshot::channel();
+        let (result_sender, receiver) = oneshot::channel();
         let is_first = {
             let mut by_leader = self.by_leader.lock();
             let pending = by_leader.entry(leader).or_default();
-            pending.push(PendingTxnMarker { end, partition, written });
+            pending.push(PendingTxnMarker { end, partition, result_sender });
             pending.len() == 1
         };
 
@@ -172,14 +172,14 @@ impl TxnMarkerWriter {
     }
 
     async fn send_all(&self, leader: NodeId, pending: Vec<PendingTxnMarker>) {
-        let request = WriteTxnMarkersRequest { markers: pending.iter().map(writable).collect() };
-        match self.broker_channel.ask(leader, &request).await {
+        let request = WriteTxnMarkersRequest { markers: pending.iter().map(to_writable_marker).collect() };
+        match self.broker_channel.send_request(leader, &request).await {
             Ok(response) => {
-                let mut codes = codes(response);
-                for PendingTxnMarker { end, partition, written } in pending {
+                let mut codes = error_codes(response);
+                for PendingTxnMarker { end, partition, result_sender } in pending {
                     let code = codes.remove(&(end.producer.id, partition)).unwrap_or(ErrorCode::NETWORK_EXCEPTION);
                     // The receiver is dropped if the coordinator has been unloaded.
-                    let _ = written.send(code);
+                    let _ = result_sender.send(code);
                 }
             }
             Err(reason) => tracing::debug!(leader, %reason, "a broker did not confirm transaction markers"),
@@ -187,7 +187,7 @@ impl TxnMarkerWriter {
     }
 }
 
-fn writable(due: &PendingTxnMarker) -> WritableTxnMarker {
+fn to_writable_marker(due: &PendingTxnMarker) -> WritableTxnMarker {
     let PendingTxnMarker { end, partition, .. } = due;
     WritableTxnMarker {
         producer_id: end.producer.id,
@@ -203,7 +203,7 @@ fn writable(due: &PendingTxnMarker) -> WritableTxnMarker {
 }
 
 /// Returns the results by producer id and partition.
-fn codes(response: WriteTxnMarkersResponse) -> BTreeMap<(i64, TopicPartition), ErrorCode> {
+fn error_codes(response: WriteTxnMarkersResponse) -> BTreeMap<(i64, TopicPartition), ErrorCode> {
     let mut codes = BTreeMap::new();
     for marker in response.markers {
         for topic in marker.topics {

@@ -95,7 +95,7 @@ impl Coordinators {
     pub(super) fn load_all(&self) {
         let indexes = |topic: &TopicImage| (0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX)).collect();
         let internal: Vec<(String, Vec<i32>)> = self.groups.metadata.read(|image| {
-            let internal = image.topics().filter(|topic| InternalTopic::named(&topic.name).is_some());
+            let internal = image.topics().filter(|topic| InternalTopic::find_by_name(&topic.name).is_some());
             internal.map(|topic| (topic.name.clone(), indexes(topic))).collect()
         });
         internal.iter().for_each(|(topic, indexes)| self.leaders_changed(topic, indexes));

@@ -26,15 +26,15 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct ProducerIdManager {
     node: Arc<LocalNode>,
-    to_controller: Arc<ControllerChannel>,
+    controller_channel: Arc<ControllerChannel>,
     /// The unused ids.
     blocks: Mutex<VecDeque<Range<ProducerId>>>,
     id_taken: Notify,
 }
 
 impl ProducerIdManager {
-    pub(crate) fn new(node: Arc<LocalNode>, to_controller: Arc<ControllerChannel>) -> ProducerIdManager {
-        ProducerIdManager { node, to_controller, blocks: Mutex::default(), id_taken: Notify::new() }
+    pub(crate) fn new(node: Arc<LocalNode>, controller_channel: Arc<ControllerChannel>) -> ProducerIdManager {
+        ProducerIdManager { node, controller_channel, blocks: Mutex::default(), id_taken: Notify::new() }
     }
 
     /// Fetches the first block, and starts the task that maintains the reserve. The broker must be registered.
@@ -55,7 +55,7 @@ impl ProducerIdManager {
     /// Returns a producer id that was never used.
     pub(crate) async fn next(&self) -> Result<ProducerId, ErrorCode> {
         loop {
-            if let Some(id) = self.take() {
+            if let Some(id) = self.take_id() {
                 self.id_taken.notify_one();
                 return Ok(id);
             }
@@ -66,7 +66,7 @@ impl ProducerIdManager {
     /// Returns whether allocating ids involves another node. A sole voter can always allocate ids to itself, so it
     /// needs no reserve.
     fn depends_on_other_nodes(&self) -> bool {
-        let metadata = &self.to_controller.metadata;
+        let metadata = &self.controller_channel.metadata;
         !metadata.is_active_controller() || !metadata.controller.other_voters().is_empty()
     }
 
@@ -93,7 +93,7 @@ impl ProducerIdManager {
         let request = AllocateProducerIdsRequest { broker_id: self.node.id, broker_epoch: self.node.epoch() };
         let is_not_controller =
             |response: &AllocateProducerIdsResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let response = self.to_controller.ask(&request, is_not_controller).await?;
+        let response = self.controller_channel.send_request(&request, is_not_controller).await?;
         if response.error_code != ErrorCode::NONE {
             return Err(response.error_code);
         }
@@ -107,7 +107,7 @@ impl ProducerIdManager {
         self.blocks.lock().iter().map(|block| block.end - block.start).sum()
     }
 
-    fn take(&self) -> Option<ProducerId> {
+    fn take_id(&self) -> Option<ProducerId> {
         let mut blocks = self.blocks.lock();
         blocks.retain(|block| !block.is_empty());
         blocks.front_mut()?.next()

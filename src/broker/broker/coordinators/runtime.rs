@@ -35,7 +35,7 @@ pub(super) struct CoordinatorRuntime<C: CoordinatorRpcDispatcher> {
     partitions: Arc<LocalPartitions>,
     caller: Arc<C::Caller>,
     slots: Mutex<HashMap<i32, Arc<CoordinatorShardEntry<C>>>>,
-    tokens: AtomicU64,
+    next_request_id: AtomicU64,
 }
 
 /// The election that made this broker the leader of a partition.
@@ -48,7 +48,7 @@ struct TopicIdAndLeaderEpoch {
 /// A partition that this broker leads.
 #[derive(Debug)]
 struct CoordinatorShardEntry<C: Coordinator> {
-    election: TopicIdAndLeaderEpoch,
+    leader_term: TopicIdAndLeaderEpoch,
     /// Set once requests may reach the coordinator.
     loaded: OnceCell<()>,
     /// Set just before `loaded`, so that the coordinator does not miss a topic that is deleted in between.
@@ -64,21 +64,27 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         partitions: Arc<LocalPartitions>,
         caller: Arc<C::Caller>,
     ) -> Arc<CoordinatorRuntime<C>> {
-        Arc::new(CoordinatorRuntime { topic, partitions, caller, slots: Mutex::default(), tokens: AtomicU64::new(0) })
+        Arc::new(CoordinatorRuntime {
+            topic,
+            partitions,
+            caller,
+            slots: Mutex::default(),
+            next_request_id: AtomicU64::new(0),
+        })
     }
 
     /// Sends a request to the coordinator of a partition, and waits for the reply.
     ///
     /// # Errors
     /// As [`CoordinatorRuntime::shard`], and NOT_COORDINATOR if the shard is unloaded before it replies.
-    pub(super) async fn ask<T: TryFrom<C::Reply>>(
+    pub(super) async fn send_request<T: TryFrom<C::Reply>>(
         &self,
         index: i32,
         ask: impl FnOnce(&mut C, TypedPendingRequestId<T>, Timestamp) -> CoordinatorResultOf<C>,
     ) -> Result<T, ErrorCode> {
         let shard = self.shard(index).await?;
-        let token = PendingRequestId(self.tokens.fetch_add(1, Ordering::Relaxed));
-        let reply = shard.ask(token, |machine, token, now| ask(machine, token.into(), now));
+        let token = PendingRequestId(self.next_request_id.fetch_add(1, Ordering::Relaxed));
+        let reply = shard.send_request(token, |machine, token, now| ask(machine, token.into(), now));
 
         let reply = tokio::select! {
             reply = reply => reply.map_err(|_| ErrorCode::NOT_COORDINATOR)?,
@@ -93,7 +99,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// # Errors
     /// NOT_COORDINATOR if this broker does not lead the partition, COORDINATOR_NOT_AVAILABLE if it cannot be read.
     pub(super) async fn shard(&self, index: i32) -> Result<Arc<CoordinatorShard<C>>, ErrorCode> {
-        self.election(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        self.leader_term(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
         // The metadata image may be stale until the broker has joined the cluster.
         self.partitions.metadata.until_joined().await?;
 
@@ -101,7 +107,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
 
         slot.loaded.get_or_try_init(|| self.load(index, &slot)).await?;
         let shard = slot.shard.get().ok_or(ErrorCode::NOT_COORDINATOR)?;
-        if self.election(index) != Some(slot.election) {
+        if self.leader_term(index) != Some(slot.leader_term) {
             shard.end();
             return Err(ErrorCode::NOT_COORDINATOR);
         }
@@ -111,15 +117,15 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// Returns the entry for the partition's current election, and ends the entry of any earlier election.
     fn current_slot(&self, index: i32) -> Result<Arc<CoordinatorShardEntry<C>>, ErrorCode> {
         let mut slots = self.slots.lock();
-        let election = self.election(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        let leader_term = self.leader_term(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
         if let Some(slot) = slots.get(&index)
-            && slot.election == election
+            && slot.leader_term == leader_term
         {
             return Ok(slot.clone());
         }
 
         let slot = Arc::new(CoordinatorShardEntry {
-            election,
+            leader_term,
             loaded: OnceCell::new(),
             shard: OnceLock::new(),
             has_logged_failure: AtomicBool::new(false),
@@ -150,7 +156,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// this broker was elected to lead.
     pub(super) fn leaders_changed(self: &Arc<Self>, partitions: &[i32]) {
         self.slots.lock().retain(|index, slot| {
-            let is_current = self.election(*index) == Some(slot.election);
+            let is_current = self.leader_term(*index) == Some(slot.leader_term);
             if !is_current {
                 // Unload the shard before a request can load its replacement.
                 slot.end();
@@ -158,7 +164,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
             is_current
         });
 
-        let needs_loading = |index: &i32| self.election(*index).is_some() && !self.is_loaded(*index);
+        let needs_loading = |index: &i32| self.leader_term(*index).is_some() && !self.is_loaded(*index);
         let elected: Vec<i32> = partitions.iter().copied().filter(needs_loading).collect();
         if elected.is_empty() || !self.partitions.metadata.has_joined() {
             return;
@@ -197,7 +203,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     }
 
     /// Returns the shards that are currently loaded.
-    pub(super) fn loaded(&self) -> Vec<Arc<CoordinatorShard<C>>> {
+    pub(super) fn loaded_shards(&self) -> Vec<Arc<CoordinatorShard<C>>> {
         let slots = self.slots.lock();
         slots.values().filter(|slot| slot.loaded.initialized()).filter_map(|slot| slot.shard.get().cloned()).collect()
     }
@@ -227,7 +233,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     }
 
     /// Returns the topic id and leader epoch of a partition, or `None` if this broker does not lead it.
-    fn election(&self, index: i32) -> Option<TopicIdAndLeaderEpoch> {
+    fn leader_term(&self, index: i32) -> Option<TopicIdAndLeaderEpoch> {
         self.partitions.metadata.read(|image| {
             let topic_id = image.topic(self.topic.name)?.id;
             let partition = image.partition(self.topic.name, index)?;
@@ -238,12 +244,12 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
 
     async fn load(&self, index: i32, slot: &CoordinatorShardEntry<C>) -> Result<(), ErrorCode> {
         let now = self.partitions.node.clock.now();
-        let partition = self.open(index, slot.election).await?;
+        let partition = self.open(index, slot.leader_term).await?;
         let values = self.partitions.node.values();
 
         let loading = {
             let partition = partition.clone();
-            let epoch = slot.election.epoch;
+            let epoch = slot.leader_term.epoch;
             let values = values.clone();
             self.partitions.node.shutdown.blocking(move || {
                 let mut machine = C::configured(&values);
@@ -266,7 +272,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         let shard = CoordinatorShard::start(&self.partitions.node, &self.caller, machine, partition, write_timeout);
         let shard = slot.shard.get_or_init(|| shard);
 
-        shard.step(now, |machine, now| machine.on_loaded(slot.election.epoch, now));
+        shard.step(now, |machine, now| machine.on_loaded(slot.leader_term.epoch, now));
         self.apply_metadata(shard, &[]);
         Ok(())
     }
@@ -274,7 +280,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// Opens a partition that this broker was elected to lead.
     async fn open(&self, index: i32, election: TopicIdAndLeaderEpoch) -> Result<Arc<Partition>, ErrorCode> {
         // If a topic of this name was just deleted, its files must be removed first.
-        self.partitions.metadata.published().await;
+        self.partitions.metadata.wait_until_published().await;
         let partition = self.partitions.find(self.topic.name, index).await.inspect_err(|code| {
             tracing::error!(%code, partition = index, "could not open a partition of {}", self.topic.name);
         })?;

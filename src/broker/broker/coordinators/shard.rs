@@ -43,9 +43,9 @@ pub struct CoordinatorShard<C: Coordinator> {
     state: Mutex<CoordinatorShardState<C>>,
     partition: Arc<Partition>,
     /// Triggered when the shard is unloaded. The shard's tasks then stop, and it writes nothing more.
-    ended: Shutdown,
+    unload_signal: Shutdown,
     /// Queue of writes awaiting replication, in log order.
-    written: mpsc::UnboundedSender<(CoordinatorWriteId, Option<PendingProduceAck>)>,
+    write_sender: mpsc::UnboundedSender<(CoordinatorWriteId, Option<PendingProduceAck>)>,
     /// Requests to other brokers.
     calls: mpsc::UnboundedSender<C::Call>,
     clock: SharedClock,
@@ -57,11 +57,11 @@ pub struct CoordinatorShard<C: Coordinator> {
 
 struct CoordinatorShardState<C: Coordinator> {
     machine: C,
-    waiting: HashMap<PendingRequestId, oneshot::Sender<C::Reply>>,
+    pending_replies: HashMap<PendingRequestId, oneshot::Sender<C::Reply>>,
     /// The number of writes awaiting replication.
-    unreplicated: usize,
+    unreplicated_writes: usize,
     /// Keeps the clock busy from a deadline change until the timer task has started waiting for the new deadline.
-    turn: Option<ClockWorkGuard>,
+    clock_guard: Option<ClockWorkGuard>,
 }
 
 /// The receiving ends of a shard's channels, for its background tasks.
@@ -100,17 +100,22 @@ impl<C: Coordinator> CoordinatorShard<C> {
         partition: Arc<Partition>,
         clock: SharedClock,
     ) -> (Arc<CoordinatorShard<C>>, CoordinatorShardChannels<C>) {
-        let (written, writes) = mpsc::unbounded_channel();
+        let (write_sender, writes) = mpsc::unbounded_channel();
         let (calls, call_receiver) = mpsc::unbounded_channel();
 
-        let state = Mutex::new(CoordinatorShardState { machine, waiting: HashMap::new(), unreplicated: 0, turn: None });
-        let ended = Shutdown::new();
+        let state = Mutex::new(CoordinatorShardState {
+            machine,
+            pending_replies: HashMap::new(),
+            unreplicated_writes: 0,
+            clock_guard: None,
+        });
+        let unload_signal = Shutdown::new();
         let deadline = Notify::new();
         let shard = CoordinatorShard {
             state,
             partition,
-            ended,
-            written,
+            unload_signal,
+            write_sender,
             calls,
             clock,
             deadline,
@@ -120,7 +125,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
     }
 
     /// Sends a request to the coordinator. The receiver returns an error if the shard is unloaded before it replies.
-    pub fn ask(
+    pub fn send_request(
         &self,
         token: PendingRequestId,
         ask: impl FnOnce(&mut C, PendingRequestId, Timestamp) -> CoordinatorResultOf<C>,
@@ -128,10 +133,10 @@ impl<C: Coordinator> CoordinatorShard<C> {
         let (sender, receiver) = oneshot::channel();
         self.run(self.clock.now(), |state, now| {
             // An unloaded coordinator has lost its state, and would wrongly reply that the member is unknown.
-            if self.ended.has_begun() {
+            if self.unload_signal.has_begun() {
                 return CoordinatorResultOf::<C>::default();
             }
-            state.waiting.insert(token, sender);
+            state.pending_replies.insert(token, sender);
             ask(&mut state.machine, token, now)
         });
         receiver
@@ -143,7 +148,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
     /// NOT_COORDINATOR if the shard has been unloaded.
     pub fn read<R>(&self, read: impl FnOnce(&C) -> R) -> Result<R, ErrorCode> {
         let state = self.state.lock();
-        if self.ended.has_begun() { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(read(&state.machine)) }
+        if self.unload_signal.has_begun() { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(read(&state.machine)) }
     }
 
     /// Runs a state machine step and any follow-up steps.
@@ -155,16 +160,16 @@ impl<C: Coordinator> CoordinatorShard<C> {
     /// afterwards, so the next coordinator loads every record.
     pub(super) fn end(&self) {
         let mut state = self.state.lock();
-        if self.ended.has_begun() {
+        if self.unload_signal.has_begun() {
             return;
         }
 
-        self.ended.begin();
+        self.unload_signal.begin();
         let step = state.machine.unload(self.clock.now());
         for (token, reply) in step.replies {
             answer(&mut state, token, reply);
         }
-        state.waiting.clear();
+        state.pending_replies.clear();
     }
 
     fn run(
@@ -191,12 +196,14 @@ impl<C: Coordinator> CoordinatorShard<C> {
                 let id = write.id;
                 let appended = self.append(&state.machine, write, now);
                 match appended {
-                    Ok(None) if state.unreplicated == 0 => results.push(state.machine.on_written(id, Ok(()), now)),
+                    Ok(None) if state.unreplicated_writes == 0 => {
+                        results.push(state.machine.on_written(id, Ok(()), now))
+                    }
                     Ok(replication) => {
                         results.push(state.machine.on_appended(id, now));
-                        state.unreplicated += 1;
+                        state.unreplicated_writes += 1;
                         // The receiver is gone once the shard is unloaded. All requests have been answered by then.
-                        let _ = self.written.send((id, replication));
+                        let _ = self.write_sender.send((id, replication));
                     }
                     Err(code) => results.push(state.machine.on_written(id, Err(code), now)),
                 }
@@ -204,7 +211,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         }
 
         if state.machine.next_deadline() != previous_deadline {
-            state.turn = Some(turn);
+            state.clock_guard = Some(turn);
             self.deadline.notify_one();
         }
     }
@@ -217,7 +224,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         write: CoordinatorWrite<C::Record>,
         now: Timestamp,
     ) -> Result<Option<PendingProduceAck>, ErrorCode> {
-        if self.ended.has_begun() {
+        if self.unload_signal.has_begun() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         if write.is_empty() {
@@ -268,14 +275,14 @@ impl<C: Coordinator> CoordinatorShard<C> {
         shutdown: Shutdown,
     ) {
         tokio::select! {
-            () = self.report_each(writes, timeout, &clock) => {}
-            () = self.ended.begun() => {}
+            () = self.report_each_write(writes, timeout, &clock) => {}
+            () = self.unload_signal.begun() => {}
             () = shutdown.begun() => {}
         }
     }
 
     /// Reports the result of each write in log order, and reports each write that exceeds `timeout` as late.
-    async fn report_each(
+    async fn report_each_write(
         &self,
         mut writes: mpsc::UnboundedReceiver<(CoordinatorWriteId, Option<PendingProduceAck>)>,
         timeout: Duration,
@@ -316,7 +323,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                         waiting.push_back((id, replication, clock.monotonic() + timeout));
                     }
                     id = overdue => {
-                        self.report_late(id, ErrorCode::REQUEST_TIMED_OUT);
+                        self.report_late_write(id, ErrorCode::REQUEST_TIMED_OUT);
                         late_count += 1;
                     }
                 }
@@ -324,20 +331,20 @@ impl<C: Coordinator> CoordinatorShard<C> {
 
             if result == Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND) {
                 // The records are permanently in the log, but on fewer replicas than the topic requires.
-                self.report_late(id, ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
+                self.report_late_write(id, ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
                 result = Ok(());
             }
 
             waiting.pop_front();
             late_count = late_count.saturating_sub(1);
             self.run(self.clock.now(), |state, now| {
-                state.unreplicated -= 1;
+                state.unreplicated_writes -= 1;
                 state.machine.on_written(id, result, now)
             });
         }
     }
 
-    fn report_late(&self, id: CoordinatorWriteId, error: ErrorCode) {
+    fn report_late_write(&self, id: CoordinatorWriteId, error: ErrorCode) {
         self.step(self.clock.now(), |machine, now| machine.on_late(id, error, now));
     }
 
@@ -355,7 +362,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                 Some(answer) = sent.next() => {
                     self.step(self.clock.now(), |machine, now| machine.on_answer(answer, now));
                 }
-                () = self.ended.begun() => return,
+                () = self.unload_signal.begun() => return,
                 () = shutdown.begun() => return,
             }
         }
@@ -371,7 +378,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                     let remaining_ms = u64::try_from(deadline - self.clock.now()).unwrap_or(0);
                     self.clock.turn(Duration::from_millis(remaining_ms))
                 });
-                state.turn = None;
+                state.clock_guard = None;
                 next_turn
             };
             drop(turn);
@@ -388,7 +395,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                     Some(turn)
                 }
                 () = self.deadline.notified() => None,
-                () = self.ended.begun() => return,
+                () = self.unload_signal.begun() => return,
                 () = shutdown.begun() => return,
             };
         }
@@ -402,7 +409,7 @@ impl<C: Coordinator> fmt::Debug for CoordinatorShard<C> {
 }
 
 fn answer<C: Coordinator>(state: &mut CoordinatorShardState<C>, token: PendingRequestId, reply: C::Reply) {
-    if let Some(sender) = state.waiting.remove(&token) {
+    if let Some(sender) = state.pending_replies.remove(&token) {
         // The request may have been dropped.
         let _ = sender.send(reply);
     }

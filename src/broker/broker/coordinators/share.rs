@@ -1,7 +1,7 @@
 //! Requests to the share coordinator: the broker that leads a share partition's `__share_group_state` partition.
 //!
 //! Each request goes either to the local coordinator or to another broker. If the coordinator moves or is not loaded
-//! yet, the caller retries ([`ShareStatePersister::until_done`]).
+//! yet, the caller retries ([`ShareStatePersister::with_retries`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,7 +41,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) struct LoadedShareState {
     pub(crate) state_epoch: i32,
     /// The start offset, or -1 if the partition leader chooses it.
-    pub(crate) start: Offset,
+    pub(crate) start_offset: Offset,
     pub(crate) batches: Vec<ShareStateBatch>,
 }
 
@@ -51,9 +51,9 @@ pub(crate) struct ShareStateSummary {
     pub(crate) state_epoch: i32,
     pub(crate) leader_epoch: LeaderEpoch,
     /// The start offset, or -1 if there is no state or the start offset has not been chosen yet.
-    pub(crate) start: Offset,
+    pub(crate) start_offset: Offset,
     /// The number of completed records at or after the start offset, or -1 if unknown.
-    pub(crate) done: i32,
+    pub(crate) completed_count: i32,
 }
 
 /// Executes the share coordinator's calls on its own log.
@@ -91,11 +91,11 @@ enum ShareCoordinatorLocation {
 #[derive(Debug)]
 pub(crate) struct ShareStatePersister {
     pub(crate) metadata: Arc<ClusterMetadata>,
-    to_controller: Arc<ControllerChannel>,
+    controller_channel: Arc<ControllerChannel>,
     broker_channel: Arc<InterBrokerChannel>,
     pub(super) runtime: Arc<CoordinatorRuntime<ShareCoordinatorShard>>,
     /// Incremented whenever group configs change.
-    configs: AtomicU64,
+    config_version: AtomicU64,
 }
 
 impl ShareStatePersister {
@@ -106,20 +106,20 @@ impl ShareStatePersister {
     ) -> ShareStatePersister {
         ShareStatePersister {
             metadata: partitions.metadata.clone(),
-            to_controller: to_controller.clone(),
+            controller_channel: to_controller.clone(),
             broker_channel: broker_channel.clone(),
             runtime: CoordinatorRuntime::new(&SHARE_STATE, partitions.clone(), partitions.clone()),
-            configs: AtomicU64::new(0),
+            config_version: AtomicU64::new(0),
         }
     }
 
     /// Returns a version number that changes whenever group configs change.
     pub(crate) fn config_version(&self) -> u64 {
-        self.configs.load(Ordering::Acquire)
+        self.config_version.load(Ordering::Acquire)
     }
 
     pub(super) fn configs_changed(&self) {
-        self.configs.fetch_add(1, Ordering::Release);
+        self.config_version.fetch_add(1, Ordering::Release);
     }
 
     /// Creates a share partition's state with start offset `start`. Pass -1 to let the partition leader choose.
@@ -130,7 +130,7 @@ impl ShareStatePersister {
         start: Offset,
     ) -> Result<(), ErrorCode> {
         match self.find_coordinator(key).await? {
-            ShareCoordinatorLocation::Here => self.initialize_here(key.clone(), state_epoch, start).await,
+            ShareCoordinatorLocation::Here => self.initialize_locally(key.clone(), state_epoch, start).await,
             ShareCoordinatorLocation::There(node) => {
                 let partition =
                     initialize::PartitionData { partition: key.partition, state_epoch, start_offset: start };
@@ -138,14 +138,14 @@ impl ShareStatePersister {
                 let group_id = Str::from(key.group_id.as_str());
                 let request = initialize::InitializeShareGroupStateRequest { group_id, topics: vec![topic] };
 
-                let response = self.ask(node, &request).await?;
+                let response = self.send_request(node, &request).await?;
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
-                done(result.map(|result| result.error_code))
+                code_to_result(result.map(|result| result.error_code))
             }
         }
     }
 
-    pub(crate) async fn initialize_here(
+    pub(crate) async fn initialize_locally(
         &self,
         key: SharePartitionKey,
         state_epoch: i32,
@@ -154,7 +154,7 @@ impl ShareStatePersister {
         let index = state_partition_for(&self.metadata, &key)?;
         let operation =
             |shard: &mut ShareCoordinatorShard, token, now| shard.initialize(token, key, state_epoch, start, now);
-        self.runtime.ask(index, operation).await.and_then(|ShareStateChangeResult(result)| result)
+        self.runtime.send_request(index, operation).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
     /// Reads a share partition's state for the partition leader, and fences leaders of earlier epochs.
@@ -164,16 +164,17 @@ impl ShareStatePersister {
         leader_epoch: LeaderEpoch,
     ) -> Result<LoadedShareState, ErrorCode> {
         match self.find_coordinator(key).await? {
-            ShareCoordinatorLocation::Here => self.read_here(key.clone(), leader_epoch).await,
+            ShareCoordinatorLocation::Here => self.read_locally(key.clone(), leader_epoch).await,
             ShareCoordinatorLocation::There(node) => {
                 let partition = read::PartitionData { partition: key.partition, leader_epoch };
                 let topic = read::ReadStateData { topic_id: key.topic_id, partitions: vec![partition] };
                 let group_id = Str::from(key.group_id.as_str());
-                let response =
-                    self.ask(node, &read::ReadShareGroupStateRequest { group_id, topics: vec![topic] }).await?;
+                let response = self
+                    .send_request(node, &read::ReadShareGroupStateRequest { group_id, topics: vec![topic] })
+                    .await?;
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
                 let result = result.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
-                done(Some(result.error_code))?;
+                code_to_result(Some(result.error_code))?;
 
                 let batches = result.state_batches.iter().filter_map(|batch| {
                     let state = ShareRecordState::from_code(batch.delivery_state)?;
@@ -181,21 +182,25 @@ impl ShareStatePersister {
                     Some(OffsetRun { first: batch.first_offset, last: batch.last_offset, value })
                 });
                 let batches = batches.collect();
-                Ok(LoadedShareState { state_epoch: result.state_epoch, start: result.start_offset, batches })
+                Ok(LoadedShareState { state_epoch: result.state_epoch, start_offset: result.start_offset, batches })
             }
         }
     }
 
-    pub(crate) async fn read_here(
+    pub(crate) async fn read_locally(
         &self,
         key: SharePartitionKey,
         leader_epoch: LeaderEpoch,
     ) -> Result<LoadedShareState, ErrorCode> {
         let index = state_partition_for(&self.metadata, &key)?;
         let ShareStateReadResult(state) =
-            self.runtime.ask(index, |shard, token, _| shard.read(token, key, leader_epoch)).await?;
+            self.runtime.send_request(index, |shard, token, _| shard.read(token, key, leader_epoch)).await?;
         let state = state?;
-        Ok(LoadedShareState { state_epoch: state.state_epoch, start: state.start, batches: state.states.batches() })
+        Ok(LoadedShareState {
+            state_epoch: state.state_epoch,
+            start_offset: state.start,
+            batches: state.states.batches(),
+        })
     }
 
     /// Applies an update to a share partition's state.
@@ -206,7 +211,7 @@ impl ShareStatePersister {
         update: &ShareUpdate,
     ) -> Result<(), ErrorCode> {
         match self.find_coordinator(key).await? {
-            ShareCoordinatorLocation::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
+            ShareCoordinatorLocation::Here => self.write_locally(key.clone(), state_epoch, update.clone()).await,
             ShareCoordinatorLocation::There(node) => {
                 let batch = |batch: &ShareStateBatch| write::StateBatch {
                     first_offset: batch.first,
@@ -226,15 +231,16 @@ impl ShareStatePersister {
                 let topic = write::WriteStateData { topic_id: key.topic_id, partitions: vec![partition] };
 
                 let group_id = Str::from(key.group_id.as_str());
-                let response =
-                    self.ask(node, &write::WriteShareGroupStateRequest { group_id, topics: vec![topic] }).await?;
+                let response = self
+                    .send_request(node, &write::WriteShareGroupStateRequest { group_id, topics: vec![topic] })
+                    .await?;
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
-                done(result.map(|result| result.error_code))
+                code_to_result(result.map(|result| result.error_code))
             }
         }
     }
 
-    pub(crate) async fn write_here(
+    pub(crate) async fn write_locally(
         &self,
         key: SharePartitionKey,
         state_epoch: i32,
@@ -243,64 +249,66 @@ impl ShareStatePersister {
         let index = state_partition_for(&self.metadata, &key)?;
         let operation =
             |shard: &mut ShareCoordinatorShard, token, now| shard.change(token, key, state_epoch, update, now);
-        self.runtime.ask(index, operation).await.and_then(|ShareStateChangeResult(result)| result)
+        self.runtime.send_request(index, operation).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
     /// Deletes a share partition's state.
     pub(crate) async fn delete(&self, key: &SharePartitionKey) -> Result<(), ErrorCode> {
         match self.find_coordinator(key).await? {
-            ShareCoordinatorLocation::Here => self.delete_here(key.clone()).await,
+            ShareCoordinatorLocation::Here => self.delete_locally(key.clone()).await,
             ShareCoordinatorLocation::There(node) => {
                 let partitions = vec![delete::PartitionData { partition: key.partition }];
                 let topics = vec![delete::DeleteStateData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
 
-                let response = self.ask(node, &delete::DeleteShareGroupStateRequest { group_id, topics }).await?;
+                let response =
+                    self.send_request(node, &delete::DeleteShareGroupStateRequest { group_id, topics }).await?;
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
-                done(result.map(|result| result.error_code))
+                code_to_result(result.map(|result| result.error_code))
             }
         }
     }
 
-    pub(crate) async fn delete_here(&self, key: SharePartitionKey) -> Result<(), ErrorCode> {
+    pub(crate) async fn delete_locally(&self, key: SharePartitionKey) -> Result<(), ErrorCode> {
         let index = state_partition_for(&self.metadata, &key)?;
         let ShareStateChangeResult(result) =
-            self.runtime.ask(index, |shard, token, _| shard.delete(token, key)).await?;
+            self.runtime.send_request(index, |shard, token, _| shard.delete(token, key)).await?;
         result
     }
 
     /// Returns a summary of a share partition's progress.
     pub(crate) async fn summary(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
         match self.find_coordinator(key).await? {
-            ShareCoordinatorLocation::Here => self.summary_here(key).await,
+            ShareCoordinatorLocation::Here => self.summarize_locally(key).await,
             ShareCoordinatorLocation::There(node) => {
                 let partitions = vec![summary::PartitionData { partition: key.partition, leader_epoch: -1 }];
                 let topics = vec![summary::ReadStateSummaryData { topic_id: key.topic_id, partitions }];
                 let group_id = Str::from(key.group_id.as_str());
-                let response = self.ask(node, &summary::ReadShareGroupStateSummaryRequest { group_id, topics }).await?;
+                let response =
+                    self.send_request(node, &summary::ReadShareGroupStateSummaryRequest { group_id, topics }).await?;
                 let result = response.results.into_iter().flat_map(|topic| topic.partitions).next();
                 let result = result.ok_or(ErrorCode::UNKNOWN_SERVER_ERROR)?;
-                done(Some(result.error_code))?;
+                code_to_result(Some(result.error_code))?;
 
                 Ok(ShareStateSummary {
                     state_epoch: result.state_epoch,
                     leader_epoch: result.leader_epoch,
-                    start: result.start_offset,
-                    done: result.delivery_complete_count,
+                    start_offset: result.start_offset,
+                    completed_count: result.delivery_complete_count,
                 })
             }
         }
     }
 
-    pub(crate) async fn summary_here(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
+    pub(crate) async fn summarize_locally(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
         let index = state_partition_for(&self.metadata, key)?;
-        let none = ShareStateSummary { state_epoch: 0, leader_epoch: 0, start: -1, done: -1 };
+        let none = ShareStateSummary { state_epoch: 0, leader_epoch: 0, start_offset: -1, completed_count: -1 };
         self.runtime.shard(index).await?.read(|shard| {
             shard.state(key).map_or(none, |state| ShareStateSummary {
                 state_epoch: state.state_epoch,
                 leader_epoch: state.leader_epoch,
-                start: state.start,
-                done: state.done,
+                start_offset: state.start,
+                completed_count: state.done,
             })
         })
     }
@@ -309,7 +317,7 @@ impl ShareStatePersister {
     ///
     /// # Errors
     /// The first non-retriable error, or the last retriable error.
-    pub(crate) async fn until_done<T, F: Future<Output = Result<T, ErrorCode>>>(
+    pub(crate) async fn with_retries<T, F: Future<Output = Result<T, ErrorCode>>>(
         &self,
         attempts: usize,
         mut request: impl FnMut() -> F,
@@ -332,7 +340,7 @@ impl ShareStatePersister {
 
     /// Finds the coordinator of a share partition. The first call creates the topic.
     async fn find_coordinator(&self, key: &SharePartitionKey) -> Result<ShareCoordinatorLocation, ErrorCode> {
-        self.to_controller.ensure_internal_topic(&SHARE_STATE).await?;
+        self.controller_channel.ensure_internal_topic(&SHARE_STATE).await?;
         let index = state_partition_for(&self.metadata, key)?;
         let leader = self.metadata.read(|image| image.partition(SHARE_STATE.name, index).map(|found| found.leader));
         match leader {
@@ -342,8 +350,8 @@ impl ShareStatePersister {
         }
     }
 
-    async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response, ErrorCode> {
-        self.broker_channel.ask(node, request).await.map_err(|reason| {
+    async fn send_request<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response, ErrorCode> {
+        self.broker_channel.send_request(node, request).await.map_err(|reason| {
             tracing::debug!(node, %reason, "a share coordinator did not respond");
             ErrorCode::COORDINATOR_NOT_AVAILABLE
         })
@@ -362,7 +370,7 @@ fn is_retriable(code: ErrorCode) -> bool {
     )
 }
 
-fn done(code: Option<ErrorCode>) -> Result<(), ErrorCode> {
+fn code_to_result(code: Option<ErrorCode>) -> Result<(), ErrorCode> {
     match code {
         Some(ErrorCode::NONE) => Ok(()),
         code => Err(code.unwrap_or(ErrorCode::UNKNOWN_SERVER_ERROR)),

@@ -31,7 +31,7 @@ const ATTEMPTS: usize = 10;
 /// The broker components that execute the group coordinator's calls.
 #[derive(Debug)]
 pub struct ShareGroupRpcDispatcher {
-    pub(super) states: Arc<ShareStatePersister>,
+    pub(super) persister: Arc<ShareStatePersister>,
     pub(super) partitions: Arc<LocalPartitions>,
     pub(super) broker_channel: Arc<InterBrokerChannel>,
 }
@@ -47,7 +47,7 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
                     let caller = &caller;
                     async move {
                         let create = || caller.create(&key, epoch, beginning);
-                        if let Err(code) = caller.states.until_done(ATTEMPTS, create).await {
+                        if let Err(code) = caller.persister.with_retries(ATTEMPTS, create).await {
                             tracing::warn!(
                                 %code, group = key.group_id, partition,
                                 "could not create the state of a share group"
@@ -71,8 +71,8 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
                 let topics = partitions.iter().map(|(topic, _)| *topic).collect();
                 for (topic_id, partition) in partitions {
                     let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
-                    let delete = || caller.states.delete(&key);
-                    if let Err(code) = caller.states.until_done(usize::MAX, delete).await {
+                    let delete = || caller.persister.delete(&key);
+                    if let Err(code) = caller.persister.with_retries(usize::MAX, delete).await {
                         tracing::warn!(%code, group = group_id, partition, "could not delete the state of a share group");
                     }
                 }
@@ -92,12 +92,12 @@ impl ShareGroupRpcDispatcher {
         beginning: ShareStartPosition,
     ) -> Result<(), ErrorCode> {
         let start = match beginning {
-            ShareStartPosition::Moved(offset) => return self.states.initialize(key, epoch, offset).await,
-            _ if self.states.summary(key).await?.start >= 0 => return Ok(()),
+            ShareStartPosition::Moved(offset) => return self.persister.initialize(key, epoch, offset).await,
+            _ if self.persister.summary(key).await?.start_offset >= 0 => return Ok(()),
             ShareStartPosition::Offset(offset) => offset,
             ShareStartPosition::Reset => self.first_offset(key).await?,
         };
-        self.states.initialize(key, epoch, start).await
+        self.persister.initialize(key, epoch, start).await
     }
 
     /// Returns the start offset according to `share.auto.offset.reset`.
@@ -147,8 +147,11 @@ impl ShareGroupRpcDispatcher {
         let partition = ListOffsetsPartition { partition_index: index, timestamp, ..Default::default() };
         let topic = ListOffsetsTopic { name: Str::from(name), partitions: vec![partition] };
         let request = ListOffsetsRequest { topics: vec![topic], ..Default::default() };
-        let response =
-            self.broker_channel.ask(leader, &request).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+        let response = self
+            .broker_channel
+            .send_request(leader, &request)
+            .await
+            .map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
 
         let answer = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
         match answer {

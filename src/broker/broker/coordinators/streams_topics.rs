@@ -16,7 +16,7 @@ use crate::peers::controller_channel::ControllerChannel;
 /// Creates topics in the background, and tracks running and failed attempts.
 #[derive(Debug)]
 pub(crate) struct StreamsTopicCreator {
-    to_controller: Arc<ControllerChannel>,
+    controller_channel: Arc<ControllerChannel>,
     attempts: Mutex<BTreeMap<String, TopicCreationAttempt>>,
 }
 
@@ -28,13 +28,13 @@ enum TopicCreationAttempt {
 
 impl StreamsTopicCreator {
     pub(super) fn new(to_controller: &Arc<ControllerChannel>) -> StreamsTopicCreator {
-        StreamsTopicCreator { to_controller: to_controller.clone(), attempts: Mutex::default() }
+        StreamsTopicCreator { controller_channel: to_controller.clone(), attempts: Mutex::default() }
     }
 
     /// Starts creating topics, skipping any whose creation is in progress or failed within the last `backoff`. Returns
     /// those recent failures as (topic, reason).
     pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, backoff: Duration) -> Vec<(String, String)> {
-        let now = self.to_controller.node.socket_clock.monotonic();
+        let now = self.controller_channel.node.socket_clock.monotonic();
         let mut failures = Vec::new();
         let mut to_create = Vec::new();
 
@@ -56,9 +56,9 @@ impl StreamsTopicCreator {
 
         if !to_create.is_empty() {
             let creator = self.clone();
-            self.to_controller.node.shutdown.spawn(async move {
+            self.controller_channel.node.shutdown.spawn(async move {
                 for topic in to_create {
-                    creator.to_controller.node.shutdown.unless_begun(creator.create_one(topic, backoff)).await;
+                    creator.controller_channel.node.shutdown.unless_begun(creator.create_one(topic, backoff)).await;
                 }
             });
         }
@@ -67,7 +67,7 @@ impl StreamsTopicCreator {
 
     async fn create_one(&self, topic: CreateTopic, backoff: Duration) {
         let name = topic.name.clone();
-        let reason = match self.to_controller.create_topic(topic).await {
+        let reason = match self.controller_channel.create_topic(topic).await {
             Ok(()) => None,
             // Another broker may have created the topic concurrently.
             Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => None,
@@ -79,7 +79,7 @@ impl StreamsTopicCreator {
             None => drop(attempts.remove(&name)),
             Some(reason) => {
                 tracing::warn!(topic = name, reason, "could not create an internal topic of a streams application");
-                let until = self.to_controller.node.socket_clock.monotonic() + backoff;
+                let until = self.controller_channel.node.socket_clock.monotonic() + backoff;
                 attempts.insert(name, TopicCreationAttempt::Failed { until, reason });
             }
         }

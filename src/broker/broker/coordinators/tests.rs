@@ -38,7 +38,7 @@ fn spec(leader: i32, epoch: LeaderEpoch) -> PartitionSpec {
     PartitionSpec {
         id: TopicPartition::new(OFFSETS.name, 0),
         topic_id: Uuid([7; 16]),
-        local: 1,
+        local_id: 1,
         leader,
         leader_epoch: epoch,
         partition_epoch: epoch,
@@ -129,7 +129,7 @@ fn load_fails_unless_broker_leads_in_that_epoch() {
 fn unloaded_shard_fails_requests_and_stops_writing() {
     let partition = partition();
     let shard = shard(&partition);
-    let mut waiting = shard.ask(PendingRequestId(1), |groups, token, now| {
+    let mut waiting = shard.send_request(PendingRequestId(1), |groups, token, now| {
         groups.join(token.into(), join(), &MetadataImage::default(), now)
     });
     shard.end();
@@ -137,7 +137,8 @@ fn unloaded_shard_fails_requests_and_stops_writing() {
     let Reply::Join(reply) = waiting.try_recv().unwrap() else { panic!("another reply") };
     assert_eq!(reply.error, ErrorCode::NOT_COORDINATOR);
     let end = partition.log_end_offset();
-    let mut reply = shard.ask(PendingRequestId(2), |groups, token, now| groups.commit(token.into(), commit(42), now));
+    let mut reply =
+        shard.send_request(PendingRequestId(2), |groups, token, now| groups.commit(token.into(), commit(42), now));
     assert!(reply.try_recv().is_err(), "the request is sent to the next coordinator");
     assert_eq!(shard.read(committed), Err(ErrorCode::NOT_COORDINATOR));
     assert_eq!(partition.log_end_offset(), end);
@@ -152,7 +153,9 @@ async fn each_commit_has_its_own_replication_timeout() {
     let reporting = tokio::spawn(reporting);
     let send = |number| {
         let commit = commit(number);
-        shard.ask(PendingRequestId(number as u64), |groups, token, now| groups.commit(token.into(), commit, now))
+        shard.send_request(PendingRequestId(number as u64), |groups, token, now| {
+            groups.commit(token.into(), commit, now)
+        })
     };
     let error = |reply| match reply {
         Ok(Reply::Commit(reply)) => reply.topics[0].1[0].1,
@@ -290,7 +293,9 @@ async fn shard_passes_call_responses_to_the_coordinator() {
     };
     let calling = tokio::spawn(shard.clone().make_calls(inbox.calls, send, Shutdown::new()));
     let ask = |number| {
-        shard.ask(PendingRequestId(number), |coordinator, token, _| coordinator.ask(token.into(), number as u32))
+        shard.send_request(PendingRequestId(number), |coordinator, token, _| {
+            coordinator.ask(token.into(), number as u32)
+        })
     };
     let first = ask(1);
     let last = ask(2);

@@ -121,7 +121,7 @@ fn millis(millis: i64) -> Duration {
 
 impl InternalTopic {
     /// Looks up an internal topic by name.
-    pub(crate) fn named(name: &str) -> Option<&'static InternalTopic> {
+    pub(crate) fn find_by_name(name: &str) -> Option<&'static InternalTopic> {
         ALL.into_iter().find(|topic| topic.name == name)
     }
 
@@ -132,7 +132,7 @@ impl InternalTopic {
 
     /// Fills in the settings that a request to create the topic omits. `brokers` is the number of brokers that can host
     /// replicas.
-    pub(crate) fn complete(&self, topic: &mut CreateTopic, values: &ConfigValues, brokers: usize) {
+    pub(crate) fn fill_defaults(&self, topic: &mut CreateTopic, values: &ConfigValues, brokers: usize) {
         if topic.assignments.is_empty() {
             if topic.partitions == -1 {
                 topic.partitions = (self.partitions)(values);
@@ -212,7 +212,7 @@ impl ControllerChannel {
             replication_factor: -1,
             ..CreateTopic::default()
         };
-        topic.complete(&mut new_topic, &values, registered);
+        topic.fill_defaults(&mut new_topic, &values, registered);
 
         match self.create_topic(new_topic).await {
             Ok(()) => Ok(()),

@@ -89,13 +89,13 @@ impl TransactionCoordinator {
     ///
     /// # Errors
     /// This broker is not the coordinator, the coordinator cannot be loaded, or the broker stops before it replies.
-    pub(crate) async fn ask<T: TryFrom<Reply>>(
+    pub(crate) async fn send_request<T: TryFrom<Reply>>(
         &self,
         transactional_id: &str,
         ask: impl FnOnce(&mut TxnCoordinatorShard, TypedPendingRequestId<T>, Timestamp) -> TxnCoordinatorResult,
     ) -> Result<T, ErrorCode> {
         let partition = self.partition_of(transactional_id)?;
-        self.runtime.ask(partition, ask).await
+        self.runtime.send_request(partition, ask).await
     }
 
     /// Waits briefly for the markers of a decided transaction, so that readers see its outcome. If the data directory
@@ -105,8 +105,9 @@ impl TransactionCoordinator {
     /// # Errors
     /// The data directory is in an object store, and the broker stopped before it had stored the markers.
     pub(crate) async fn wait_for_markers(&self, transactional_id: &str) -> Result<(), ErrorCode> {
-        let settled =
-            self.ask::<TxnCompletedReply>(transactional_id, |shard, token, _| shard.settle(token, transactional_id));
+        let settled = self.send_request::<TxnCompletedReply>(transactional_id, |shard, token, _| {
+            shard.settle(token, transactional_id)
+        });
         if self.markers.node.bucket.is_some() {
             return settled.await.map(drop);
         }
@@ -147,7 +148,7 @@ impl TransactionCoordinator {
 
     /// Adds partitions to a transaction that this broker coordinates, or verifies that they are part of it. Returns an
     /// error code for each partition. If any partition is unknown, none is added.
-    pub(crate) async fn join(
+    pub(crate) async fn add_partitions(
         &self,
         request: AddTxnPartitionsRequest,
         verify_only: bool,
@@ -173,7 +174,7 @@ impl TransactionCoordinator {
             return verified.and_then(|verified| verified).unwrap_or_else(for_all_partitions);
         }
 
-        let joined = self.ask(&id, |shard, token, now| shard.join(token, &request, now)).await;
+        let joined = self.send_request(&id, |shard, token, now| shard.join(token, &request, now)).await;
         for_all_partitions(joined.map_or_else(|code| code, |AddTxnPartitionsReply(code)| code))
     }
 

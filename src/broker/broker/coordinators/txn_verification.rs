@@ -48,7 +48,7 @@ pub enum TxnVerificationMode {
 
 impl TxnVerificationMode {
     /// Returns the error for the client if the coordinator did not confirm a partition.
-    pub fn refusal(self, code: ErrorCode) -> ErrorCode {
+    pub fn verification_error(self, code: ErrorCode) -> ErrorCode {
         match code {
             // A client can abort the transaction and continue after this error.
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
@@ -60,7 +60,7 @@ impl TxnVerificationMode {
     }
 
     /// Maps a verification error to the error code for a Produce response.
-    pub fn produce_refusal(self, code: ErrorCode) -> ErrorCode {
+    pub fn produce_verification_error(self, code: ErrorCode) -> ErrorCode {
         match code {
             // Old clients do not retry after these errors.
             ErrorCode::NETWORK_EXCEPTION
@@ -101,7 +101,7 @@ impl TransactionCoordinator {
             }
 
             for guard in guards.values_mut() {
-                *guard = guard.map_err(|code| mode.produce_refusal(code));
+                *guard = guard.map_err(|code| mode.produce_verification_error(code));
             }
             return guards;
         }
@@ -157,16 +157,16 @@ impl TransactionCoordinator {
             partitions,
             version: if mode == TxnVerificationMode::Added { 2 } else { 0 },
         };
-        for (partition, code) in self.ask_coordinator(request, mode != TxnVerificationMode::Added).await {
+        for (partition, code) in self.verify_with_coordinator(request, mode != TxnVerificationMode::Added).await {
             if code != ErrorCode::NONE {
-                guards.insert(partition, Err(mode.refusal(code)));
+                guards.insert(partition, Err(mode.verification_error(code)));
             }
         }
         guards
     }
 
     /// Sends the request to the transaction's coordinator, on this broker or another.
-    async fn ask_coordinator(
+    async fn verify_with_coordinator(
         &self,
         request: AddTxnPartitionsRequest,
         verify_only: bool,
@@ -180,7 +180,7 @@ impl TransactionCoordinator {
         });
         let leader = match leader {
             None | Some(..0) => return for_all_partitions(ErrorCode::COORDINATOR_NOT_AVAILABLE),
-            Some(id) if id == self.metadata.node.id => return self.join(request, verify_only).await,
+            Some(id) if id == self.metadata.node.id => return self.add_partitions(request, verify_only).await,
             Some(id) => id,
         };
 
@@ -201,7 +201,7 @@ impl TransactionCoordinator {
         };
 
         let request = AddPartitionsToTxnRequest { transactions: vec![transaction], ..Default::default() };
-        let response = match self.broker_channel.ask(leader, &request).await {
+        let response = match self.broker_channel.send_request(leader, &request).await {
             Ok(response) => response,
             Err(reason) => {
                 tracing::debug!(leader, %reason, "the transaction coordinator did not respond");

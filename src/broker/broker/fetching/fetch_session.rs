@@ -50,7 +50,7 @@ pub(crate) enum FetchTopicKey {
 
 impl FetchTopicKey {
     /// Returns a copy that owns its name, so that it does not keep the request frame alive.
-    fn owned(&self) -> FetchTopicKey {
+    fn detached_copy(&self) -> FetchTopicKey {
         match self {
             FetchTopicKey::Id(id) => FetchTopicKey::Id(*id),
             FetchTopicKey::Name(name) => FetchTopicKey::Name(Str::from(name.as_str())),
@@ -72,7 +72,7 @@ pub(crate) struct PartitionFetchTarget {
     /// The follower's high watermark, or `Offset::MAX` if the request does not include it.
     pub(crate) high_watermark: Offset,
     /// The offsets in the session's last response for this partition.
-    pub(crate) sent: Option<LastFetchResponseOffsets>,
+    pub(crate) last_sent: Option<LastFetchResponseOffsets>,
 }
 
 impl PartitionFetchTarget {
@@ -80,7 +80,7 @@ impl PartitionFetchTarget {
     pub(crate) fn is_behind(&self, leader: LastFetchResponseOffsets) -> bool {
         let reported =
             LastFetchResponseOffsets { high_watermark: self.high_watermark, log_start_offset: self.log_start_offset };
-        let known = self.sent.unwrap_or(reported);
+        let known = self.last_sent.unwrap_or(reported);
         known.high_watermark < leader.high_watermark || known.log_start_offset < leader.log_start_offset
     }
 }
@@ -95,17 +95,20 @@ pub(crate) struct LastFetchResponseOffsets {
 #[derive(Debug)]
 struct FetchSessionPartition {
     target: PartitionFetchTarget,
-    sent: Option<LastFetchResponseOffsets>,
+    last_sent: Option<LastFetchResponseOffsets>,
 }
 
 impl FetchSessionPartition {
     fn new(target: PartitionFetchTarget) -> FetchSessionPartition {
-        FetchSessionPartition { target: PartitionFetchTarget { topic: target.topic.owned(), ..target }, sent: None }
+        FetchSessionPartition {
+            target: PartitionFetchTarget { topic: target.topic.detached_copy(), ..target },
+            last_sent: None,
+        }
     }
 
     /// Returns the fetch target, including the offsets sent in the last response.
     fn to_target(&self) -> PartitionFetchTarget {
-        PartitionFetchTarget { sent: self.sent, ..self.target.clone() }
+        PartitionFetchTarget { last_sent: self.last_sent, ..self.target.clone() }
     }
 
     /// Replaces the fetch position and limits of the same partition.
@@ -119,7 +122,7 @@ impl FetchSessionPartition {
 struct FetchSession {
     epoch: i32,
     /// The partitions in the order in which they are read.
-    order: Vec<FetchSessionPartition>,
+    read_order: Vec<FetchSessionPartition>,
     last_used: Duration,
     /// The previous request's waiter, if that request is still waiting.
     waiter: Weak<PartitionWaiter>,
@@ -129,60 +132,60 @@ struct FetchSession {
 
 impl Drop for FetchSession {
     fn drop(&mut self) {
-        self.partition_count.fetch_sub(self.order.len(), Ordering::Relaxed);
+        self.partition_count.fetch_sub(self.read_order.len(), Ordering::Relaxed);
     }
 }
 
 impl FetchSession {
     /// Applies the changes of a request.
     fn update(&mut self, targets: Vec<PartitionFetchTarget>, forgotten: &[(FetchTopicKey, i32)]) {
-        self.partition_count.fetch_sub(self.order.len(), Ordering::Relaxed);
-        self.put_all(targets);
+        self.partition_count.fetch_sub(self.read_order.len(), Ordering::Relaxed);
+        self.upsert_all(targets);
         if !forgotten.is_empty() {
             let forgotten: HashSet<(&FetchTopicKey, i32)> =
                 forgotten.iter().map(|(topic, partition)| (topic, *partition)).collect();
-            self.order
+            self.read_order
                 .retain(|FetchSessionPartition { target, .. }| !forgotten.contains(&(&target.topic, target.partition)));
         }
-        self.partition_count.fetch_add(self.order.len(), Ordering::Relaxed);
+        self.partition_count.fetch_add(self.read_order.len(), Ordering::Relaxed);
     }
 
-    fn put(&mut self, target: PartitionFetchTarget) {
+    fn upsert(&mut self, target: PartitionFetchTarget) {
         let same = |entry: &&mut FetchSessionPartition| {
             entry.target.topic == target.topic && entry.target.partition == target.partition
         };
-        match self.order.iter_mut().find(same) {
+        match self.read_order.iter_mut().find(same) {
             Some(entry) => entry.update(target),
-            None => self.order.push(FetchSessionPartition::new(target)),
+            None => self.read_order.push(FetchSessionPartition::new(target)),
         }
     }
 
-    /// Like [`FetchSession::put`], for many partitions. A large update builds an index instead of searching the list
+    /// Like [`FetchSession::upsert`], for many partitions. A large update builds an index instead of searching the list
     /// for each partition.
-    fn put_all(&mut self, targets: Vec<PartitionFetchTarget>) {
-        if targets.len() < 8 || self.order.is_empty() {
-            let is_new_session = self.order.is_empty();
+    fn upsert_all(&mut self, targets: Vec<PartitionFetchTarget>) {
+        if targets.len() < 8 || self.read_order.is_empty() {
+            let is_new_session = self.read_order.is_empty();
             for target in targets {
                 if is_new_session {
-                    self.order.push(FetchSessionPartition::new(target));
+                    self.read_order.push(FetchSessionPartition::new(target));
                 } else {
-                    self.put(target);
+                    self.upsert(target);
                 }
             }
             return;
         }
 
-        let mut indexes = HashMap::with_capacity_and_hasher(self.order.len(), RandomState::new());
-        for (index, entry) in self.order.iter().enumerate() {
+        let mut indexes = HashMap::with_capacity_and_hasher(self.read_order.len(), RandomState::new());
+        for (index, entry) in self.read_order.iter().enumerate() {
             indexes.insert((entry.target.topic.clone(), entry.target.partition), index);
         }
 
         for target in targets {
             match indexes.get(&(target.topic.clone(), target.partition)) {
-                Some(index) => self.order[*index].update(target),
+                Some(index) => self.read_order[*index].update(target),
                 None => {
-                    indexes.insert((target.topic.clone(), target.partition), self.order.len());
-                    self.order.push(FetchSessionPartition::new(target));
+                    indexes.insert((target.topic.clone(), target.partition), self.read_order.len());
+                    self.read_order.push(FetchSessionPartition::new(target));
                 }
             }
         }
@@ -197,7 +200,7 @@ pub(crate) struct FetchContext {
     /// The epoch of the next request.
     next_epoch: i32,
     /// Whether the response contains only changed partitions.
-    pub(crate) incremental: bool,
+    pub(crate) is_incremental: bool,
     /// The partitions to read, in this order.
     pub(crate) targets: Vec<PartitionFetchTarget>,
 }
@@ -231,15 +234,15 @@ impl FetchSessionCache {
 /// All fetch sessions of a broker.
 #[derive(Debug)]
 pub(crate) struct FetchSessions {
-    slots: usize,
+    max_sessions: usize,
     max_partitions: usize,
     cache: Mutex<FetchSessionCache>,
 }
 
 impl FetchSessions {
-    /// Creates a cache of `slots` sessions.
-    pub(crate) fn new(slots: usize) -> FetchSessions {
-        FetchSessions { slots, max_partitions: MAX_PARTITIONS, cache: Mutex::default() }
+    /// Creates a cache of `max_sessions` sessions.
+    pub(crate) fn new(max_sessions: usize) -> FetchSessions {
+        FetchSessions { max_sessions, max_partitions: MAX_PARTITIONS, cache: Mutex::default() }
     }
 
     /// Accepts a request: applies its changes to the session, and returns the partitions to read.
@@ -258,7 +261,7 @@ impl FetchSessions {
                 self.cache.lock().sessions.remove(&session_id);
             }
             let session_id = if epoch == 0 && !targets.is_empty() { self.open(&targets, now) } else { 0 };
-            return Ok(FetchContext { session_id, next_epoch: 1, incremental: false, targets });
+            return Ok(FetchContext { session_id, next_epoch: 1, is_incremental: false, targets });
         }
 
         let mut cache = self.cache.lock();
@@ -283,8 +286,8 @@ impl FetchSessions {
         }
 
         session.update(targets, forgotten);
-        let targets = session.order.iter().map(FetchSessionPartition::to_target).collect();
-        Ok(FetchContext { session_id, next_epoch: session.epoch, incremental: true, targets })
+        let targets = session.read_order.iter().map(FetchSessionPartition::to_target).collect();
+        Ok(FetchContext { session_id, next_epoch: session.epoch, is_incremental: true, targets })
     }
 
     /// Returns whether the client has already sent its next request, which supersedes this request. If not, `waiter` is
@@ -313,35 +316,37 @@ impl FetchSessions {
         let Some(session) = session else { return vec![true; replies.len()] };
 
         let mut session = session.lock();
-        if session.epoch != fetch_context.next_epoch || session.order.len() != replies.len() {
+        if session.epoch != fetch_context.next_epoch || session.read_order.len() != replies.len() {
             // The client has changed the session since this request started. The offsets are not recorded, so they will
             // be sent again.
             return replies
                 .iter()
-                .map(|(sent, has_records)| !fetch_context.incremental || *has_records || sent.is_none())
+                .map(|(sent, has_records)| !fetch_context.is_incremental || *has_records || sent.is_none())
                 .collect();
         }
 
         let mut included = Vec::with_capacity(replies.len());
-        for (entry, (sent, has_records)) in session.order.iter_mut().zip(replies) {
-            included.push(!fetch_context.incremental || *has_records || sent.is_none() || entry.sent != *sent);
-            entry.sent = *sent;
+        for (entry, (sent, has_records)) in session.read_order.iter_mut().zip(replies) {
+            included.push(!fetch_context.is_incremental || *has_records || sent.is_none() || entry.last_sent != *sent);
+            entry.last_sent = *sent;
         }
 
         // Move entries with records to the end, preserving their relative order.
         let mut has_records_by_entry = replies.iter().map(|(_, has_records)| *has_records);
         let (served, mut order): (Vec<FetchSessionPartition>, Vec<FetchSessionPartition>) =
-            std::mem::take(&mut session.order).into_iter().partition(|_| has_records_by_entry.next().unwrap_or(false));
+            std::mem::take(&mut session.read_order)
+                .into_iter()
+                .partition(|_| has_records_by_entry.next().unwrap_or(false));
         order.extend(served);
-        session.order = order;
+        session.read_order = order;
         included
     }
 
     /// Returns the session id for an empty response to a throttled client. An existing session is left unchanged. A
     /// session that this request opened is closed, because the client first needs a response with all partitions. The
     /// client then repeats the full request.
-    pub(crate) fn withhold(&self, fetch_context: &FetchContext) -> i32 {
-        if fetch_context.incremental {
+    pub(crate) fn throttled_session_id(&self, fetch_context: &FetchContext) -> i32 {
+        if fetch_context.is_incremental {
             return fetch_context.session_id;
         }
         self.cache.lock().sessions.remove(&fetch_context.session_id);
@@ -351,7 +356,7 @@ impl FetchSessions {
     fn open(&self, targets: &[PartitionFetchTarget], now: Duration) -> i32 {
         let mut cache = self.cache.lock();
         let is_full = |cache: &FetchSessionCache| {
-            cache.sessions.len() >= self.slots || cache.partitions() + targets.len() > self.max_partitions
+            cache.sessions.len() >= self.max_sessions || cache.partitions() + targets.len() > self.max_partitions
         };
         if is_full(&cache) {
             cache.evict_idle(now);
@@ -368,7 +373,7 @@ impl FetchSessions {
         };
         let mut session = FetchSession {
             epoch: 1,
-            order: Vec::new(),
+            read_order: Vec::new(),
             last_used: now,
             waiter: Weak::new(),
             partition_count: cache.partition_count.clone(),
@@ -395,7 +400,7 @@ mod tests {
             max_bytes: 100,
             log_start_offset: -1,
             high_watermark: Offset::MAX,
-            sent: None,
+            last_sent: None,
         }
     }
 
@@ -409,13 +414,13 @@ mod tests {
     fn first_fetch_is_full_and_later_fetches_are_incremental() {
         let sessions = FetchSessions::new(10);
         let full = sessions.next_context(0, 0, vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
-        assert!(full.session_id != 0 && !full.incremental);
+        assert!(full.session_id != 0 && !full.is_incremental);
         assert_eq!(sessions.reply(&full, &[(sent(5), true), (sent(0), false)]), [true, true]);
 
         // Partition 0 had records, so it is last now.
         let next = sessions.next_context(full.session_id, 1, vec![target(0, 5)], &[], NOW).unwrap();
         let knowing = |target: PartitionFetchTarget, high_watermark| PartitionFetchTarget {
-            sent: sent(high_watermark),
+            last_sent: sent(high_watermark),
             ..target
         };
         assert_eq!(next.targets, [knowing(target(1, 0), 0), knowing(target(0, 5), 5)]);

@@ -39,7 +39,7 @@ pub(crate) struct FollowerSessionPartition {
     pub(crate) key: PartitionKey,
     pub(crate) target: PartitionFetchTarget,
     /// The open partition, or the reason why it is unavailable.
-    pub(crate) found: Result<Arc<Partition>, ErrorCode>,
+    pub(crate) partition: Result<Arc<Partition>, ErrorCode>,
     watch: Arc<FetchSessionPartitionWatch>,
     /// Whether this entry is in the session's list of due partitions.
     is_due: bool,
@@ -48,7 +48,7 @@ pub(crate) struct FollowerSessionPartition {
 impl FollowerSessionPartition {
     /// Starts watching for subsequent changes.
     pub(crate) fn begin(&self) {
-        self.watch.begin();
+        self.watch.clear_mark();
     }
 }
 
@@ -58,11 +58,11 @@ pub(crate) struct FollowerFetchSession {
     /// The epoch of the next request.
     epoch: i32,
     entries: Vec<Option<FollowerSessionPartition>>,
-    free: Vec<usize>,
+    free_slots: Vec<usize>,
     slots_by_key: HashMap<PartitionKey, usize, RandomState>,
     /// The entries to examine, in this order.
-    due: Vec<usize>,
-    marks: Arc<ChangedSessionPartitions>,
+    due_slots: Vec<usize>,
+    changed_partitions: Arc<ChangedSessionPartitions>,
     last_used: Duration,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct FollowerFetchContext {
     pub(crate) session_id: i32,
     session: Arc<Mutex<FollowerFetchSession>>,
     /// Wakes the request when a partition changes.
-    pub(crate) marks: Arc<ChangedSessionPartitions>,
+    pub(crate) changed_partitions: Arc<ChangedSessionPartitions>,
     next_epoch: i32,
 }
 
@@ -96,10 +96,10 @@ impl FollowerFetchSession {
         FollowerFetchSession {
             epoch: 1,
             entries: Vec::new(),
-            free: Vec::new(),
+            free_slots: Vec::new(),
             slots_by_key: HashMap::default(),
-            due: Vec::new(),
-            marks: ChangedSessionPartitions::new(),
+            due_slots: Vec::new(),
+            changed_partitions: ChangedSessionPartitions::new(),
             last_used: now,
         }
     }
@@ -108,33 +108,34 @@ impl FollowerFetchSession {
         for key in forgotten {
             if let Some(slot) = self.slots_by_key.remove(key) {
                 self.entries[slot] = None;
-                self.free.push(slot);
+                self.free_slots.push(slot);
             }
         }
-        self.due.retain(|slot| self.entries[*slot].is_some());
+        self.due_slots.retain(|slot| self.entries[*slot].is_some());
 
-        for (key, target, found) in listed {
+        for (key, target, partition) in listed {
             match self.slots_by_key.get(&key).copied() {
                 Some(slot) => {
                     if let Some(entry) = self.entries[slot].as_mut() {
-                        let sent = entry.target.sent;
-                        entry.target = PartitionFetchTarget { sent, ..target };
-                        if !is_same_partition(&entry.found, &found) {
+                        let last_sent = entry.target.last_sent;
+                        entry.target = PartitionFetchTarget { last_sent, ..target };
+                        if !is_same_partition(&entry.partition, &partition) {
                             // The topic was deleted and recreated, or the partition could not be opened earlier.
-                            entry.found = found;
-                            entry.target.sent = None;
-                            entry.watch = start_watch(&self.marks, slot, &entry.found);
+                            entry.partition = partition;
+                            entry.target.last_sent = None;
+                            entry.watch = start_watch(&self.changed_partitions, slot, &entry.partition);
                         }
                         self.mark_due(slot);
                     }
                 }
                 None => {
-                    let slot = self.free.pop().unwrap_or(self.entries.len());
+                    let slot = self.free_slots.pop().unwrap_or(self.entries.len());
                     if slot == self.entries.len() {
                         self.entries.push(None);
                     }
-                    let watch = start_watch(&self.marks, slot, &found);
-                    self.entries[slot] = Some(FollowerSessionPartition { key, target, found, watch, is_due: false });
+                    let watch = start_watch(&self.changed_partitions, slot, &partition);
+                    self.entries[slot] =
+                        Some(FollowerSessionPartition { key, target, partition, watch, is_due: false });
                     self.slots_by_key.insert(key, slot);
                     self.mark_due(slot);
                 }
@@ -146,13 +147,13 @@ impl FollowerFetchSession {
         if let Some(entry) = self.entries.get_mut(slot).and_then(Option::as_mut)
             && !std::mem::replace(&mut entry.is_due, true)
         {
-            self.due.push(slot);
+            self.due_slots.push(slot);
         }
     }
 
     /// Marks the changed partitions as due.
     fn take_marked(&mut self) {
-        for slot in self.marks.take() {
+        for slot in self.changed_partitions.take_marked() {
             self.mark_due(slot);
         }
     }
@@ -188,7 +189,7 @@ impl FollowerFetchContext {
         }
 
         session.take_marked();
-        for slot in &session.due {
+        for slot in &session.due_slots {
             if let Some(entry) = session.entries[*slot].as_ref() {
                 examine(entry);
             }
@@ -197,7 +198,7 @@ impl FollowerFetchContext {
 
     /// Records what the response contained, and which partitions are due with the next request. For each examined
     /// partition, `replies` contains the offsets sent (`None` after an error) and when the partition is due next.
-    pub(crate) fn replied(
+    pub(crate) fn record_response(
         &self,
         replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), impl BuildHasher>,
     ) {
@@ -207,13 +208,13 @@ impl FollowerFetchContext {
             return;
         }
 
-        let examined = std::mem::take(&mut session.due);
+        let examined = std::mem::take(&mut session.due_slots);
         let mut due_last = Vec::new();
         for slot in examined {
             let Some(entry) = session.entries[slot].as_mut() else { continue };
             let priority = match replies.get(&entry.key) {
                 Some((sent, priority)) => {
-                    entry.target.sent = sent.or(entry.target.sent);
+                    entry.target.last_sent = sent.or(entry.target.last_sent);
                     *priority
                 }
                 None => PartitionFetchPriority::Due,
@@ -222,25 +223,25 @@ impl FollowerFetchContext {
             entry.is_due = priority != PartitionFetchPriority::Idle;
             match priority {
                 PartitionFetchPriority::Idle => {}
-                PartitionFetchPriority::Due => session.due.push(slot),
+                PartitionFetchPriority::Due => session.due_slots.push(slot),
                 PartitionFetchPriority::DueLast => due_last.push(slot),
             }
         }
-        session.due.append(&mut due_last);
+        session.due_slots.append(&mut due_last);
     }
 }
 
 /// The fetch sessions of all followers.
 #[derive(Debug)]
 pub(crate) struct FollowerFetchSessions {
-    slots: usize,
+    max_sessions: usize,
     sessions: Mutex<HashMap<i32, Arc<Mutex<FollowerFetchSession>>>>,
 }
 
 impl FollowerFetchSessions {
-    /// Creates a cache of `slots` sessions.
-    pub(crate) fn new(slots: usize) -> FollowerFetchSessions {
-        FollowerFetchSessions { slots, sessions: Mutex::default() }
+    /// Creates a cache of `max_sessions` sessions.
+    pub(crate) fn new(max_sessions: usize) -> FollowerFetchSessions {
+        FollowerFetchSessions { max_sessions, sessions: Mutex::default() }
     }
 
     /// Opens a session, or returns `None` if the cache is full.
@@ -248,7 +249,7 @@ impl FollowerFetchSessions {
         let mut sessions = self.sessions.lock();
         let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerFetchSession>>>| {
             let partition_count: usize = sessions.values().map(|session| session.lock().slots_by_key.len()).sum();
-            sessions.len() >= self.slots || partition_count + listed.len() > MAX_PARTITIONS
+            sessions.len() >= self.max_sessions || partition_count + listed.len() > MAX_PARTITIONS
         };
         if is_full(&sessions) {
             sessions.retain(|_, session| now.saturating_sub(session.lock().last_used) <= EVICTABLE_AFTER);
@@ -265,10 +266,10 @@ impl FollowerFetchSessions {
         };
         let mut session = FollowerFetchSession::new(now);
         session.apply_request(listed, &[]);
-        let marks = session.marks.clone();
+        let changed_partitions = session.changed_partitions.clone();
         let session = Arc::new(Mutex::new(session));
         sessions.insert(session_id, session.clone());
-        Some(FollowerFetchContext { session_id, session, marks, next_epoch: 1 })
+        Some(FollowerFetchContext { session_id, session, changed_partitions, next_epoch: 1 })
     }
 
     /// Returns whether there is a session with this id.
@@ -303,13 +304,13 @@ impl FollowerFetchSessions {
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         session.last_used = now;
         // Wake the previous request if it is still waiting.
-        session.marks.wake();
+        session.changed_partitions.wake();
         session.apply_request(listed, forgotten);
 
-        let marks = session.marks.clone();
+        let changed_partitions = session.changed_partitions.clone();
         let next_epoch = session.epoch;
         drop(session);
-        Ok(FollowerFetchContext { session_id, session: shared_session, marks, next_epoch })
+        Ok(FollowerFetchContext { session_id, session: shared_session, changed_partitions, next_epoch })
     }
 }
 
@@ -339,7 +340,7 @@ mod tests {
             let spec = PartitionSpec {
                 id: TopicPartition::new("t", index),
                 topic_id: TOPIC,
-                local: 1,
+                local_id: 1,
                 leader: 1,
                 leader_epoch: 0,
                 partition_epoch: 0,
@@ -366,7 +367,7 @@ mod tests {
                 max_bytes: 100,
                 log_start_offset: 0,
                 high_watermark: 0,
-                sent: None,
+                last_sent: None,
             };
             ((TOPIC, partition.id().partition), target, Ok(partition.clone()))
         };
@@ -390,7 +391,7 @@ mod tests {
             replies
                 .insert(entry.key, (Some(LastFetchResponseOffsets { high_watermark: 0, log_start_offset: 0 }), next));
         });
-        fetch_context.replied(&replies);
+        fetch_context.record_response(&replies);
         examined
     }
 
@@ -403,10 +404,10 @@ mod tests {
 
         let second = sessions.next_context(first.session_id, 1, Vec::new(), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), []);
-        assert!(second.marks.woken().now_or_never().is_some(), "the step before was woken");
-        assert!(second.marks.woken().now_or_never().is_none());
+        assert!(second.changed_partitions.woken().now_or_never().is_some(), "the step before was woken");
+        assert!(second.changed_partitions.woken().now_or_never().is_none());
         append_record(&partitions[1]);
-        assert!(second.marks.woken().now_or_never().is_some());
+        assert!(second.changed_partitions.woken().now_or_never().is_some());
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Due), [(1, 0)]);
 
         // A due partition is examined again, at the follower's new offset.
@@ -429,7 +430,7 @@ mod tests {
             let next = if entry.key.1 == 0 { PartitionFetchPriority::DueLast } else { PartitionFetchPriority::Due };
             replies.insert(entry.key, (None, next));
         });
-        first.replied(&replies);
+        first.record_response(&replies);
         let second = sessions.next_context(first.session_id, 1, named(&partitions[..1], 5), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(1, 0), (0, 5)]);
     }

@@ -61,7 +61,7 @@ pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFe
 
         tokio::select! {
             () = poll.changed() => {}
-            () = poll.found().throttling().free(&partitions.node) => {}
+            () = poll.found().throttling().wait_for_quota(&partitions.node) => {}
             () = &mut timeout => return,
             () = partitions.node.shutdown.begun() => return,
         }

@@ -27,7 +27,7 @@ pub(crate) struct FetchThrottle {
 
 impl FetchThrottle {
     /// Removes a partition's records from the response if they exceed the quota. Returns whether they were removed.
-    pub(crate) fn withhold(
+    pub(crate) fn withhold_if_over_quota(
         &mut self,
         partition: &Partition,
         node: NodeId,
@@ -53,7 +53,7 @@ impl FetchThrottle {
     }
 
     /// Waits until the quota allows more records. Never returns if no records were withheld.
-    pub(crate) async fn free(&self, node: &LocalNode) {
+    pub(crate) async fn wait_for_quota(&self, node: &LocalNode) {
         match self.free_at {
             Some(at) => node.clock.sleep_until(at).await,
             None => pending().await,
@@ -61,7 +61,7 @@ impl FetchThrottle {
     }
 
     /// Charges the response's throttled bytes to the quota. Called when the response is sent.
-    pub(crate) fn sent(&self, partitions: &LocalPartitions) {
+    pub(crate) fn charge_quota(&self, partitions: &LocalPartitions) {
         if self.bytes > 0 {
             partitions.replicas.record_throttled_bytes(self.bytes, partitions.node.clock.monotonic());
         }

@@ -23,7 +23,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: AddOffsetsToTxnRequest,
 ) -> ApiHandlerOutcome<AddOffsetsToTxnResponse> {
-    let code = match context.part::<GroupCoordinator>().partition_of(&request.group_id).await {
+    let code = match context.component::<GroupCoordinator>().partition_of(&request.group_id).await {
         Err(code) => code,
         Ok(partition) => {
             let join = AddTxnPartitionsRequest {
@@ -32,7 +32,7 @@ pub(super) async fn handle(
                 partitions: BTreeSet::from([TopicPartition::new(OFFSETS.name, partition)]),
                 version: 0,
             };
-            let joined = transactions.join(join, false).await;
+            let joined = transactions.add_partitions(join, false).await;
             joined.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |(_, code)| *code)
         }
     };

@@ -37,7 +37,7 @@ pub(super) async fn handle(
         };
         let results_by_topic_v3_and_below = match authorization_errors(context, &transaction) {
             Some(results) => results,
-            None => join(transactions, context, transaction).await,
+            None => add_partitions(transactions, context, transaction).await,
         };
         return ApiHandlerOutcome::Reply(AddPartitionsToTxnResponse {
             results_by_topic_v3_and_below,
@@ -53,7 +53,7 @@ pub(super) async fn handle(
     let mut results_by_transaction = Vec::with_capacity(request.transactions.len());
     for transaction in request.transactions {
         let transactional_id = transaction.transactional_id.clone();
-        let topic_results = join(transactions, context, transaction).await;
+        let topic_results = add_partitions(transactions, context, transaction).await;
         results_by_transaction.push(AddPartitionsToTxnResult { transactional_id, topic_results });
     }
     ApiHandlerOutcome::Reply(AddPartitionsToTxnResponse { results_by_transaction, ..Default::default() })
@@ -94,7 +94,7 @@ fn topic_error(topic: &AddPartitionsToTxnTopic, code: ErrorCode) -> AddPartition
     AddPartitionsToTxnTopicResult { name: topic.name.clone(), results_by_partition: results.collect() }
 }
 
-async fn join(
+async fn add_partitions(
     transactions: &TransactionCoordinator,
     context: &RequestContext,
     transaction: AddPartitionsToTxnTransaction,
@@ -111,7 +111,8 @@ async fn join(
     };
 
     let mut results: Vec<AddPartitionsToTxnTopicResult> = Vec::new();
-    for (TopicPartition { topic, partition }, code) in transactions.join(join, transaction.verify_only).await {
+    for (TopicPartition { topic, partition }, code) in transactions.add_partitions(join, transaction.verify_only).await
+    {
         let needs_legacy_code = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
         let result = AddPartitionsToTxnPartitionResult {
             partition_index: partition,

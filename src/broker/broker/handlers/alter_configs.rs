@@ -40,7 +40,7 @@ async fn replace(
     resource: &AlterConfigsResource,
     validate_only: bool,
 ) -> MetadataChangeResult<()> {
-    match wanted(context, resource) {
+    match requested_configs(context, resource) {
         Ok(wanted) => {
             metadata.replace_configs((resource.resource_type, &resource.resource_name), wanted, validate_only).await
         }
@@ -48,7 +48,7 @@ async fn replace(
     }
 }
 
-fn wanted(context: &RequestContext, resource: &AlterConfigsResource) -> Result<ResourceConfigMap, ApiError> {
+fn requested_configs(context: &RequestContext, resource: &AlterConfigsResource) -> Result<ResourceConfigMap, ApiError> {
     let mut wanted = ResourceConfigMap::new();
     for config in &resource.configs {
         config_references::authorize_change(context, &config.name, config.value.as_deref())?;

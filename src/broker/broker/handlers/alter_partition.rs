@@ -51,7 +51,7 @@ pub(super) async fn handle(
         let mut codes = Vec::new();
         for (topic_id, partitions) in requested {
             for partition in partitions {
-                let alteration = alteration((leader_id, broker_epoch), topic_id, &partition, with_epochs);
+                let alteration = to_alter_isr((leader_id, broker_epoch), topic_id, &partition, with_epochs);
                 let planned =
                     check_recovery(&partition, &alteration).and_then(|()| plan::alter_isr(image, &alteration));
                 match planned.and_then(|granted| slow_brokers.check_isr(image, &alteration).map(|()| granted)) {
@@ -101,7 +101,7 @@ fn check_recovery(partition: &PartitionData, alteration: &AlterIsr) -> Result<()
     Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
 }
 
-fn alteration(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, with_epochs: bool) -> AlterIsr {
+fn to_alter_isr(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, with_epochs: bool) -> AlterIsr {
     let isr = if with_epochs {
         partition.new_isr_with_epochs.iter().map(|replica| (replica.broker_id, replica.broker_epoch)).collect()
     } else {

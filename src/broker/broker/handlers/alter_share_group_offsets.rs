@@ -56,8 +56,8 @@ pub(super) async fn handle(
     }
 
     if !new_offsets.is_empty() {
-        let altering =
-            groups.ask(&group_id, |shard, token, now| shard.move_share_group(token, &group_id, new_offsets, now));
+        let altering = groups
+            .send_request(&group_id, |shard, token, now| shard.move_share_group(token, &group_id, new_offsets, now));
         if let Err(error_code) = altering.await.and_then(|ShareOffsetsChangeResult(result)| result) {
             let error_message = Some(Str::from(error_code.message()));
             return ApiHandlerOutcome::Reply(AlterShareGroupOffsetsResponse {

@@ -37,7 +37,7 @@ pub(super) async fn handle(
             return refuse(ErrorCode::INVALID_REQUEST);
         }
         // Ignore repeated requests: a connection's client library does not change.
-        let _ = context.connection.software.set((request.client_software_name, request.client_software_version));
+        let _ = context.connection.client_software.set((request.client_software_name, request.client_software_version));
     }
 
     let node = &metadata.node;
@@ -65,7 +65,7 @@ pub(super) async fn handle(
         (supported.collect(), finalized.collect())
     });
 
-    let mut api_keys = served(context.connection.listener);
+    let mut api_keys = served_versions(context.connection.listener);
     if metadata.read(|image| image.configured(ResourceType::ClientMetrics).next().is_none()) {
         api_keys.retain(|api| !TELEMETRY.iter().any(|key| key.spec().key == api.api_key));
     }
@@ -81,13 +81,13 @@ pub(super) async fn handle(
 }
 
 /// Returns the response to an unknown version of ApiVersions. It has version 0 and lists only ApiVersions itself.
-pub(super) fn unsupported(listener: Listener) -> ApiVersionsResponse {
-    let mut api_keys = served(listener);
+pub(super) fn unsupported_version_response(listener: Listener) -> ApiVersionsResponse {
+    let mut api_keys = served_versions(listener);
     api_keys.retain(|version| version.api_key == ApiKey::ApiVersions.spec().key);
     ApiVersionsResponse { error_code: ErrorCode::UNSUPPORTED_VERSION, api_keys, ..Default::default() }
 }
 
-fn served(listener: Listener) -> Vec<ApiVersion> {
+fn served_versions(listener: Listener) -> Vec<ApiVersion> {
     let keys = ApiKey::ALL
         .iter()
         .filter(|key| match listener {

@@ -37,7 +37,7 @@ pub(super) async fn handle(
     let node = &active_controller.node;
     let arrived_at = node.socket_clock.monotonic();
     if request.broker_epoch == CLOCK_ONLY_EPOCH {
-        active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
+        active_controller.clock_skew.lock().report(id, request.time_ms, arrived_at);
         let cluster_time_ms = active_controller.cluster_time().unwrap_or(0);
         return ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { cluster_time_ms, ..Default::default() });
     }
@@ -78,7 +78,7 @@ pub(super) async fn handle(
                 tracing::info!(broker = id, "unfenced a broker");
             }
 
-            active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
+            active_controller.clock_skew.lock().report(id, request.time_ms, arrived_at);
             active_controller.metadata.has_applied(id, request.current_metadata_offset);
             active_controller.note_heartbeat(id, &context.connection);
             active_controller.slow_brokers.note_heartbeat(id, request.slowness.as_deref());
@@ -91,7 +91,8 @@ pub(super) async fn handle(
                 active_controller.record_disk_state(id, request.is_full).await;
             }
 
-            let (slow_broker_id, handover_offset) = active_controller.slow_brokers.current().unwrap_or((-1, 0));
+            let (slow_broker_id, handover_offset) =
+                active_controller.slow_brokers.current_handover().unwrap_or((-1, 0));
             let response = respond(status, active_controller.cluster_time(), repairs);
             let metadata_offset = active_controller.metadata.published_offset();
             ApiHandlerOutcome::Reply(BrokerHeartbeatResponse {

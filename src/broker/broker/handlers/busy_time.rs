@@ -31,9 +31,9 @@ pub(super) struct RequestQuotaTimer {
 #[derive(Debug, Default)]
 struct RequestQuotaTimerState {
     /// The total duration of all earlier polls.
-    before: Duration,
+    earlier_polls: Duration,
     /// When the current poll started.
-    resumed: Duration,
+    poll_started_at: Duration,
 }
 
 impl RequestQuotaTimer {
@@ -63,10 +63,10 @@ impl RequestQuotaTimer {
     /// Measures the polls of `reply`.
     pub(super) fn measure(self: Arc<RequestQuotaTimer>, mut reply: ResponseActionFuture) -> ResponseActionFuture {
         Box::pin(poll_fn(move |context| {
-            self.times.lock().resumed = self.clock.monotonic();
+            self.times.lock().poll_started_at = self.clock.monotonic();
             let polled = reply.as_mut().poll(context);
             let elapsed = self.elapsed();
-            self.times.lock().before = elapsed;
+            self.times.lock().earlier_polls = elapsed;
             polled
         }))
     }
@@ -81,7 +81,7 @@ impl RequestQuotaTimer {
     /// Returns the request's total busy time. Only valid during a poll.
     fn elapsed(&self) -> Duration {
         let times = self.times.lock();
-        times.before + self.clock.monotonic().saturating_sub(times.resumed)
+        times.earlier_polls + self.clock.monotonic().saturating_sub(times.poll_started_at)
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) async fn handle(
     let group_id = heartbeat.group_id.clone();
     let member_id = Str::from(heartbeat.member_id.as_str());
 
-    let reply = groups.ask(&group_id, |shard, token, now| {
+    let reply = groups.send_request(&group_id, |shard, token, now| {
         groups.metadata.read(|image| {
             let may_describe = |name: &str| context.may_in(image, Operation::Describe, AuthorizerResource::topic(name));
             shard.consumer_heartbeat(token, &heartbeat, TopicResolver { image, may_describe: &may_describe }, now)

@@ -57,7 +57,7 @@ parts! { broker:
     ClientMetricsManager => &broker.telemetry,
     Arc<SharePartitionManager> => &broker.shares,
     ShareStatePersister => &broker.coordinators.share,
-    ControllerChannel => &broker.to_controller,
+    ControllerChannel => &broker.controller_channel,
     TransactionCoordinator => &broker.coordinators.transactions,
 }
 
@@ -74,9 +74,9 @@ pub(super) struct RequestContext {
     /// How long the connection is muted after the response, in milliseconds.
     mute_ms: AtomicU32,
     /// Records request metrics, if the broker has metrics enabled.
-    pub(super) meter: Option<Arc<RequestMetricsRecorder>>,
+    pub(super) metrics_recorder: Option<Arc<RequestMetricsRecorder>>,
     /// Measures the request's busy time, if the client has a `request_percentage` quota.
-    busy: Option<Arc<RequestQuotaTimer>>,
+    quota_timer: Option<Arc<RequestQuotaTimer>>,
 }
 
 impl RequestContext {
@@ -84,8 +84,8 @@ impl RequestContext {
         broker: &Arc<Broker>,
         connection: &Arc<Connection>,
         header: &RequestHeader,
-        meter: Option<Arc<RequestMetricsRecorder>>,
-        busy: Option<Arc<RequestQuotaTimer>>,
+        metrics_recorder: Option<Arc<RequestMetricsRecorder>>,
+        quota_timer: Option<Arc<RequestQuotaTimer>>,
     ) -> RequestContext {
         RequestContext {
             broker: broker.clone(),
@@ -93,19 +93,19 @@ impl RequestContext {
             client_id: header.client_id.clone(),
             connection: connection.clone(),
             mute_ms: AtomicU32::new(0),
-            meter,
-            busy,
+            metrics_recorder,
+            quota_timer,
         }
     }
 
     /// Returns the broker component of type `P`.
-    pub(super) fn part<P: RequestHandlerDependency>(&self) -> &P {
+    pub(super) fn component<P: RequestHandlerDependency>(&self) -> &P {
         P::from_broker(&self.broker)
     }
 
     /// Returns the authorizer for this request. `None` means that everything is allowed.
     fn authorizer(&self) -> Option<&Authorizer> {
-        self.broker.access.authorizer.as_deref().filter(|_| !self.connection.is_own)
+        self.broker.access.authorizer.as_deref().filter(|_| !self.connection.is_from_self)
     }
 
     /// Returns whether the client may do everything.
@@ -143,10 +143,10 @@ impl RequestContext {
 
     /// Marks this as a follower's request, which has separate metrics and is exempt from the request quota.
     pub(super) fn mark_as_follower(&self) {
-        if let Some(meter) = &self.meter {
-            meter.is_of_follower();
+        if let Some(meter) = &self.metrics_recorder {
+            meter.is_from_follower();
         }
-        if let Some(busy) = &self.busy {
+        if let Some(busy) = &self.quota_timer {
             busy.exempt();
         }
     }
@@ -154,11 +154,11 @@ impl RequestContext {
     /// Records the response's errors in the metrics, and charges the request's busy time to the quota. Must be called
     /// from within the request's own future.
     pub(super) fn count(&self, outcome: &mut DynApiHandlerOutcome) {
-        if let (Some(meter), Some(response)) = (&self.meter, outcome.response()) {
+        if let (Some(meter), Some(response)) = (&self.metrics_recorder, outcome.response()) {
             meter.count_errors(response);
         }
         // A request without a response (acks=0) is exempt.
-        if let (Some(busy), false) = (&self.busy, matches!(outcome, ApiHandlerOutcome::Nothing)) {
+        if let (Some(busy), false) = (&self.quota_timer, matches!(outcome, ApiHandlerOutcome::Nothing)) {
             self.mute(busy.count(&self.broker.access));
         }
     }

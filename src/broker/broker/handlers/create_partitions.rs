@@ -58,6 +58,6 @@ pub(super) async fn handle(
         });
     }
 
-    context.mute(quota.pause());
+    context.mute(quota.throttle_time());
     Ok(ApiHandlerOutcome::Reply(CreatePartitionsResponse { results, ..Default::default() }))
 }

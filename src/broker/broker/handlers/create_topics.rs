@@ -63,7 +63,7 @@ pub(super) async fn handle(
         // Nothing was written, so all topics get the same error.
         Err(error) => names.iter().map(|_| Err(error.clone())).collect(),
     };
-    context.mute(quota.pause());
+    context.mute(quota.throttle_time());
 
     for (name, created) in names.into_iter().zip(created) {
         results.push(match created {

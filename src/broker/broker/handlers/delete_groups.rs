@@ -19,7 +19,7 @@ pub(super) async fn handle(
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names {
         let ids = [group_id.to_string()];
-        let delete = groups.ask(&group_id, |shard, token, now| match shard.share_group(&group_id) {
+        let delete = groups.send_request(&group_id, |shard, token, now| match shard.share_group(&group_id) {
             Some(_) => shard.delete_share_group(token, &group_id, now),
             None => shard.delete_groups(token, &ids),
         });

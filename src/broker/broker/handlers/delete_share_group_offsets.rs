@@ -28,7 +28,7 @@ pub(super) async fn handle(
     let topic_ids: BTreeSet<_> = topics.iter().filter_map(|(id, _)| *id).collect();
 
     let deleting =
-        groups.ask(&group_id, |shard, token, now| shard.forget_share_topics(token, &group_id, topic_ids, now));
+        groups.send_request(&group_id, |shard, token, now| shard.forget_share_topics(token, &group_id, topic_ids, now));
     if let Err(error_code) = deleting.await.and_then(|ShareOffsetsChangeResult(result)| result) {
         let error_message = Some(Str::from(error_code.message()));
         return ApiHandlerOutcome::Reply(DeleteShareGroupOffsetsResponse {

@@ -18,7 +18,7 @@ pub(super) async fn handle(
     request: DeleteShareGroupStateRequest,
 ) -> ApiHandlerOutcome<DeleteShareGroupStateResponse> {
     let results = each_partition!(request, DeleteStateResult, |key, data| {
-        states.delete_here(key).await.map(|()| PartitionResult::default())
+        states.delete_locally(key).await.map(|()| PartitionResult::default())
     });
     ApiHandlerOutcome::Reply(DeleteShareGroupStateResponse { results })
 }

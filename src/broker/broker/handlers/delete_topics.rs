@@ -47,12 +47,12 @@ pub(super) async fn handle(
     }
 
     if let Some(bucket) = &metadata.node.bucket {
-        metadata.published().await;
+        metadata.wait_until_published().await;
         // The metadata is stored, so the topics are deleted even if this fails.
         let _ = bucket.stored().await;
     }
 
-    context.mute(quota.pause());
+    context.mute(quota.throttle_time());
     Ok(ApiHandlerOutcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
 }
 

@@ -76,12 +76,12 @@ pub(super) async fn handle(
 
     let mut reports = Vec::new();
     if request.include_health && context.may(Operation::Describe, AuthorizerResource::CLUSTER) {
-        let broker: &Arc<Broker> = context.part();
+        let broker: &Arc<Broker> = context.component();
         reports.push(broker.health());
         if with_fenced {
             let request =
                 DescribeClusterRequest { endpoint_type: CONTROLLERS, include_health: true, ..Default::default() };
-            reports.extend(health::collect_controller_health(context.part(), &request).await);
+            reports.extend(health::collect_controller_health(context.component(), &request).await);
         }
     }
 
@@ -104,7 +104,7 @@ fn respond_as_controller(
 ) -> DescribeClusterResponse {
     if include_health && context.may(Operation::ClusterAction, AuthorizerResource::CLUSTER) {
         // Return the health alone, because listing the voters would block on a hung disk.
-        let broker: &Arc<Broker> = context.part();
+        let broker: &Arc<Broker> = context.component();
         return DescribeClusterResponse {
             endpoint_type: CONTROLLERS,
             health: vec![broker.health()],

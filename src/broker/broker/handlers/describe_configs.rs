@@ -62,8 +62,8 @@ pub(super) async fn handle(
         match describe(metadata, resource) {
             Ok(described) => {
                 result.configs = described.into_iter().map(|config| response(config, include)).collect();
-                result.configs.extend(of_listeners(metadata, resource, include));
-                result.configs.extend(foreign(metadata, resource));
+                result.configs.extend(listener_configs(metadata, resource, include));
+                result.configs.extend(unknown_configs(metadata, resource));
                 result.configs.extend(loggers(resource));
             }
             Err(refusal) => {
@@ -123,7 +123,7 @@ fn loggers(resource: &DescribeConfigsResource) -> Vec<DescribeConfigsResourceRes
 }
 
 /// Returns a broker's per-listener configs.
-fn of_listeners(
+fn listener_configs(
     metadata: &ClusterMetadata,
     resource: &DescribeConfigsResource,
     include: IncludedDetails,
@@ -139,7 +139,10 @@ fn of_listeners(
 }
 
 /// Returns a broker's configs whose keys Kafka does not define.
-fn foreign(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Vec<DescribeConfigsResourceResult> {
+fn unknown_configs(
+    metadata: &ClusterMetadata,
+    resource: &DescribeConfigsResource,
+) -> Vec<DescribeConfigsResourceResult> {
     if ResourceType::from_code(resource.resource_type) != Some(ResourceType::Broker) {
         return Vec::new();
     }

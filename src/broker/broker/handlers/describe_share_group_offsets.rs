@@ -54,7 +54,7 @@ async fn describe(
     group: DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribeShareGroupOffsetsResponseGroup {
     if group.is_for_leader {
-        return count(context.part(), context, group);
+        return count(context.component(), context, group);
     }
 
     let group_id = group.group_id;
@@ -123,7 +123,7 @@ async fn describe_partition(
     context: &RequestContext,
     key: SharePartitionKey,
 ) -> DescribeShareGroupOffsetsResponsePartition {
-    match progress(groups, context.part(), &key).await {
+    match progress(groups, context.component(), &key).await {
         Ok((start_offset, leader_epoch, lag)) => DescribeShareGroupOffsetsResponsePartition {
             start_offset,
             leader_epoch,
@@ -184,16 +184,16 @@ async fn progress(
     states: &ShareStatePersister,
     key: &SharePartitionKey,
 ) -> Result<(i64, i32, i64), ErrorCode> {
-    let summary = states.until_done(5, || states.summary(key)).await?;
+    let summary = states.with_retries(5, || states.summary(key)).await?;
     let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;
     let log_start = groups.share_calls.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
 
     let lag = match end {
         // Deleted records are not marked done, but can never be delivered, so they do not count as lag.
-        Ok(end) if summary.start >= 0 && summary.done >= 0 => {
-            (end - summary.start - i64::from(summary.done)).min(end - log_start).max(0)
+        Ok(end) if summary.start_offset >= 0 && summary.completed_count >= 0 => {
+            (end - summary.start_offset - i64::from(summary.completed_count)).min(end - log_start).max(0)
         }
         _ => -1,
     };
-    Ok((summary.start, summary.leader_epoch.max(0), lag))
+    Ok((summary.start_offset, summary.leader_epoch.max(0), lag))
 }

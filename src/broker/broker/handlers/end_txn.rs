@@ -27,7 +27,7 @@ pub(super) async fn handle(
         version: if context.version >= 5 { 2 } else { 0 },
     };
 
-    let ending = transactions.ask(&request.transactional_id, |shard, token, now| shard.end(token, end, now));
+    let ending = transactions.send_request(&request.transactional_id, |shard, token, now| shard.end(token, end, now));
     let reply = match ending.await.and_then(|reply| reply) {
         Ok(ended) => transactions.wait_for_markers(&request.transactional_id).await.map(|()| ended),
         error => error,

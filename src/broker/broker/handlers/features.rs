@@ -33,7 +33,7 @@ pub(super) fn check(
     api: ApiKey,
     request: &mut dyn AnyMessage,
 ) -> Result<(), DynApiHandlerOutcome> {
-    let is_disabled = |name| context.part::<ClusterMetadata>().read(|image| plan::served_level(image, name)) == 0;
+    let is_disabled = |name| context.component::<ClusterMetadata>().read(|image| plan::served_level(image, name)) == 0;
     if required_feature(api).is_some_and(is_disabled) {
         return Err(permissions::refuse(context, api, request, ErrorCode::UNSUPPORTED_VERSION));
     }

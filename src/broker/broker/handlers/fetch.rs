@@ -86,10 +86,10 @@ pub(super) async fn handle(
 
     // Join the connection's read queue now, but await the lock only after the session update has woken the previous
     // fetch.
-    let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
+    let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.fetch_lock.lock())));
     poll_immediate(turn.as_mut()).await;
 
-    let sessions: &FetchSessions = context.part();
+    let sessions: &FetchSessions = context.component();
     let config = context.connection.fetch_config.get(&partitions.node.values());
     let by_id = context.version >= 13;
     let (node, broker_epoch) = match context.version {
@@ -128,7 +128,7 @@ pub(super) async fn handle(
 
     turn.as_mut().await;
     let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
-    let reader = match node {
+    let requester = match node {
         0.. => FetchRequester::Replica { node, broker_epoch, noted: false },
         _ => FetchRequester::Consumer { nearby: context.version >= 11 },
     };
@@ -137,10 +137,10 @@ pub(super) async fn handle(
     let read_params = FetchReadParams {
         partitions,
         sessions,
-        reader,
-        limit: (request.max_bytes.clamp(0, config.max_bytes) as usize).min(burst),
+        requester,
+        max_bytes: (request.max_bytes.clamp(0, config.max_bytes) as usize).min(burst),
         read_committed,
-        near: (!request.rack_id.is_empty()).then_some(&*request.rack_id),
+        client_rack: (!request.rack_id.is_empty()).then_some(&*request.rack_id),
         now: clock.monotonic(),
         skips_remote: false,
     };
@@ -190,7 +190,7 @@ async fn wait_for_records(
             () = context.connection.queued_lookups.wait_for_any(), if may_yield => {}
         }
     }
-    if !fetch.read.remote.is_empty() {
+    if !fetch.results.remote_fetches.is_empty() {
         remote::read(fetch).await;
     }
 }
@@ -201,19 +201,19 @@ fn charge_and_respond(
     fetch: ConsumerFetch<'_>,
     quota: Option<ClientQuotaLimit>,
 ) -> FetchResponse {
-    if let Some(quota) = quota.filter(|_| fetch.read.bytes > 0)
-        && let Err(pause) = context.allow_bytes(&quota, fetch.read.bytes)
+    if let Some(quota) = quota.filter(|_| fetch.results.bytes > 0)
+        && let Err(pause) = context.allow_bytes(&quota, fetch.results.bytes)
     {
         context.mute(pause);
-        let session_id = fetch.read_params.sessions.withhold(fetch.fetch_context);
+        let session_id = fetch.read_params.sessions.throttled_session_id(fetch.fetch_context);
         return FetchResponse { session_id, ..Default::default() };
     }
 
-    fetch.read.throttling.sent(fetch.read_params.partitions);
-    if context.meter.is_some() {
+    fetch.results.throttling.charge_quota(fetch.read_params.partitions);
+    if context.metrics_recorder.is_some() {
         record_fetch_metrics(&fetch);
     }
-    respond(&fetch.read_params, context, fetch.fetch_context, fetch.read)
+    respond(&fetch.read_params, context, fetch.fetch_context, fetch.results)
 }
 
 fn topic_key(name: &strandline_protocol::Str, id: strandline_common::ids::Uuid, by_id: bool) -> FetchTopicKey {
@@ -232,7 +232,7 @@ fn fetch_targets(request: &FetchRequest, by_id: bool) -> Vec<PartitionFetchTarge
             max_bytes: partition.partition_max_bytes,
             log_start_offset: partition.log_start_offset,
             high_watermark: partition.high_watermark,
-            sent: None,
+            last_sent: None,
         })
     });
     targets.collect()
@@ -284,7 +284,7 @@ async fn find_all(
         let mut open = partitions.find_open(topic, same_topic.iter().map(|target| target.partition)).into_iter();
         for target in same_topic {
             found.push(match (open.next().flatten(), topic) {
-                (Some(partition), _) => partitions.filled(partition).await,
+                (Some(partition), _) => partitions.wait_until_log_ready(partition).await,
                 (None, TopicRef::Id(id)) => partitions.find_by_id(id, target.partition).await,
                 (None, TopicRef::Name(name)) => partitions.find(name, target.partition).await,
             });
@@ -299,10 +299,10 @@ const LEADER_CHANGE_ERRORS: [ErrorCode; 3] =
 
 /// Records the fetch in the topic metrics of each partition.
 fn record_fetch_metrics(fetch: &ConsumerFetch<'_>) {
-    for (found, data) in fetch.found.iter().zip(&fetch.read.partitions) {
+    for (found, data) in fetch.partitions.iter().zip(&fetch.results.partitions) {
         let Some(traffic) = found.as_ref().ok().and_then(|partition| partition.traffic()) else { continue };
         let bytes = data.records.as_ref().map_or(0, |records| records.len()) as u64;
-        if let FetchRequester::Replica { .. } = fetch.read_params.reader {
+        if let FetchRequester::Replica { .. } = fetch.read_params.requester {
             traffic.add(TopicCounterKind::ReplicationOut, bytes);
             continue;
         }
@@ -327,13 +327,13 @@ fn may_read(metadata: &ClusterMetadata, context: &RequestContext, topic: &FetchT
 struct ConsumerFetch<'a> {
     read_params: FetchReadParams<'a>,
     fetch_context: &'a FetchContext,
-    found: Vec<Result<Arc<Partition>, ErrorCode>>,
+    partitions: Vec<Result<Arc<Partition>, ErrorCode>>,
     /// Each partition's [`Partition::commit_version`] before it was last read.
-    versions: Vec<u64>,
+    commit_versions: Vec<u64>,
     /// Whether `waiter` is registered with every partition whose version is unchanged.
     is_watching: bool,
     waiter: Arc<PartitionWaiter>,
-    read: FetchReadResults,
+    results: FetchReadResults,
 }
 
 impl<'a> ConsumerFetch<'a> {
@@ -341,19 +341,20 @@ impl<'a> ConsumerFetch<'a> {
     fn start(
         read_params: FetchReadParams<'a>,
         fetch_context: &'a FetchContext,
-        found: Vec<Result<Arc<Partition>, ErrorCode>>,
+        partitions: Vec<Result<Arc<Partition>, ErrorCode>>,
     ) -> ConsumerFetch<'a> {
         // Take the versions before the read, so that a concurrent change is detected.
-        let versions = found.iter().map(|found| found.as_deref().map_or(0, Partition::commit_version)).collect();
-        let read = read_params.read_all(&fetch_context.targets, &found, std::iter::empty());
+        let commit_versions =
+            partitions.iter().map(|partitions| partitions.as_deref().map_or(0, Partition::commit_version)).collect();
+        let results = read_params.read_all(&fetch_context.targets, &partitions, std::iter::empty());
         ConsumerFetch {
             read_params,
             fetch_context,
-            found,
-            versions,
+            partitions,
+            commit_versions,
             is_watching: false,
             waiter: PartitionWaiter::new(),
-            read,
+            results,
         }
     }
 }
@@ -362,7 +363,7 @@ impl DelayedFetch for ConsumerFetch<'_> {
     type Found = FetchReadResults;
 
     fn found(&self) -> &FetchReadResults {
-        &self.read
+        &self.results
     }
 
     fn watch(&mut self) {
@@ -371,13 +372,13 @@ impl DelayedFetch for ConsumerFetch<'_> {
     }
 
     fn reread_partitions(&mut self) {
-        let previous = std::mem::take(&mut self.read.partitions);
-        let partitions = self.found.iter().zip(&mut self.versions);
+        let previous = std::mem::take(&mut self.results.partitions);
+        let partitions = self.partitions.iter().zip(&mut self.commit_versions);
         // The iterator is lazy: it registers the waiter just before `read_all` reads each partition, so no record is
         // missed.
         let unchanged = partitions.zip(previous).map(|((found, version), data)| {
             let partition = found.as_ref().ok()?;
-            if let FetchRequester::Replica { .. } = self.read_params.reader {
+            if let FetchRequester::Replica { .. } = self.read_params.requester {
                 partition.wait_as_replica(&self.waiter);
                 return None;
             }
@@ -389,7 +390,7 @@ impl DelayedFetch for ConsumerFetch<'_> {
             (*version == read_version).then_some(data)
         });
 
-        self.read = self.read_params.read_all(&self.fetch_context.targets, &self.found, unchanged);
+        self.results = self.read_params.read_all(&self.fetch_context.targets, &self.partitions, unchanged);
         self.is_watching = true;
     }
 
@@ -406,10 +407,10 @@ impl DelayedFetch for ConsumerFetch<'_> {
 struct FetchReadParams<'a> {
     partitions: &'a LocalPartitions,
     sessions: &'a FetchSessions,
-    reader: FetchRequester,
+    requester: FetchRequester,
     /// The consumer's rack, if it may be redirected to a replica in that rack.
-    near: Option<&'a str>,
-    limit: usize,
+    client_rack: Option<&'a str>,
+    max_bytes: usize,
     read_committed: bool,
     now: Duration,
     /// Whether reads from the object store have already been started.
@@ -421,12 +422,12 @@ struct FetchReadResults {
     partitions: Vec<PartitionData>,
     bytes: usize,
     /// Whether the response must be sent now, even if it is smaller than `min_bytes`.
-    due: bool,
+    is_due: bool,
     /// Whether a follower needs a new high watermark or log start offset.
     has_updates: bool,
     throttling: FetchThrottle,
     /// The partitions whose records are in the object store, with their indexes in `partitions`.
-    remote: Vec<(usize, RemoteFetch)>,
+    remote_fetches: Vec<(usize, RemoteFetch)>,
 }
 
 impl DelayedFetchProgress for FetchReadResults {
@@ -435,7 +436,7 @@ impl DelayedFetchProgress for FetchReadResults {
     }
 
     fn is_due(&self) -> bool {
-        self.due
+        self.is_due
     }
 
     fn has_update(&self) -> bool {
@@ -451,7 +452,7 @@ impl FetchReadParams<'_> {
     /// Marks the follower's position as recorded. The position is recorded once per request, with the request's arrival
     /// time.
     fn mark_position_recorded(&mut self) {
-        if let FetchRequester::Replica { noted, .. } = &mut self.reader {
+        if let FetchRequester::Replica { noted, .. } = &mut self.requester {
             *noted = true;
         }
     }
@@ -468,10 +469,10 @@ impl FetchReadParams<'_> {
         let mut read = FetchReadResults {
             partitions,
             bytes: 0,
-            due: false,
+            is_due: false,
             has_updates: false,
             throttling: FetchThrottle::default(),
-            remote: Vec::new(),
+            remote_fetches: Vec::new(),
         };
 
         for (target, found) in targets.iter().zip(found) {
@@ -481,7 +482,7 @@ impl FetchReadParams<'_> {
                 // As in Apache Kafka, the list of aborted transactions is empty here and not null.
                 (Err(code), _) => PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) },
             };
-            read.due |= data.error_code != ErrorCode::NONE
+            read.is_due |= data.error_code != ErrorCode::NONE
                 || data.diverging_epoch.end_offset >= 0
                 || data.preferred_read_replica >= 0;
             read.partitions.push(data);
@@ -499,12 +500,12 @@ impl FetchReadParams<'_> {
             offset: target.fetch_offset,
             current_leader_epoch: target.current_leader_epoch,
             last_fetched_epoch: target.last_fetched_epoch,
-            max_bytes: (target.max_bytes.max(0) as usize).min(self.limit.saturating_sub(read.bytes)),
+            max_bytes: (target.max_bytes.max(0) as usize).min(self.max_bytes.saturating_sub(read.bytes)),
             min_one: read.bytes == 0,
             read_committed: self.read_committed,
         };
 
-        let preferred_replica = match (self.reader, self.near) {
+        let preferred_replica = match (self.requester, self.client_rack) {
             (FetchRequester::Consumer { nearby: true }, Some(rack)) => {
                 self.partitions.nearest_replica(partition, rack, target.fetch_offset)
             }
@@ -517,7 +518,7 @@ impl FetchReadParams<'_> {
             params
         };
 
-        let fetched = match self.reader {
+        let fetched = match self.requester {
             FetchRequester::Consumer { nearby: false } => partition.fetch(params),
             FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(params),
             FetchRequester::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, params),
@@ -532,33 +533,37 @@ impl FetchReadParams<'_> {
         let has_capacity = params.min_one || params.max_bytes > 0;
         let is_remote = fetched.as_ref().is_ok_and(|fetched| fetched.is_remote);
         if is_remote && preferred_replica.is_none() && has_capacity && !self.skips_remote {
-            read.due = true;
+            read.is_due = true;
             // Reserve the full limit for this read, so that later partitions get only the remainder.
             read.bytes += params.max_bytes;
             let offset = params.offset;
             let max_bytes = params.max_bytes;
             let read_committed = params.read_committed;
-            read.remote.push((read.partitions.len(), RemoteFetch { offset, max_bytes, read_committed }));
+            read.remote_fetches.push((read.partitions.len(), RemoteFetch { offset, max_bytes, read_committed }));
         }
 
         // A read_committed consumer gets a list of aborted transactions, even an empty one. Other readers get null,
         // because they do not filter out aborted records.
-        let aborted = fetched.as_ref().ok().filter(|_| self.read_committed).map(|fetched| aborted(&fetched.aborted));
+        let aborted =
+            fetched.as_ref().ok().filter(|_| self.read_committed).map(|fetched| aborted_transactions(&fetched.aborted));
         let mut data = partition_data(target, fetched);
         data.aborted_transactions = aborted;
 
-        let withheld = match self.reader {
-            FetchRequester::Replica { node, .. } => {
-                read.throttling.withhold(partition, node, &mut data, self.partitions.node.clock.monotonic())
-            }
+        let withheld = match self.requester {
+            FetchRequester::Replica { node, .. } => read.throttling.withhold_if_over_quota(
+                partition,
+                node,
+                &mut data,
+                self.partitions.node.clock.monotonic(),
+            ),
             FetchRequester::Consumer { .. } => false,
         };
         read.bytes += data.records.as_ref().map_or(0, |records| records.len());
-        read.due |= has_more && !withheld;
+        read.is_due |= has_more && !withheld;
 
         if data.error_code == ErrorCode::NONE {
-            if matches!(self.reader, FetchRequester::Replica { .. }) && !withheld {
-                read.has_updates |= target.is_behind(sent(data.high_watermark, data.log_start_offset));
+            if matches!(self.requester, FetchRequester::Replica { .. }) && !withheld {
+                read.has_updates |= target.is_behind(response_offsets(data.high_watermark, data.log_start_offset));
             }
             data.preferred_read_replica = preferred_replica.unwrap_or(-1);
         }
@@ -566,7 +571,7 @@ impl FetchReadParams<'_> {
     }
 }
 
-fn aborted(transactions: &[AbortedTxn]) -> Vec<AbortedTransaction> {
+fn aborted_transactions(transactions: &[AbortedTxn]) -> Vec<AbortedTransaction> {
     let listed = |txn: &AbortedTxn| AbortedTransaction { producer_id: txn.producer_id, first_offset: txn.first_offset };
     transactions.iter().map(listed).collect()
 }
@@ -601,7 +606,7 @@ pub(super) fn partition_data(target: &PartitionFetchTarget, fetched: Result<Fetc
     data
 }
 
-pub(super) fn sent(high_watermark: Offset, log_start_offset: Offset) -> LastFetchResponseOffsets {
+pub(super) fn response_offsets(high_watermark: Offset, log_start_offset: Offset) -> LastFetchResponseOffsets {
     LastFetchResponseOffsets { high_watermark, log_start_offset }
 }
 
@@ -625,7 +630,7 @@ fn respond(
 ) -> FetchResponse {
     let summarize = |data: &PartitionData| {
         let has_offsets = data.error_code == ErrorCode::NONE && data.diverging_epoch.end_offset < 0;
-        let offsets = has_offsets.then(|| sent(data.high_watermark, data.log_start_offset));
+        let offsets = has_offsets.then(|| response_offsets(data.high_watermark, data.log_start_offset));
         let has_data =
             data.records.as_ref().is_some_and(|records| !records.is_empty()) || data.preferred_read_replica >= 0;
         (offsets, has_data)
@@ -645,7 +650,7 @@ fn respond(
         }
 
         if context.version >= 16 {
-            name_leader(&read_params.partitions.metadata, context, target, &mut data, &mut node_endpoints);
+            add_leader_hint(&read_params.partitions.metadata, context, target, &mut data, &mut node_endpoints);
         }
         if context.version < 12 {
             data.current_leader = LeaderIdAndEpoch::default();
@@ -667,7 +672,7 @@ fn respond(
 }
 
 /// If another broker leads the partition, adds the leader's id, epoch and address to the response.
-pub(super) fn name_leader(
+pub(super) fn add_leader_hint(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     target: &PartitionFetchTarget,

@@ -17,7 +17,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use strandline_replica::{FetchRequestReplicaState, PartitionReadParams};
 
-use super::fetch::{name_leader, partition_data, refuse, sent};
+use super::fetch::{add_leader_hint, partition_data, refuse, response_offsets};
 use super::{ApiHandlerOutcome, RequestContext};
 use crate::fetching::config::FetchConfig;
 use crate::fetching::fetch_session::{FetchTopicKey, LastFetchResponseOffsets, PartitionFetchTarget};
@@ -40,7 +40,7 @@ pub(super) async fn handle(
     broker_epoch: i64,
     turn: impl Future<Output = ()>,
 ) -> Option<ApiHandlerOutcome<FetchResponse>> {
-    let sessions: &FollowerFetchSessions = context.part();
+    let sessions: &FollowerFetchSessions = context.component();
     let session_id = request.session_id;
     let epoch = request.session_epoch;
     let is_known = session_id != 0 && sessions.has(session_id);
@@ -75,14 +75,14 @@ pub(super) async fn handle(
         node,
         broker_epoch,
         now,
-        limit: request.max_bytes.clamp(0, config.max_bytes) as usize,
-        noted: HashSet::default(),
-        found: FollowerReadResults::default(),
+        max_bytes: request.max_bytes.clamp(0, config.max_bytes) as usize,
+        recorded_positions: HashSet::default(),
+        results: FollowerReadResults::default(),
     };
     read_params.examine_partitions();
     long_poll::wait(partitions, &mut read_params, request.min_bytes, request.max_wait_ms).await;
 
-    let found = read_params.found;
+    let found = read_params.results;
     Some(ApiHandlerOutcome::Reply(respond(partitions, context, &fetch_context, found)))
 }
 
@@ -100,7 +100,7 @@ async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerF
                 max_bytes: partition.partition_max_bytes,
                 log_start_offset: partition.log_start_offset,
                 high_watermark: partition.high_watermark,
-                sent: None,
+                last_sent: None,
             };
             let found = partitions.find_by_id(topic.topic_id, partition.partition).await;
             requested.push(((topic.topic_id, partition.partition), target, found));
@@ -150,25 +150,25 @@ struct FollowerReadParams<'a> {
     node: NodeId,
     broker_epoch: i64,
     now: Duration,
-    limit: usize,
+    max_bytes: usize,
     /// The partitions for which this request has already recorded the follower's position.
-    noted: HashSet<PartitionKey, RandomState>,
-    found: FollowerReadResults,
+    recorded_positions: HashSet<PartitionKey, RandomState>,
+    results: FollowerReadResults,
 }
 
 impl FollowerReadParams<'_> {
     fn examine_partitions(&mut self) {
         let mut found = FollowerReadResults::default();
-        let noted = &mut self.noted;
+        let noted = &mut self.recorded_positions;
         let replica =
             FetchRequestReplicaState { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
         let requested_at = self.now;
         let now = self.partitions.node.clock.monotonic();
 
         self.fetch_context.examine_partitions(|entry| {
-            examine_partition(entry, replica, requested_at, now, self.limit, noted, &mut found)
+            examine_partition(entry, replica, requested_at, now, self.max_bytes, noted, &mut found)
         });
-        self.found = found;
+        self.results = found;
     }
 }
 
@@ -176,7 +176,7 @@ impl DelayedFetch for FollowerReadParams<'_> {
     type Found = FollowerReadResults;
 
     fn found(&self) -> &FollowerReadResults {
-        &self.found
+        &self.results
     }
 
     fn watch(&mut self) {
@@ -188,14 +188,14 @@ impl DelayedFetch for FollowerReadParams<'_> {
     }
 
     async fn changed(&self) {
-        self.fetch_context.marks.woken().await;
+        self.fetch_context.changed_partitions.woken().await;
     }
 
     fn is_overtaken(&self) -> bool {
         let is_overtaken = self.fetch_context.is_overtaken();
         if is_overtaken {
             // The wake-up may have been meant for the next request.
-            self.fetch_context.marks.wake();
+            self.fetch_context.changed_partitions.wake();
         }
         is_overtaken
     }
@@ -212,7 +212,7 @@ fn examine_partition(
 ) {
     entry.begin();
     let target = &entry.target;
-    let partition = match &entry.found {
+    let partition = match &entry.partition {
         Ok(partition) => partition,
         Err(code) => {
             found.is_due = true;
@@ -243,10 +243,10 @@ fn examine_partition(
     let is_in_sync = fetched.as_ref().is_ok_and(|fetched| fetched.is_in_sync);
     let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
     let mut data = partition_data(target, fetched);
-    let is_withheld = found.throttling.withhold(partition, replica.node, &mut data, now);
+    let is_withheld = found.throttling.withhold_if_over_quota(partition, replica.node, &mut data, now);
     let bytes = data.records.as_ref().map_or(0, |records| records.len());
     let has_failed = data.error_code != ErrorCode::NONE || data.diverging_epoch.end_offset >= 0;
-    let sent_now = sent(data.high_watermark, data.log_start_offset);
+    let sent_now = response_offsets(data.high_watermark, data.log_start_offset);
 
     found.bytes += bytes;
     found.traffic.extend(partition.traffic().filter(|_| bytes > 0).map(|traffic| (traffic.clone(), bytes)));
@@ -263,7 +263,7 @@ fn examine_partition(
         _ => PartitionFetchPriority::DueLast,
     };
     found.examined.insert(entry.key, ((!has_failed).then_some(sent_now), priority));
-    if has_failed || bytes > 0 || target.sent != Some(sent_now) {
+    if has_failed || bytes > 0 || target.last_sent != Some(sent_now) {
         found.replies.push((target.clone(), data));
     }
 }
@@ -274,8 +274,8 @@ fn respond(
     fetch_context: &FollowerFetchContext,
     found: FollowerReadResults,
 ) -> FetchResponse {
-    fetch_context.replied(&found.examined);
-    found.throttling.sent(partitions);
+    fetch_context.record_response(&found.examined);
+    found.throttling.charge_quota(partitions);
     for (traffic, bytes) in &found.traffic {
         traffic.add(TopicCounterKind::ReplicationOut, *bytes as u64);
     }
@@ -285,7 +285,7 @@ fn respond(
     for (target, mut data) in found.replies {
         let FetchTopicKey::Id(topic_id) = target.topic else { continue };
         if context.version >= 16 {
-            name_leader(&partitions.metadata, context, &target, &mut data, &mut node_endpoints);
+            add_leader_hint(&partitions.metadata, context, &target, &mut data, &mut node_endpoints);
         }
         match responses.last_mut() {
             Some(topic) if topic.topic_id == topic_id => topic.partitions.push(data),

@@ -50,10 +50,10 @@ pub(super) async fn handle(
         }
 
         if request.key_type == OFFSETS.key_type {
-            context.part::<GroupCoordinator>().note_lookup(&key, context.connection.id);
+            context.component::<GroupCoordinator>().note_lookup(&key, context.connection.id);
         }
 
-        let find = |topic| match stale_leader::referred_coordinator(context, topic, &key) {
+        let find = |topic| match stale_leader::redirect_coordinator(context, topic, &key) {
             Some(successor) => Ok(successor),
             None => to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(with_message),
         };

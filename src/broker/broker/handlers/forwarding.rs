@@ -12,7 +12,7 @@ use strandline_protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
 use strandline_protocol::{ErrorCode, Frame, Message, Str};
 
 use super::retried_deletion::PendingDeletion;
-use super::{answer_here, throttled};
+use super::{handle_locally, throttled};
 use crate::{Broker, Connection, ResponseAction};
 
 /// Handles a controller request locally if this node is the active controller, and forwards it otherwise.
@@ -45,7 +45,7 @@ pub(super) async fn answer_as_controller(
     if !broker.metadata.is_active_controller() {
         return None;
     }
-    match answer_here(broker, connection, frame).await {
+    match handle_locally(broker, connection, frame).await {
         ResponseAction::NotController => None,
         reply => Some(reply),
     }
@@ -70,7 +70,7 @@ pub(super) async fn forward(
             }
 
             *attempts += 1;
-            match broker.to_controller.try_once(&envelope, timeout).await {
+            match broker.controller_channel.try_once(&envelope, timeout).await {
                 Ok(response) => match (response.error_code, response.response_data) {
                     (ErrorCode::NONE, Some(reply)) => {
                         // The controller charges the client's quota, but only this broker can mute the connection.
@@ -86,7 +86,7 @@ pub(super) async fn forward(
                 },
                 Err(reason) => tracing::debug!(%reason, "the controller did not respond to a forwarded request"),
             }
-            broker.to_controller.rest().await;
+            broker.controller_channel.back_off().await;
         }
     };
 

@@ -32,7 +32,7 @@ pub(super) async fn handle(
         known => known,
     };
 
-    ApiHandlerOutcome::Reply(match telemetry.requested(client_instance_id, &sender) {
+    ApiHandlerOutcome::Reply(match telemetry.requested_metrics(client_instance_id, &sender) {
         Err(error_code) => GetTelemetrySubscriptionsResponse { error_code, ..Default::default() },
         Ok(requested) => GetTelemetrySubscriptionsResponse {
             client_instance_id,

@@ -24,7 +24,7 @@ pub(super) async fn handle(
         group_instance_id: request.group_instance_id.map(String::from),
     };
     let answer: Result<ErrorCode, ErrorCode> =
-        groups.ask(&request.group_id, |shard, token, now| shard.heartbeat(token, &beat, now)).await;
+        groups.send_request(&request.group_id, |shard, token, now| shard.heartbeat(token, &beat, now)).await;
     let (Ok(error_code) | Err(error_code)) = answer;
     ApiHandlerOutcome::Reply(HeartbeatResponse { error_code, ..Default::default() })
 }

@@ -53,7 +53,7 @@ pub(super) async fn handle(
                 timeout_ms: request.transaction_timeout_ms,
                 current: (id != -1).then_some(ProducerIdAndEpoch { id, epoch }),
             };
-            let answer = transactions.ask(&transactional_id, |shard, token, now| shard.init(token, init, now));
+            let answer = transactions.send_request(&transactional_id, |shard, token, now| shard.init(token, init, now));
             answer.await.and_then(|reply| reply)
         }
     };

@@ -19,7 +19,7 @@ pub(super) async fn handle(
     request: InitializeShareGroupStateRequest,
 ) -> ApiHandlerOutcome<InitializeShareGroupStateResponse> {
     let results = each_partition!(request, InitializeStateResult, |key, data| {
-        states.initialize_here(key, data.state_epoch, data.start_offset).await.map(|()| PartitionResult::default())
+        states.initialize_locally(key, data.state_epoch, data.start_offset).await.map(|()| PartitionResult::default())
     });
     ApiHandlerOutcome::Reply(InitializeShareGroupStateResponse { results })
 }

@@ -17,7 +17,7 @@ use strandline_protocol::{
 };
 
 use super::parts::without_size;
-use super::{api_versions, decode_any, execute, sent};
+use super::{api_versions, decode_any, execute, to_response_action};
 use crate::request_log::RequestLogEntryId;
 use crate::{
     Broker, Connection, KafkaRelease, Listener, RequestLogEntry, ResponseAction, ResponseActionFuture, TransportFault,
@@ -25,13 +25,13 @@ use crate::{
 
 /// Handles a client's request if a test hook is active. Returns `None` if the request is not intercepted.
 #[inline]
-pub(super) fn intercepted(
+pub(super) fn try_intercept(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
     frame: &Bytes,
 ) -> Option<ResponseActionFuture> {
-    let is_used = broker.request_faults().is_any()
-        || broker.request_log().is_on()
+    let is_used = broker.request_faults().has_faults()
+        || broker.request_log().is_recording()
         || broker.advertised_release().get().is_some()
         || connection.was_held.load(Ordering::Relaxed);
     if is_used && connection.listener == Listener::Client { intercept(broker, connection, frame) } else { None }
@@ -46,7 +46,7 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
         return None;
     }
 
-    let requested = content(broker, &mut *decode_any(&header, body).ok()?, version);
+    let requested = to_log_entry(broker, &mut *decode_any(&header, body).ok()?, version);
     let fault = broker.request_faults().interrupt(api, client_id, &requested.parts);
     let entry = broker.request_log().add(RequestLogEntry {
         time: broker.node.socket_clock.now(),
@@ -59,7 +59,7 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
 
     if let Some((id, TransportFault::HoldRequest | TransportFault::DelayRequest(_))) = fault {
         connection.was_held.store(true, Ordering::Relaxed);
-        broker.request_faults().applied(id);
+        broker.request_faults().mark_applied(id);
     }
 
     let broker = broker.clone();
@@ -74,7 +74,7 @@ fn is_broker_client_id(client_id: &str) -> bool {
     ids.is_some_and(|ids| ids.split("-fetcher-").all(|id| id.parse::<i32>().is_ok()))
 }
 
-fn content(broker: &Broker, message: &mut dyn AnyMessage, version: i16) -> RequestLogEntry {
+fn to_log_entry(broker: &Broker, message: &mut dyn AnyMessage, version: i16) -> RequestLogEntry {
     let names = |id| broker.controller().read(|image| image.topic_by_id(id).map(|topic| topic.name.clone()));
     RequestLogEntry::from_message(message, version, &names)
 }
@@ -95,7 +95,8 @@ impl InterceptedRequest {
         let connection = self.connection.clone();
         let stopping = || ResponseAction::Close("the broker stops while a fault holds a request".to_owned());
 
-        let turn = if connection.was_held.load(Ordering::Relaxed) { Some(connection.held.lock().await) } else { None };
+        let turn =
+            if connection.was_held.load(Ordering::Relaxed) { Some(connection.hold_lock.lock().await) } else { None };
         if turn.is_some() && broker.node.shutdown.unless_begun(self.until_released()).await.is_none() {
             return stopping();
         }
@@ -150,9 +151,9 @@ impl InterceptedRequest {
             }
             (_, true) => return execute(&self.broker, &self.connection, frame),
             (ApiKey::ApiVersions, false) => {
-                let mut response = api_versions::unsupported(Listener::Client);
+                let mut response = api_versions::unsupported_version_response(Listener::Client);
                 release.limit(&mut response);
-                sent(encode_response::<ApiVersionsRequest>(&response, 0, correlation_id))
+                to_response_action(encode_response::<ApiVersionsRequest>(&response, 0, correlation_id))
             }
             (_, false) => ResponseAction::Close(format!("{api} version {version} is not supported by Kafka {release}")),
         };
@@ -171,7 +172,7 @@ impl InterceptedRequest {
             }
             _ => None,
         };
-        let response = response.map(|(_, mut response)| content(&self.broker, &mut *response, version));
+        let response = response.map(|(_, mut response)| to_log_entry(&self.broker, &mut *response, version));
         self.broker.request_log().finish(entry, response);
     }
 
@@ -179,7 +180,7 @@ impl InterceptedRequest {
     fn take_fault(&mut self) -> Option<(u64, TransportFault)> {
         let fault = self.fault.take();
         if let Some((id, TransportFault::HoldResponse | TransportFault::LoseResponse)) = fault {
-            self.broker.request_faults().applied(id);
+            self.broker.request_faults().mark_applied(id);
         }
         fault
     }
@@ -197,7 +198,7 @@ fn limit_to_release(reply: ResponseAction, version: i16, release: KafkaRelease) 
     match decode_response::<ApiVersionsRequest>(without_size(frame), version) {
         Ok((correlation_id, mut response)) => {
             release.limit(&mut response);
-            sent(encode_response::<ApiVersionsRequest>(&response, version, correlation_id))
+            to_response_action(encode_response::<ApiVersionsRequest>(&response, version, correlation_id))
         }
         Err(error) => ResponseAction::Close(format!("could not decode the response: {error}")),
     }

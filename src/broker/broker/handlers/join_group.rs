@@ -25,8 +25,8 @@ pub(super) async fn handle(
     let member_id = request.member_id.to_string();
     let join = to_coordinator(request, context.version, context.client_id(), context.client_host(), Uuid::random());
 
-    let pending =
-        groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));
+    let pending = groups
+        .send_request(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));
     let reply = pending.await.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code));
     ApiHandlerOutcome::Reply(to_client(reply, context.version))
 }

@@ -21,7 +21,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<LeaveGroupResponse> {
     let leave = to_coordinator(request, context.version);
     let group_id = leave.group_id.clone();
-    let reply = groups.ask(&group_id, |shard, token, now| shard.leave(token, leave, now)).await;
+    let reply = groups.send_request(&group_id, |shard, token, now| shard.leave(token, leave, now)).await;
     let reply = reply.unwrap_or_else(|error| LeaveGroupReply { error, members: Vec::new() });
     ApiHandlerOutcome::Reply(to_client(reply, context.version))
 }

@@ -23,19 +23,19 @@ pub(super) async fn handle(
     request: ListPartitionReassignmentsRequest,
 ) -> ApiHandlerOutcome<ListPartitionReassignmentsResponse> {
     let topics = metadata.read(|image| match &request.topics {
-        None => image.topics().filter_map(|topic| ongoing(topic, |_| true)).collect(),
+        None => image.topics().filter_map(|topic| ongoing_reassignment(topic, |_| true)).collect(),
         Some(requested) => {
             let known = requested
                 .iter()
                 .filter_map(|requested| Some((image.topic(&requested.name)?, &requested.partition_indexes)));
-            known.filter_map(|(topic, indexes)| ongoing(topic, |index| indexes.contains(&index))).collect()
+            known.filter_map(|(topic, indexes)| ongoing_reassignment(topic, |index| indexes.contains(&index))).collect()
         }
     });
     ApiHandlerOutcome::Reply(ListPartitionReassignmentsResponse { topics, ..Default::default() })
 }
 
 /// Returns the ongoing reassignments of a topic among the requested partitions; `None` if there are none.
-fn ongoing(topic: &TopicImage, is_requested: impl Fn(i32) -> bool) -> Option<OngoingTopicReassignment> {
+fn ongoing_reassignment(topic: &TopicImage, is_requested: impl Fn(i32) -> bool) -> Option<OngoingTopicReassignment> {
     let moving =
         (0..).zip(&topic.partitions).filter(|(index, partition)| partition.is_reassigning() && is_requested(*index));
     let reported = moving.map(|(partition_index, partition)| OngoingPartitionReassignment {

@@ -75,8 +75,8 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: MetadataRequest,
 ) -> ApiHandlerOutcome<MetadataResponse> {
-    let partitions: &LocalPartitions = context.part();
-    let disk_hangs = *partitions.node.disk_hangs.borrow();
+    let partitions: &LocalPartitions = context.component();
+    let disk_hangs = *partitions.node.is_disk_hung.borrow();
     if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
         return ApiHandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
@@ -105,7 +105,9 @@ pub(super) async fn handle(
     let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
-        let listed = image.brokers().filter(|broker| with_fenced || !broker.fenced || partitions.has_lost(broker.id));
+        let listed = image
+            .brokers()
+            .filter(|broker| with_fenced || !broker.fenced || partitions.is_leader_unreachable(broker.id));
         let listed = listed.filter(|broker| !omits_itself || broker.id != partitions.node.id);
         let brokers: Vec<_> = listed.filter_map(|broker| address_of(broker, context.listener())).collect();
         (brokers, partitions.controller_for_clients(image))
@@ -149,17 +151,19 @@ fn names_known_topics(metadata: &ClusterMetadata, request: &MetadataRequest) -> 
 async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestContext) {
     let clock = &partitions.node.socket_clock;
     let has_several_brokers = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
-    let is_strandline_client = context.connection.software.get().is_some_and(|(name, _)| &**name == "strandline");
+    let is_strandline_client =
+        context.connection.client_software.get().is_some_and(|(name, _)| &**name == "strandline");
     if has_several_brokers
         && !is_strandline_client
-        && clock.monotonic() >= context.connection.since + LONG_LIVED_CONNECTION_AGE
+        && clock.monotonic() >= context.connection.opened_at + LONG_LIVED_CONNECTION_AGE
     {
         clock.sleep(FAILURE_DETECTION_LAG).await;
     }
 
     let deadline = clock.monotonic() + MAX_FENCING_WAIT;
-    let has_unfenced_lost_broker =
-        || partitions.metadata.read(|image| image.live_brokers().any(|other| partitions.has_lost(other.id)));
+    let has_unfenced_lost_broker = || {
+        partitions.metadata.read(|image| image.live_brokers().any(|other| partitions.is_leader_unreachable(other.id)))
+    };
     while has_unfenced_lost_broker() && clock.monotonic() < deadline {
         clock.sleep(FAILURE_DETECTION_LAG).await;
     }
@@ -223,7 +227,7 @@ async fn describe_or_create_topic(
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
 
-    if let Some(internal) = InternalTopic::named(&name) {
+    if let Some(internal) = InternalTopic::find_by_name(&name) {
         if to_controller.ensure_internal_topic(internal).await.is_err() {
             return refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE);
         }
@@ -282,8 +286,8 @@ fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Opt
 }
 
 fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext) -> MetadataResponseTopic {
-    let node: &LocalNode = context.part();
-    let omitted = node.disk_hangs.borrow().then_some(node.id);
+    let node: &LocalNode = context.component();
+    let omitted = node.is_disk_hung.borrow().then_some(node.id);
     let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != omitted);
     let is_live = |id: NodeId| live(id).is_some();
 
@@ -295,7 +299,7 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
     };
 
     let describe_partition = |(index, partition): (i32, &PartitionImage)| {
-        let leader = stale_leader::referred_leader(context, (topic.id, index), partition).unwrap_or(partition.leader);
+        let leader = stale_leader::redirect_leader(context, (topic.id, index), partition).unwrap_or(partition.leader);
         MetadataResponsePartition {
             partition_index: index,
             error_code: leader_error(leader),

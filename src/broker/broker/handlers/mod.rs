@@ -22,7 +22,7 @@ mod share_states;
 mod stale_leader;
 mod throttled;
 
-pub(crate) use stale_leader::{doubt as leadership_doubt, find_unless_fenced};
+pub(crate) use stale_leader::{find_lease_loss as leadership_doubt, find_unless_fenced};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,8 +58,8 @@ macro_rules! handlers {
                         Ok(request) => request,
                         Err(reply) => return reply,
                     };
-                    let (outcome, denied) = match admit(&context, header.api_key, &mut request) {
-                        Ok(denied) => (any_outcome($file::handle(context.part(), &context, request).await), denied),
+                    let (outcome, denied) = match check_request(&context, header.api_key, &mut request) {
+                        Ok(denied) => (any_outcome($file::handle(context.component(), &context, request).await), denied),
                         Err(outcome) => (outcome, None),
                     };
                     reply(&context, &header, outcome, denied)
@@ -73,7 +73,7 @@ each_api!(handlers);
 
 /// Checks a request's required feature, coordinator and permissions. Returns the error response for any items that were
 /// denied and removed from the request.
-fn admit(
+fn check_request(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
@@ -133,7 +133,7 @@ fn any_outcome<M: Message>(outcome: impl Into<ApiHandlerOutcome<M>>) -> DynApiHa
 
 /// Handles the request in `frame`, applying any faults that a test has injected.
 pub(super) fn handle(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
-    match interception::intercepted(broker, connection, &frame) {
+    match interception::try_intercept(broker, connection, &frame) {
         Some(intercepted) => intercepted,
         None => execute(broker, connection, frame),
     }
@@ -142,7 +142,7 @@ pub(super) fn handle(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: 
 /// Handles the request in `frame`, locally or on the active controller. If an error was injected for the request,
 /// responds with that error instead.
 fn execute(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
-    match refusals::refused(broker, connection, &frame) {
+    match refusals::fault_response(broker, connection, &frame) {
         Some(refused) => refused,
         None => route(broker, connection, frame),
     }
@@ -155,7 +155,7 @@ fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Re
         let connection = connection.clone();
         return Box::pin(async move { own_configs::answer_own_first(&broker, &connection, frame).await });
     }
-    answer_here(broker, connection, frame)
+    handle_locally(broker, connection, frame)
 }
 
 /// Returns whether `frame` is a request that only the active controller can answer.
@@ -165,7 +165,7 @@ fn is_forwarded_frame(frame: &Bytes) -> bool {
 }
 
 /// Handles the request in `frame` on this node.
-pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
+pub(super) fn handle_locally(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     let (header, body) = match decode_request_header(frame) {
         Ok(parts) => parts,
         Err(error) => return close(error.to_string()),
@@ -173,16 +173,16 @@ pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
 
     let key = header.api_key;
     let version = header.api_version;
-    if key.spec().internal && connection.listener == Listener::Client {
+    if key.spec().is_internal && connection.listener == Listener::Client {
         return close(format!(
             "{key} is a request between the nodes of a cluster: it must use a controller's listener"
         ));
     }
     if !key.spec().served.contains(version) {
         if key == ApiKey::ApiVersions {
-            let response = api_versions::unsupported(connection.listener);
+            let response = api_versions::unsupported_version_response(connection.listener);
             let reply = encode_response::<ApiVersionsRequest>(&response, 0, header.correlation_id);
-            return Box::pin(std::future::ready(sent(reply)));
+            return Box::pin(std::future::ready(to_response_action(reply)));
         }
         return close(format!("{key} version {version} is not supported"));
     }
@@ -217,7 +217,7 @@ fn is_for_controllers(key: ApiKey) -> bool {
             | ApiKey::SaslHandshake
             | ApiKey::SaslAuthenticate
     );
-    key.spec().internal || key.spec().on_controller || is_also_served
+    key.spec().is_internal || key.spec().on_controller || is_also_served
 }
 
 fn close(reason: String) -> ResponseActionFuture {
@@ -281,10 +281,10 @@ fn encode_muted(header: &RequestHeader, mut outcome: DynApiHandlerOutcome, mute_
 
 /// Encodes the response to the request that `header` belongs to.
 fn encode_reply(header: &RequestHeader, response: &dyn AnyMessage) -> ResponseAction {
-    sent(encode_any_response(header.api_key, response, header.api_version, header.correlation_id))
+    to_response_action(encode_any_response(header.api_key, response, header.api_version, header.correlation_id))
 }
 
-fn sent(reply: Result<Frame, EncodeError>) -> ResponseAction {
+fn to_response_action(reply: Result<Frame, EncodeError>) -> ResponseAction {
     match reply {
         Ok(frame) => ResponseAction::Send(frame),
         Err(error) => ResponseAction::Close(format!("could not encode the response: {error}")),

@@ -56,7 +56,7 @@ pub(super) async fn handle(
         topics,
     };
 
-    let committing = groups.ask(&group_id, |shard, token, now| {
+    let committing = groups.send_request(&group_id, |shard, token, now| {
         // Safe to release: the coordinator stays locked until this commit is appended, so the next commit cannot
         // overtake it.
         drop(append_guard);

@@ -34,7 +34,8 @@ pub(super) async fn handle(
     }
 
     let group_id = request.group_id.to_string();
-    let result = groups.ask(&group_id, |shard, token, _| shard.delete_offsets(token, &group_id, &to_delete)).await;
+    let result =
+        groups.send_request(&group_id, |shard, token, _| shard.delete_offsets(token, &group_id, &to_delete)).await;
     let error_code = match result {
         Ok(reply) => {
             topics.extend(reply.topics);

@@ -15,7 +15,7 @@ use strandline_protocol::{ApiKey, RequestHeader, decode_request_header};
 
 use super::forwarding::{answer_on_controller, forward};
 use super::parts::{frame_of, merged};
-use super::{answer_here, decode_any};
+use super::{decode_any, handle_locally};
 use crate::{Broker, Connection, ResponseAction};
 
 /// The resource types of a broker and of broker loggers.
@@ -26,8 +26,8 @@ const LOGGERS: i64 = 8;
 struct SplitAlterConfigsRequest {
     header: RequestHeader,
     /// The frames that this node processes first.
-    own: Vec<Bytes>,
-    rest: Option<Bytes>,
+    local_frames: Vec<Bytes>,
+    remaining_frame: Option<Bytes>,
 }
 
 /// Handles a controller request, first processing any config changes that apply to this node.
@@ -36,19 +36,19 @@ pub(super) async fn answer_own_first(
     connection: &Arc<Connection>,
     frame: Bytes,
 ) -> ResponseAction {
-    let Some(SplitAlterConfigsRequest { header, own, rest }) = split(broker.node.id, &frame) else {
+    let Some(SplitAlterConfigsRequest { header, local_frames, remaining_frame }) = split(broker.node.id, &frame) else {
         return answer_on_controller(broker, connection, frame).await;
     };
 
-    let mut replies = Vec::with_capacity(own.len() + 1);
-    for part in own {
-        replies.push(match answer_here(broker, connection, part.clone()).await {
+    let mut replies = Vec::with_capacity(local_frames.len() + 1);
+    for part in local_frames {
+        replies.push(match handle_locally(broker, connection, part.clone()).await {
             ResponseAction::NotController => forward(broker, connection, part, &mut 0).await,
             reply => reply,
         });
     }
-    if let Some(rest) = rest {
-        replies.push(answer_on_controller(broker, connection, rest).await);
+    if let Some(remaining_frame) = remaining_frame {
+        replies.push(answer_on_controller(broker, connection, remaining_frame).await);
     }
 
     // There is at least one part.
@@ -72,21 +72,21 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
     let is_logger = |item: &RequestedResourceId| item.kind == Some(LOGGERS);
     let is_this_broker =
         |item: &RequestedResourceId| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
-    let mut own = Vec::new();
+    let mut local_frames = Vec::new();
     for is_own in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this_broker] {
         let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_own(item));
         let Some((part, is_all)) = part else { continue };
-        own.push(frame_of(&*part, &header)?);
+        local_frames.push(frame_of(&*part, &header)?);
         if is_all {
-            return Some(SplitAlterConfigsRequest { header, own, rest: None });
+            return Some(SplitAlterConfigsRequest { header, local_frames, remaining_frame: None });
         }
     }
 
-    if own.is_empty() {
+    if local_frames.is_empty() {
         return None;
     }
     let rest = frame_of(&*request, &header)?;
-    Some(SplitAlterConfigsRequest { header, own, rest: Some(rest) })
+    Some(SplitAlterConfigsRequest { header, local_frames, remaining_frame: Some(rest) })
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
             let resources = resources.iter().map(resource).collect();
             let request = IncrementalAlterConfigsRequest { resources, validate_only: true };
             let frame = encode_request(&request, 1, 7, None).unwrap().into_bytes().slice(4..);
-            let SplitAlterConfigsRequest { own, rest, .. } = split(1, &frame)?;
+            let SplitAlterConfigsRequest { local_frames, remaining_frame, .. } = split(1, &frame)?;
             let named = |frame: Bytes| {
                 let (header, body) = decode_request_header(frame).unwrap();
                 let request = decode::<IncrementalAlterConfigsRequest>(&header, body).unwrap();
@@ -121,7 +121,7 @@ mod tests {
                     .map(|resource| format!("{} {}", resource.resource_type, resource.resource_name));
                 names.collect::<Vec<_>>().join(",")
             };
-            Some((own.into_iter().map(named).collect::<Vec<_>>(), rest.map(named)))
+            Some((local_frames.into_iter().map(named).collect::<Vec<_>>(), remaining_frame.map(named)))
         };
         assert_eq!(parts(&[(2, "flights"), (4, ""), (4, "2")]), None);
         assert_eq!(parts(&[(4, "1")]), Some((vec!["4 1".to_owned()], None)));

@@ -38,12 +38,12 @@ pub(super) fn check(
         return Ok(None);
     }
 
-    for required in api.spec().needs {
-        if required.or.is_some_and(|operation| context.may(operation, AuthorizerResource::CLUSTER)) {
+    for required in api.spec().required_permissions {
+        if required.cluster_alternative.is_some_and(|operation| context.may(operation, AuthorizerResource::CLUSTER)) {
             continue;
         }
 
-        let part = match required.on {
+        let part = match required.resource {
             RequiredAclResource::Cluster if context.authorize(required.operation, AuthorizerResource::CLUSTER) => {
                 continue;
             }
@@ -51,7 +51,7 @@ pub(super) fn check(
                 return Err(refuse(context, api, request, ErrorCode::CLUSTER_AUTHORIZATION_FAILED));
             }
             RequiredAclResource::Group | RequiredAclResource::TransactionalId => {
-                let (field, list, kind) = match required.on {
+                let (field, list, kind) = match required.resource {
                     RequiredAclResource::Group => ("group_id", "group", ResourceKind::Group),
                     _ => ("transactional_id", "transactional_id", ResourceKind::TransactionalId),
                 };
@@ -70,7 +70,7 @@ pub(super) fn check(
             RequiredAclResource::Topic => {
                 deny(context, api, request, "topic", ErrorCode::TOPIC_AUTHORIZATION_FAILED, &mut |item| {
                     let by_id = || {
-                        let metadata = context.part::<ClusterMetadata>();
+                        let metadata = context.component::<ClusterMetadata>();
                         metadata.read(|image| image.topic_by_id(item.id?).map(|topic| topic.name.clone()))
                     };
                     // The handler reports an unknown id.
@@ -81,12 +81,12 @@ pub(super) fn check(
             RequiredAclResource::Config => deny_configs(context, api, request, *required),
         };
 
-        let Some(AccessDeniedResponse { mut response, is_all }) = part else { continue };
+        let Some(AccessDeniedResponse { mut response, denies_whole_request }) = part else { continue };
         match &mut denied {
             Some(denied) => error_response::merge(&mut **denied, context.version, &mut *response),
             None => denied = Some(response),
         }
-        if is_all {
+        if denies_whole_request {
             return Err(match denied {
                 Some(response) if !has_no_response(api, request, context.version) => ApiHandlerOutcome::Reply(response),
                 _ => ApiHandlerOutcome::Close(UNAUTHORIZED.to_owned()),
@@ -117,7 +117,7 @@ pub(super) fn add(
 struct AccessDeniedResponse {
     response: Box<dyn AnyMessage>,
     /// Whether every item was removed.
-    is_all: bool,
+    denies_whole_request: bool,
 }
 
 /// Removes the items that `allows` rejects from the list fields whose names start with `list`.
@@ -129,10 +129,10 @@ fn deny(
     code: ErrorCode,
     allows: &mut dyn FnMut(&RequestedResourceId) -> bool,
 ) -> Option<AccessDeniedResponse> {
-    let (mut removed, is_all) = error_response::remove(request, context.version, list, allows)?;
+    let (mut removed, denies_whole_request) = error_response::remove(request, context.version, list, allows)?;
     let response = error_response::refuse_items(api, &mut *removed, context.version, code);
     let response = response.unwrap_or_else(|| new_response(api));
-    Some(AccessDeniedResponse { response, is_all })
+    Some(AccessDeniedResponse { response, denies_whole_request })
 }
 
 /// Like [`deny`], for the resources of a config request. Each resource's type determines the required permission.
@@ -159,7 +159,7 @@ fn deny_configs(
 
         match (&mut denied, part) {
             (Some(denied), Some(mut part)) => {
-                denied.is_all = part.is_all;
+                denied.denies_whole_request = part.denies_whole_request;
                 error_response::merge(&mut *denied.response, context.version, &mut *part.response);
             }
             (None, part) => denied = part,

@@ -155,9 +155,9 @@ async fn append_request(
         context,
         acks: request.acks,
         request_error,
-        guards: verification.as_ref().and_then(|result| result.as_ref().ok()),
+        txn_verifications: verification.as_ref().and_then(|result| result.as_ref().ok()),
         burst: burst.as_deref(),
-        refused_batches: &mut refused_batches,
+        rejected_batches: &mut refused_batches,
     };
 
     let mut responses = Vec::with_capacity(request.topic_data.len());
@@ -184,9 +184,9 @@ struct ProduceRequestAppender<'a> {
     acks: i16,
     /// An error that rejects every batch in the request.
     request_error: Option<ErrorCode>,
-    guards: Option<&'a PartitionTxnVerifications>,
+    txn_verifications: Option<&'a PartitionTxnVerifications>,
     burst: Option<&'a Mutex<ProduceCoalescer>>,
-    refused_batches: &'a mut RejectedProduceBatches,
+    rejected_batches: &'a mut RejectedProduceBatches,
 }
 
 impl ProduceRequestAppender<'_> {
@@ -202,11 +202,11 @@ impl ProduceRequestAppender<'_> {
         } else if let Some(code) = self.take_error(&requested, sequence) {
             (error_response(data.index, code, None), None)
         } else {
-            append_single(self.partitions, self.context, topic, self.guards, self.acks, data).await
+            append_single(self.partitions, self.context, topic, self.txn_verifications, self.acks, data).await
         };
 
         if let Some(sequence) = sequence {
-            self.refused_batches.record_result(requested, sequence, response.error_code);
+            self.rejected_batches.record_result(requested, sequence, response.error_code);
         }
         (response, awaited)
     }
@@ -220,7 +220,7 @@ impl ProduceRequestAppender<'_> {
         match step {
             CoalescedAppendAction::AlreadyAppended(appended) => Some(appended),
             // After a rejection, each batch must be checked for an inherited error.
-            CoalescedAppendAction::AppendCoalesced(batches) if !self.refused_batches.contains(requested) => {
+            CoalescedAppendAction::AppendCoalesced(batches) if !self.rejected_batches.contains(requested) => {
                 let (_, _, index) = requested;
                 let results = append_coalesced(self.partitions, topic, *index, self.acks, &batches).await;
                 burst.lock().store_results(requested, results)
@@ -235,7 +235,7 @@ impl ProduceRequestAppender<'_> {
         requested: &ProducePartitionKey,
         sequence: Option<ProducerSequenceRange>,
     ) -> Option<ErrorCode> {
-        self.request_error.or_else(|| self.refused_batches.take_inherited_error(requested, sequence?))
+        self.request_error.or_else(|| self.rejected_batches.take_inherited_error(requested, sequence?))
     }
 }
 
@@ -319,7 +319,7 @@ async fn verify_transaction(
         }
     }
 
-    Ok(context.part::<TransactionCoordinator>().guard_batches(transactional_id, mode, first_batches).await)
+    Ok(context.component::<TransactionCoordinator>().guard_batches(transactional_id, mode, first_batches).await)
 }
 
 async fn find_partition(
@@ -327,7 +327,7 @@ async fn find_partition(
     topic: TopicRef<'_>,
     index: i32,
 ) -> Result<Arc<Partition>, ErrorCode> {
-    if stale_leader::doubt_for_write(&partitions.metadata, topic, index).is_some() {
+    if stale_leader::find_lease_loss_for_write(&partitions.metadata, topic, index).is_some() {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
     match topic {
@@ -368,7 +368,7 @@ async fn wait_for_replicas(
                     let time_left = deadline.saturating_sub(node.socket_clock.monotonic());
                     next_check = node.socket_clock.sleep(time_left.min(LEASE_CHECK_INTERVAL));
                     let topic = TopicRef::Id(pending.partition.topic_id());
-                    if stale_leader::doubt(metadata, topic, pending.partition.id().partition).is_some() {
+                    if stale_leader::find_lease_loss(metadata, topic, pending.partition.id().partition).is_some() {
                         interruption = ErrorCode::NOT_LEADER_OR_FOLLOWER;
                     } else if time_left.is_zero() {
                         interruption = ErrorCode::REQUEST_TIMED_OUT;
@@ -488,7 +488,7 @@ async fn validate_schemas(
     if !partition.is_leader() {
         return Err(Box::new(error_response(index, ErrorCode::NOT_LEADER_OR_FOLLOWER, None)));
     }
-    let Err(error) = context.part::<SchemaRegistry>().validate(&partition.id().topic, batch).await else {
+    let Err(error) = context.component::<SchemaRegistry>().validate(&partition.id().topic, batch).await else {
         return Ok(());
     };
 

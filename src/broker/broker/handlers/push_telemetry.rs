@@ -14,6 +14,6 @@ pub(super) async fn handle(
     request: PushTelemetryRequest,
 ) -> ApiHandlerOutcome<PushTelemetryResponse> {
     let sender = TelemetryClientAttributes::from_connection(&context.connection, context.client_id());
-    let error_code = telemetry.take(&sender, &request).err().unwrap_or(ErrorCode::NONE);
+    let error_code = telemetry.handle_push(&sender, &request).err().unwrap_or(ErrorCode::NONE);
     ApiHandlerOutcome::Reply(PushTelemetryResponse { error_code, ..Default::default() })
 }

@@ -19,7 +19,7 @@ pub(super) async fn handle(
     request: ReadShareGroupStateRequest,
 ) -> ApiHandlerOutcome<ReadShareGroupStateResponse> {
     let results = each_partition!(request, ReadStateResult, |key, data| {
-        let state = states.read_here(key, data.leader_epoch).await?;
+        let state = states.read_locally(key, data.leader_epoch).await?;
         let batch = |batch: &strandline_coordinator::share::states::ShareStateBatch| StateBatch {
             first_offset: batch.first,
             last_offset: batch.last,
@@ -29,7 +29,7 @@ pub(super) async fn handle(
         let state_batches = state.batches.iter().map(batch).collect();
         Ok(PartitionResult {
             state_epoch: state.state_epoch,
-            start_offset: state.start,
+            start_offset: state.start_offset,
             state_batches,
             ..Default::default()
         })

@@ -19,12 +19,12 @@ pub(super) async fn handle(
     request: ReadShareGroupStateSummaryRequest,
 ) -> ApiHandlerOutcome<ReadShareGroupStateSummaryResponse> {
     let results = each_partition!(request, ReadStateSummaryResult, |key, data| {
-        let state = states.summary_here(&key).await?;
+        let state = states.summarize_locally(&key).await?;
         Ok(PartitionResult {
             state_epoch: state.state_epoch,
             leader_epoch: state.leader_epoch,
-            start_offset: state.start,
-            delivery_complete_count: state.done,
+            start_offset: state.start_offset,
+            delivery_complete_count: state.completed_count,
             ..Default::default()
         })
     });

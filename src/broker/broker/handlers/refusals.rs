@@ -18,18 +18,18 @@ use strandline_protocol::{
 };
 
 use super::parts::without_size;
-use super::{decode_any, encode_reply, permissions, route, sent};
+use super::{decode_any, encode_reply, permissions, route, to_response_action};
 use crate::{Broker, Connection, Listener, ResponseAction, ResponseActionFuture};
 
 pub use one_topic::can_be_refused_for_a_topic;
 
 /// Returns the error response to a client's request if a fault applies to it.
-pub(super) fn refused(
+pub(super) fn fault_response(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
     frame: &Bytes,
 ) -> Option<ResponseActionFuture> {
-    if !broker.request_faults().is_any() || connection.listener != Listener::Client {
+    if !broker.request_faults().has_faults() || connection.listener != Listener::Client {
         return None;
     }
 
@@ -39,8 +39,8 @@ pub(super) fn refused(
     }
 
     let client_id = header.client_id.as_deref().unwrap_or_default();
-    let Some((id, code)) = broker.request_faults().take(header.api_key, client_id) else {
-        return one_topic::refused(broker, connection, &header, frame);
+    let Some((id, code)) = broker.request_faults().take_request_error(header.api_key, client_id) else {
+        return one_topic::fault_response(broker, connection, &header, frame);
     };
 
     if header.api_key == ApiKey::Metadata {
@@ -105,7 +105,7 @@ async fn metadata(
     if !error_response::refuse_topics(&mut response, version, None, code) && version >= 13 {
         response.error_code = code;
     }
-    sent(encode_response::<MetadataRequest>(&response, version, correlation_id))
+    to_response_action(encode_response::<MetadataRequest>(&response, version, correlation_id))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::metadata::ClusterMetadata;
 pub(super) struct PendingDeletion {
     header: RequestHeader,
     /// The id of each requested topic that exists, by name.
-    existing: HashMap<String, Uuid>,
+    existing_topic_ids: HashMap<String, Uuid>,
 }
 
 impl PendingDeletion {
@@ -32,7 +32,7 @@ impl PendingDeletion {
         }
         let request = decode::<DeleteTopicsRequest>(&header, body).ok()?;
 
-        let existing = metadata.read(|image| {
+        let existing_topic_ids = metadata.read(|image| {
             let by_name = request.topic_names.iter().map(|name| image.topic(name));
             let by_state = request.topics.iter().map(|requested| match &requested.name {
                 Some(name) => image.topic(name),
@@ -40,7 +40,7 @@ impl PendingDeletion {
             });
             by_name.chain(by_state).flatten().map(|topic| (topic.name.clone(), topic.id)).collect()
         });
-        Some(PendingDeletion { header, existing })
+        Some(PendingDeletion { header, existing_topic_ids })
     }
 
     /// Corrects the response to a retry.
@@ -61,11 +61,11 @@ impl PendingDeletion {
             Err(error) => return ResponseAction::Close(format!("could not decode the response: {error}")),
         };
 
-        let ids: HashSet<&Uuid> = self.existing.values().collect();
+        let ids: HashSet<&Uuid> = self.existing_topic_ids.values().collect();
         for result in &mut response.responses {
             let deleted_id = match result.error_code {
                 ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
-                    result.name.as_deref().and_then(|name| self.existing.get(name))
+                    result.name.as_deref().and_then(|name| self.existing_topic_ids.get(name))
                 }
                 ErrorCode::UNKNOWN_TOPIC_ID => ids.get(&result.topic_id).copied(),
                 _ => None,

@@ -20,7 +20,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: SaslAuthenticateRequest,
 ) -> ApiHandlerOutcome<SaslAuthenticateResponse> {
-    let progress = match &context.connection.login {
+    let progress = match &context.connection.sasl_session {
         Some(login) => access.log_in(login, &context.connection, &request.auth_bytes).await,
         None => SaslLoginProgress::NoHandshake,
     };

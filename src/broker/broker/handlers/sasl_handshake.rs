@@ -20,7 +20,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: SaslHandshakeRequest,
 ) -> ApiHandlerOutcome<SaslHandshakeResponse> {
-    let Some(login) = &context.connection.login else {
+    let Some(login) = &context.connection.sasl_session else {
         return ApiHandlerOutcome::Reply(SaslHandshakeResponse {
             error_code: ErrorCode::ILLEGAL_SASL_STATE,
             ..Default::default()

@@ -23,7 +23,7 @@ pub(super) async fn handle(
         query: query.to_string(),
         body,
     };
-    let response = registry.answer_here(&request).await;
+    let response = registry.handle_peer_request(&request).await;
     let response = response.map(|response| SchemaRegistryResponse {
         status: i16::try_from(response.status).unwrap_or(500),
         body: response.body,

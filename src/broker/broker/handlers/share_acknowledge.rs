@@ -48,7 +48,8 @@ pub(super) async fn handle(
         .flat_map(|topic| topic.partitions.into_iter().map(move |partition| (topic.topic_id, partition)));
     let batches = partitions.map(|(topic, partition)| {
         let batches = partition.acknowledgement_batches.into_iter();
-        let batches = batches.map(|batch| (batch.first_offset, batch.last_offset, decisions(&batch))).collect();
+        let batches =
+            batches.map(|batch| (batch.first_offset, batch.last_offset, decode_acknowledge_types(&batch))).collect();
         ((topic, partition.partition_index), batches)
     });
     let batches = batches.collect();
@@ -86,7 +87,7 @@ pub(super) async fn handle(
 }
 
 /// Decodes a batch's acknowledge types. An unknown type becomes `None`.
-fn decisions(batch: &AcknowledgementBatch) -> Vec<Option<AcknowledgeType>> {
+fn decode_acknowledge_types(batch: &AcknowledgementBatch) -> Vec<Option<AcknowledgeType>> {
     let decision = |code: &i8| match AcknowledgeType::from_code(*code)? {
         AcknowledgeType::Release if batch.is_handed_back => Some(AcknowledgeType::HandBack),
         AcknowledgeType::Accept if batch.is_dead_letter => Some(AcknowledgeType::DeadLetter),

@@ -80,7 +80,7 @@ pub(super) async fn handle(
         member: session.member.clone(),
         epoch,
         partitions: if request.is_renew_ack || pause.is_some() { &[] } else { &session.partitions },
-        wanted: acquire_limit(&request),
+        acquire_limit: acquire_limit(&request),
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
         max_bytes: usize::try_from(request.max_bytes.min(shares.partitions.fetch_max_bytes())).unwrap_or(0),
         max_wait,
@@ -101,10 +101,10 @@ pub(super) async fn handle(
     let acknowledged = acknowledge.await;
     let mut deliveries = shares.fetch(&fetch).await;
     for partition in denied {
-        deliveries.push(ShareFetchPartitionResult { partition, found: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED) });
+        deliveries.push(ShareFetchPartitionResult { partition, result: Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED) });
     }
     for partition in stale {
-        deliveries.push(ShareFetchPartitionResult { partition, found: Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
+        deliveries.push(ShareFetchPartitionResult { partition, result: Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
     }
 
     shares.close(&group_id, &member_id, epoch);
@@ -112,7 +112,7 @@ pub(super) async fn handle(
         context.mute(pause);
     }
 
-    let acquired = deliveries.iter().filter_map(|delivery| delivery.found.as_ref().ok());
+    let acquired = deliveries.iter().filter_map(|delivery| delivery.result.as_ref().ok());
     let bytes: usize = acquired.map(|batches| batches.records.len()).sum();
     if bytes > 0 {
         context.count_bytes(CONSUMER_BYTE_RATE, bytes);
@@ -200,16 +200,18 @@ fn respond(
     }
 
     let mut lock_ms = None;
-    for ShareFetchPartitionResult { partition, found } in deliveries {
+    for ShareFetchPartitionResult { partition, result: found } in deliveries {
         let (topic_id, index) = partition;
         let data = topics.entry(topic_id).or_default().entry(index).or_default();
         data.partition_index = index;
         match found {
             Ok(acquired) => {
                 let key = SharePartitionKey { group_id: group_id.to_owned(), topic_id, partition: index };
-                if let Some(share_partition) = shares.loaded(&key) {
+                if let Some(share_partition) = shares.get_if_loaded(&key) {
                     lock_ms = Some(share_partition.lock_ms());
-                    if let Some(traffic) = share_partition.partition.traffic().filter(|_| context.meter.is_some()) {
+                    if let Some(traffic) =
+                        share_partition.partition.traffic().filter(|_| context.metrics_recorder.is_some())
+                    {
                         traffic.add(TopicCounterKind::Fetches, 1);
                         traffic.add(TopicCounterKind::BytesOut, acquired.records.len() as u64);
                     }

@@ -40,7 +40,7 @@ pub(super) async fn handle(
         client_host: context.client_host(),
     };
 
-    let pending = groups.ask(&request.group_id, |shard, token, now| {
+    let pending = groups.send_request(&request.group_id, |shard, token, now| {
         groups.metadata.read(|image| shard.share_heartbeat(token, heartbeat, image, now))
     });
     let ShareHeartbeatResult(result) =

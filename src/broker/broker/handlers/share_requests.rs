@@ -75,9 +75,9 @@ pub(super) async fn acknowledge(
                 return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
             }
             shares.partition(&key).await?;
-            let batches = decisions(batches, may_renew).ok_or(ErrorCode::INVALID_REQUEST)?;
+            let batches = validate_acknowledgements(batches, may_renew).ok_or(ErrorCode::INVALID_REQUEST)?;
 
-            match shares.loaded(&key) {
+            match shares.get_if_loaded(&key) {
                 // The share partition is not loaded, so the member cannot hold any records.
                 None => Err(ErrorCode::INVALID_RECORD_STATE),
                 Some(_) if batches.is_empty() => Ok(()),
@@ -90,7 +90,7 @@ pub(super) async fn acknowledge(
 }
 
 /// Validates a partition's acknowledgements. Returns `None` if they are malformed.
-fn decisions(batches: AcknowledgedRanges, may_renew: bool) -> Option<Vec<ShareAcknowledgement>> {
+fn validate_acknowledgements(batches: AcknowledgedRanges, may_renew: bool) -> Option<Vec<ShareAcknowledgement>> {
     let allowed = |decision: Option<AcknowledgeType>| {
         decision.filter(|decision| may_renew || *decision != AcknowledgeType::Renew)
     };

@@ -29,20 +29,20 @@ use crate::partitions::LocalPartitions;
 const END_OF_PARTITION_GRACE: Duration = Duration::from_millis(1500);
 
 /// Returns the topic id of a partition whose leadership is in doubt, and the reason.
-pub(crate) fn doubt(
+pub(crate) fn find_lease_loss(
     metadata: &ClusterMetadata,
     topic: TopicRef<'_>,
     index: i32,
 ) -> Option<(Uuid, LeaderLeaseLossReason)> {
-    without_lease(metadata, topic, index, |partition, now| metadata.node.lease.doubt(partition, now))
+    without_lease(metadata, topic, index, |partition, now| metadata.node.lease.loss_reason(partition, now))
 }
 
-/// Like [`doubt`], for a write. The image can name a new leader while this broker's replica still accepts appends.
-pub(super) fn doubt_for_write(metadata: &ClusterMetadata, topic: TopicRef<'_>, index: i32) -> Option<Uuid> {
+/// Like [`find_lease_loss`], for a write. The image can name a new leader while this broker's replica still accepts appends.
+pub(super) fn find_lease_loss_for_write(metadata: &ClusterMetadata, topic: TopicRef<'_>, index: i32) -> Option<Uuid> {
     let node = &metadata.node;
     let is_in_doubt = |partition: &PartitionImage, now| {
         let has_other_leader = partition.leader >= 0 && partition.leader != node.id;
-        (has_other_leader || node.lease.doubt(partition, now).is_some()).then_some(())
+        (has_other_leader || node.lease.loss_reason(partition, now).is_some()).then_some(())
     };
     without_lease(metadata, topic, index, is_in_doubt).map(|(topic_id, ())| topic_id)
 }
@@ -75,7 +75,9 @@ pub(crate) async fn find_unless_fenced(
     topic: &str,
     index: i32,
 ) -> Result<Arc<Partition>, ErrorCode> {
-    if let Some((_, LeaderLeaseLossReason::Fenced)) = doubt(&partitions.metadata, TopicRef::Name(topic), index) {
+    if let Some((_, LeaderLeaseLossReason::Fenced)) =
+        find_lease_loss(&partitions.metadata, TopicRef::Name(topic), index)
+    {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
     partitions.find(topic, index).await
@@ -89,9 +91,9 @@ pub(super) fn note_follower(node: &LocalNode, follower: NodeId, presence: Durati
 /// Returns whether a write must be rejected, and if so redirects the client. Set `reconnects` if the client's next
 /// lookup will use a different connection.
 pub(super) fn rejects_write(context: &RequestContext, topic: TopicRef<'_>, index: i32, reconnects: bool) -> bool {
-    let Some(topic_id) = doubt_for_write(context.part(), topic, index) else { return false };
-    let client = if reconnects { by_name(context) } else { by_connection(context) };
-    refer(context.part(), client, (topic_id, index), Duration::ZERO);
+    let Some(topic_id) = find_lease_loss_for_write(context.component(), topic, index) else { return false };
+    let client = if reconnects { client_key_by_name(context) } else { client_key_by_connection(context) };
+    start_redirect(context.component(), client, (topic_id, index), Duration::ZERO);
     true
 }
 
@@ -103,7 +105,8 @@ pub(super) fn rejects_fetch(
     read_committed: bool,
 ) -> bool {
     let index = partition.id().partition;
-    let Some((topic_id, reason)) = doubt(context.part(), TopicRef::Id(partition.topic_id()), index) else {
+    let Some((topic_id, reason)) = find_lease_loss(context.component(), TopicRef::Id(partition.topic_id()), index)
+    else {
         return false;
     };
     if reason == LeaderLeaseLossReason::Fenced {
@@ -115,7 +118,8 @@ pub(super) fn rejects_fetch(
         return false;
     }
     // A consumer beyond the end has read from the next leader. OFFSET_OUT_OF_RANGE would reset its position.
-    refer(context.part(), by_connection(context), (topic_id, index), END_OF_PARTITION_GRACE) || offset > end
+    start_redirect(context.component(), client_key_by_connection(context), (topic_id, index), END_OF_PARTITION_GRACE)
+        || offset > end
 }
 
 /// Rejects a request that must write to a coordinator's partition, if that partition's leadership is in doubt.
@@ -133,12 +137,12 @@ pub(super) fn check_coordinator(
         ApiKey::AddPartitionsToTxn => (&TRANSACTIONS, "v3_and_below_transactional_id"),
         _ => return Ok(()),
     };
-    if context.part::<LocalNode>().has_lease() {
+    if context.component::<LocalNode>().has_lease() {
         return Ok(());
     }
 
     let key = text_field(request, context.version, field);
-    let index = key.and_then(|key| coordinator_partition(context.part(), topic, &key));
+    let index = key.and_then(|key| coordinator_partition(context.component(), topic, &key));
     if index.is_some_and(|index| rejects_write(context, TopicRef::Name(topic.name), index, true)) {
         return Err(permissions::refuse(context, api, request, ErrorCode::NOT_COORDINATOR));
     }
@@ -146,39 +150,39 @@ pub(super) fn check_coordinator(
 }
 
 /// Returns the replica that this client should be redirected to, if any.
-pub(super) fn referred_leader(context: &RequestContext, id: (Uuid, i32), partition: &PartitionImage) -> Option<NodeId> {
-    let node: &LocalNode = context.part();
+pub(super) fn redirect_leader(context: &RequestContext, id: (Uuid, i32), partition: &PartitionImage) -> Option<NodeId> {
+    let node: &LocalNode = context.component();
     if partition.leader != node.id {
         return None;
     }
 
     let now = node.socket_clock.monotonic();
-    let reason = node.lease.doubt(partition, now)?;
+    let reason = node.lease.loss_reason(partition, now)?;
     let successors = node.lease.successors(partition);
-    let referrals = node.referrals.lock();
-    let clients = [by_connection(context), by_name(context)];
+    let referrals = node.leader_redirects.lock();
+    let clients = [client_key_by_connection(context), client_key_by_name(context)];
     let target = clients.into_iter().find_map(|client| referrals.target(client, id, &successors, now));
     target.or_else(|| successors.first().copied().filter(|_| reason == LeaderLeaseLossReason::Fenced))
 }
 
-/// Like [`referred_leader`], for the coordinator of `key`. Also returns the replica's host and port.
-pub(super) fn referred_coordinator(
+/// Like [`redirect_leader`], for the coordinator of `key`. Also returns the replica's host and port.
+pub(super) fn redirect_coordinator(
     context: &RequestContext,
     topic: &InternalTopic,
     key: &str,
 ) -> Option<(NodeId, Str, i32)> {
-    let metadata: &ClusterMetadata = context.part();
+    let metadata: &ClusterMetadata = context.component();
     let index = coordinator_partition(metadata, topic, key)?;
     let successor = metadata.read(|image| {
         let topic_id = image.topic(topic.name)?.id;
-        referred_leader(context, (topic_id, index), image.partition(topic.name, index)?)
+        redirect_leader(context, (topic_id, index), image.partition(topic.name, index)?)
     })?;
     let (host, port, _) = metadata.endpoint_of(successor, context.listener())?;
     Some((successor, host, port))
 }
 
-fn refer(node: &LocalNode, client: RedirectedClientKey, partition: (Uuid, i32), delay: Duration) -> bool {
-    let mut referrals = node.referrals.lock();
+fn start_redirect(node: &LocalNode, client: RedirectedClientKey, partition: (Uuid, i32), delay: Duration) -> bool {
+    let mut referrals = node.leader_redirects.lock();
     if referrals.is_empty() {
         tracing::warn!(
             "broker {} may have been replaced, because it is fenced, is slow, or has lost both the quorum and its \
@@ -186,14 +190,14 @@ fn refer(node: &LocalNode, client: RedirectedClientKey, partition: (Uuid, i32), 
             node.id
         );
     }
-    referrals.refer(client, partition, delay, node.socket_clock.monotonic())
+    referrals.start_redirect(client, partition, delay, node.socket_clock.monotonic())
 }
 
-fn by_connection(context: &RequestContext) -> RedirectedClientKey {
+fn client_key_by_connection(context: &RequestContext) -> RedirectedClientKey {
     RedirectedClientKey::Connection(context.connection.id)
 }
 
-fn by_name(context: &RequestContext) -> RedirectedClientKey {
+fn client_key_by_name(context: &RequestContext) -> RedirectedClientKey {
     RedirectedClientKey::Named(
         context.connection.peer.ip(),
         context.client_id.as_deref().unwrap_or_default().to_owned(),

@@ -55,7 +55,7 @@ pub(super) async fn handle(
         Err(refusal) => return ApiHandlerOutcome::Reply(error_response(refusal)),
     };
 
-    let pending = groups.ask(&group_id, |shard, token, now| {
+    let pending = groups.send_request(&group_id, |shard, token, now| {
         groups.metadata.read(|image| shard.streams_heartbeat(token, &heartbeat, image, now))
     });
     let StreamsHeartbeatResult(result) =

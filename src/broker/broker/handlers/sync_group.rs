@@ -29,8 +29,8 @@ pub(super) async fn handle(
         groups.gather_members(&group_id).await;
     }
 
-    let pending =
-        groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.sync(token, sync, image, now)));
+    let pending = groups
+        .send_request(&group_id, |shard, token, now| groups.metadata.read(|image| shard.sync(token, sync, image, now)));
     ApiHandlerOutcome::Reply(to_client(pending.await.unwrap_or_else(SyncGroupReply::error)))
 }
 

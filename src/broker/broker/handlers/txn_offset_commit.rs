@@ -81,14 +81,17 @@ async fn commit(
     };
 
     let index = groups.partition_of(&request.group_id).await?;
-    let partition =
-        context.part::<LocalPartitions>().find(OFFSETS.name, index).await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
+    let partition = context
+        .component::<LocalPartitions>()
+        .find(OFFSETS.name, index)
+        .await
+        .map_err(|_| ErrorCode::NOT_COORDINATOR)?;
     if !partition.is_leader() {
         return Err(ErrorCode::NOT_COORDINATOR);
     }
 
     let guard = context
-        .part::<TransactionCoordinator>()
+        .component::<TransactionCoordinator>()
         .guard_offsets(&request.transactional_id, mode, partition, producer)
         .await?;
 
@@ -106,7 +109,7 @@ async fn commit(
     let commit = |shard: &mut strandline_coordinator::GroupCoordinatorShard, token, now| {
         shard.commit_in_transaction(token, commit, producer, guard, now)
     };
-    groups.ask(&group_id, commit).await
+    groups.send_request(&group_id, commit).await
 }
 
 /// Returns the commit for a topic's existing partitions, and a response with errors for the unknown partitions.

@@ -35,7 +35,7 @@ pub(super) async fn handle(
         let start = data.start_offset;
         let done = data.delivery_complete_count;
         let update = ShareUpdate { leader_epoch: data.leader_epoch, start, done, batches };
-        states.write_here(key, data.state_epoch, update).await.map(|()| PartitionResult::default())
+        states.write_locally(key, data.state_epoch, update).await.map(|()| PartitionResult::default())
     });
     ApiHandlerOutcome::Reply(WriteShareGroupStateResponse { results })
 }

@@ -25,7 +25,7 @@ const RELAYED_CAUSES: [HealthProblemCause; 3] =
 impl Broker {
     /// Starts comparing a controller-only node's clock with the cluster's. Brokers do this through [`Broker::join`].
     pub fn start_clock_checks(&self) {
-        self.node.shutdown.spawn(check_clock(self.to_controller.clone()));
+        self.node.shutdown.spawn(check_clock(self.controller_channel.clone()));
     }
 }
 
@@ -43,7 +43,7 @@ async fn check_clock(channel: Arc<ControllerChannel>) {
         };
         let is_not_controller = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
         // Without a quorum, keep using the last reading. The missing quorum is reported separately.
-        if let Ok(response) = channel.ask(&request, is_not_controller).await {
+        if let Ok(response) = channel.send_request(&request, is_not_controller).await {
             node.update_cluster_time(response.cluster_time_ms);
         }
     }
@@ -67,7 +67,7 @@ async fn request_voter_health(
     request: &DescribeClusterRequest,
 ) -> Option<NodeHealth> {
     let mut response = tokio::select! {
-        response = channel.ask_voter(voter, request) => response.ok()?,
+        response = channel.send_to_voter(voter, request) => response.ok()?,
         () = channel.node.socket_clock.sleep(REPORT_TIMEOUT) => return None,
     };
 

@@ -64,16 +64,16 @@ pub(crate) struct HealthMonitor {
 /// The certificates found by the last check.
 #[derive(Debug, Clone, Default)]
 struct CertificateHealthState {
-    presented: Vec<(Str, ServerCertificates)>,
+    server_certificates: Vec<(Str, ServerCertificates)>,
     /// Reasons why clients or other nodes may reject the certificates.
-    refusals: Vec<String>,
-    hosts: CertificateHostnameMonitor,
+    rejection_reasons: Vec<String>,
+    hostname_monitor: CertificateHostnameMonitor,
 }
 
 impl Broker {
     /// Returns this node's current health, without waiting for a disk or another node.
     pub fn health(&self) -> NodeHealth {
-        self.health.current()
+        self.health.current_health()
     }
 
     /// Describes what this node is still catching up with after its startup, if anything.
@@ -114,19 +114,19 @@ impl HealthMonitor {
     }
 
     /// Returns the node's current status and problems.
-    pub(crate) fn current(&self) -> NodeHealth {
+    pub(crate) fn current_health(&self) -> NodeHealth {
         let LocalPartitions { node, metadata, disk_space, replicas, .. } = &*self.partitions;
         let contact = metadata.controller.contact();
         let max_age = max_age(&node.values());
         let leadership = metadata.controller.leader().borrow().clone();
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
 
-        let disk_hangs = *node.disk_hangs.borrow() || disk::has_hung_write(node, replicas);
-        let space = disk_space.last_measured().filter(|_| !disk_hangs);
+        let is_disk_hung = *node.is_disk_hung.borrow() || disk::has_hung_write(node, replicas);
+        let space = disk_space.last_measured().filter(|_| !is_disk_hung);
 
-        let CertificateHealthState { presented, refusals, .. } = self.certificates.lock().clone();
-        let expiries = presented.iter().filter_map(|(listener, presented)| {
-            let first = presented.first_to_expire.as_ref()?;
+        let CertificateHealthState { server_certificates, rejection_reasons, .. } = self.certificates.lock().clone();
+        let expiries = server_certificates.iter().filter_map(|(listener, server_certificates)| {
+            let first = server_certificates.first_to_expire.as_ref()?;
             let subject = Str::from(&first.subject);
             let left_ms = first.until.saturating_sub(node.socket_clock.now());
             Some(CertificateHealth { listener: listener.clone(), subject, left_ms })
@@ -142,18 +142,19 @@ impl HealthMonitor {
             controller_id: controller.filter(|_| contact.age <= max_age).unwrap_or(-1),
             contact_age_ms: millis(contact.age),
             metadata_age_ms: millis(contact.metadata_age),
-            metadata_lag: signed(contact.lag),
+            metadata_lag: saturating_i64(contact.lag),
             is_current: contact.metadata_age <= max_age,
             voters: contact.voters.iter().map(voter).collect(),
             log_dir: Str::from(self.partitions.absolute_log_dir().display().to_string()),
-            usable_bytes: space.map_or(-1, |space| signed(space.free)),
-            reserve_bytes: space.map_or(0, |space| signed(space.reserve)),
+            usable_bytes: space.map_or(-1, |space| saturating_i64(space.free)),
+            reserve_bytes: space.map_or(0, |space| saturating_i64(space.reserve)),
             stray_folders: i32::try_from(strays.removable.len()).unwrap_or(i32::MAX),
             certificates: expiries.collect(),
             problems: Vec::new(),
         };
 
-        let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
+        let unreadable =
+            server_certificates.iter().filter_map(|(_, server_certificates)| server_certificates.unreadable.as_ref());
         let mut lost_logs = replicas.lost_logs();
         lost_logs.retain(|(id, _)| {
             metadata.read(|image| {
@@ -163,15 +164,15 @@ impl HealthMonitor {
         });
 
         let context = HealthCheckContext {
-            standing: self.membership_status(controller.is_some()),
+            membership: self.membership_status(controller.is_some()),
             is_controller_only: self.is_controller_only(),
             max_age_ms: millis(max_age),
-            is_full: disk_space.was_full(),
-            damaged: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
-            lost: lost_logs,
+            is_disk_full: disk_space.was_full(),
+            damaged_replicas: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
+            lost_logs,
             record_losses: replicas.record_losses(),
-            repairing: replicas.repairing(),
-            disk_hangs,
+            repairing_replicas: replicas.repairing(),
+            is_disk_hung,
             slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
             slow_followers: replicas.slow_followers(),
             has_stepped_aside: replicas.stepped_aside() == Some(node.id),
@@ -179,7 +180,7 @@ impl HealthMonitor {
             strays,
             store_error: node.bucket.as_ref().and_then(|bucket| bucket.trouble()),
             unreadable_certificate: unreadable.map(ToString::to_string).next(),
-            refused_certificate: refusals.into_iter().next(),
+            refused_certificate: rejection_reasons.into_iter().next(),
             silent_leaders: self.silent_leaders(),
         };
 
@@ -269,7 +270,7 @@ impl HealthMonitor {
 
             // The node must notice that it has caught up even if nothing probes it.
             self.catching_up();
-            let mut problems = self.current().problems;
+            let mut problems = self.current_health().problems;
             // Joining, fencing, stopping and decisions about slow brokers are logged elsewhere.
             let unlogged = [HealthProblemCause::NotServing, HealthProblemCause::BrokerSlow];
             problems.retain(|problem| unlogged.iter().all(|cause| *problem.cause != *cause.name()));
@@ -300,20 +301,21 @@ impl HealthMonitor {
     fn refresh_certificates(&self) {
         let node = &self.partitions.node;
         let listeners = self.listeners.lock().clone();
-        let presented: Vec<(Str, ServerCertificates)> = listeners
+        let server_certificates: Vec<(Str, ServerCertificates)> = listeners
             .into_iter()
             .filter_map(|(name, security)| Some((name, security.tls.as_ref()?.presented()?)))
             .collect();
 
-        if presented != self.certificates.lock().presented {
+        if server_certificates != self.certificates.lock().server_certificates {
             let node_review = nodes::review_certificates(&node.values(), node.socket_clock.now());
-            let mut refusals = node_review.unwrap_or_else(|error| vec![error.0]);
-            let mut hosts = self.certificates.lock().hosts.clone();
+            let mut rejection_reasons = node_review.unwrap_or_else(|error| vec![error.0]);
+            let mut hostname_monitor = self.certificates.lock().hostname_monitor.clone();
 
-            for (name, certificates) in &presented {
-                refusals.extend(hosts.review(&node.values(), name, certificates));
+            for (name, certificates) in &server_certificates {
+                rejection_reasons.extend(hostname_monitor.review(&node.values(), name, certificates));
             }
-            *self.certificates.lock() = CertificateHealthState { presented, refusals, hosts };
+            *self.certificates.lock() =
+                CertificateHealthState { server_certificates, rejection_reasons, hostname_monitor };
         }
     }
 }
@@ -346,6 +348,6 @@ fn millis(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
-fn signed(number: u64) -> i64 {
+fn saturating_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -117,20 +117,20 @@ pub(super) enum ClusterMembershipStatus {
 /// The inputs to the health checks that are not part of the status sent to clients.
 #[derive(Debug)]
 pub(super) struct HealthCheckContext {
-    pub(super) standing: ClusterMembershipStatus,
+    pub(super) membership: ClusterMembershipStatus,
     pub(super) is_controller_only: bool,
     /// The age at which quorum information counts as stale.
     pub(super) max_age_ms: i64,
-    pub(super) is_full: bool,
-    pub(super) disk_hangs: bool,
+    pub(super) is_disk_full: bool,
+    pub(super) is_disk_hung: bool,
     /// A description of each damaged replica.
-    pub(super) damaged: Vec<String>,
+    pub(super) damaged_replicas: Vec<String>,
     /// The unreplicated partitions whose files were missing at startup, with their saved end offsets.
-    pub(super) lost: Vec<(TopicPartition, Offset)>,
+    pub(super) lost_logs: Vec<(TopicPartition, Offset)>,
     /// The partitions that lost committed records through an election or the loss of a data directory.
     pub(super) record_losses: Vec<(TopicPartition, RecordLoss)>,
     /// The damaged replicas that are being refetched.
-    pub(super) repairing: Vec<TopicPartition>,
+    pub(super) repairing_replicas: Vec<TopicPartition>,
     /// The mean duration of the recent slow writes, if the disk is slow.
     pub(super) slow_write_ms: Option<i64>,
     /// The followers that this node keeps out of its ISRs.
@@ -180,11 +180,11 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
             format!("the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
                      its log")
         }),
-        HealthProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => context.is_full.then(|| {
+        HealthProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => context.is_disk_full.then(|| {
             format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
         }),
-        HealthProblemCause::DiskFull => context.is_full.then(|| disk_full(node_health)),
-        HealthProblemCause::DiskHangs => context.disk_hangs.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
+        HealthProblemCause::DiskFull => context.is_disk_full.then(|| disk_full(node_health)),
+        HealthProblemCause::DiskHangs => context.is_disk_hung.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
         HealthProblemCause::CertificateExpired => certificate.filter(|expiring| expiring.left_ms <= 0).map(|expiring| {
             format!(
                 "the certificate {} of node {id} has expired, so clients reject listener {}: renew it",
@@ -192,20 +192,20 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
             )
         }),
         HealthProblemCause::NotServing => not_serving(id, context),
-        HealthProblemCause::LogDamaged => context.damaged.first().map(|first| match context.damaged.len() {
+        HealthProblemCause::LogDamaged => context.damaged_replicas.first().map(|first| match context.damaged_replicas.len() {
             1 => format!("node {id} has a damaged replica of {first}"),
             count => format!("node {id} has {count} damaged replicas, including {first}"),
         }),
-        HealthProblemCause::LogRepairing => context.repairing.first().map(|first| {
-            let count = context.repairing.len();
+        HealthProblemCause::LogRepairing => context.repairing_replicas.first().map(|first| {
+            let count = context.repairing_replicas.len();
             format!("node {id} is fetching damaged replicas again ({count} in all, including {first}): check the disk of {dir}")
         }),
-        HealthProblemCause::LogLost if context.lost.is_empty() => lost_records::describe(id, &context.record_losses),
-        HealthProblemCause::LogLost => context.lost.first().map(|(first, end)| {
+        HealthProblemCause::LogLost if context.lost_logs.is_empty() => lost_records::describe(id, &context.record_losses),
+        HealthProblemCause::LogLost => context.lost_logs.first().map(|(first, end)| {
             format!(
                 "node {id} has lost the only copy of {first} before offset {end}, because its files are missing from {dir} \
                  (affected partitions: {}): restore a backup, or restart the node to accept the loss",
-                context.lost.len()
+                context.lost_logs.len()
             )
         }),
         HealthProblemCause::DiskSlow => disk_slow(node_health, context),
@@ -272,7 +272,7 @@ fn broker_slow(id: NodeId, context: &HealthCheckContext) -> Option<String> {
 }
 
 fn not_serving(id: NodeId, context: &HealthCheckContext) -> Option<String> {
-    match context.standing {
+    match context.membership {
         ClusterMembershipStatus::Active => None,
         ClusterMembershipStatus::Joining => Some(format!("broker {id} has not joined its cluster yet")),
         ClusterMembershipStatus::Fenced => {

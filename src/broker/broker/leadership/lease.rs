@@ -43,7 +43,7 @@ pub(crate) enum LeaderLeaseLossReason {
 /// This broker's right to act as a leader.
 #[derive(Debug)]
 pub(crate) struct LeaderLease {
-    local: NodeId,
+    local_id: NodeId,
     expires_at_ms: AtomicU64,
     is_fencing_confirmed: AtomicBool,
     /// Whether the controller is moving partitions away from this broker, whose metadata does not show that yet.
@@ -55,9 +55,9 @@ pub(crate) struct LeaderLease {
 
 impl LeaderLease {
     /// Creates a lease that stays valid until the broker registers. The broker has no clients before then.
-    pub(crate) fn new(local: NodeId) -> LeaderLease {
+    pub(crate) fn new(local_id: NodeId) -> LeaderLease {
         LeaderLease {
-            local,
+            local_id,
             expires_at_ms: AtomicU64::new(u64::MAX),
             is_fencing_confirmed: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
@@ -120,8 +120,8 @@ impl LeaderLease {
     }
 
     /// Returns why another broker may lead a partition without this broker's replica knowing it.
-    pub(crate) fn doubt(&self, partition: &PartitionImage, now: Duration) -> Option<LeaderLeaseLossReason> {
-        if self.is_valid(now) || partition.replicas == [self.local] {
+    pub(crate) fn loss_reason(&self, partition: &PartitionImage, now: Duration) -> Option<LeaderLeaseLossReason> {
+        if self.is_valid(now) || partition.replicas == [self.local_id] {
             return None;
         }
         if self.expires_at_ms.load(Ordering::Acquire) == REVOKED {
@@ -137,12 +137,12 @@ impl LeaderLease {
         let followers = self.followers.lock();
         let is_present = |period: &FollowerLeaseGrant| period.is_confirmed && now < period.expires_at;
         let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(is_present));
-        (partition.leader == self.local && !successors.is_empty() && !is_followed)
+        (partition.leader == self.local_id && !successors.is_empty() && !is_followed)
             .then_some(LeaderLeaseLossReason::Isolated)
     }
 
     /// Returns the other replicas that can win a clean election.
     pub(crate) fn successors(&self, partition: &PartitionImage) -> Vec<NodeId> {
-        partition.isr.iter().chain(&partition.eligible).copied().filter(|node| *node != self.local).collect()
+        partition.isr.iter().chain(&partition.eligible).copied().filter(|node| *node != self.local_id).collect()
     }
 }

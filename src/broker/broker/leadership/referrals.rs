@@ -36,13 +36,13 @@ struct LeaderRedirect {
 /// The referrals by client, topic id and partition.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderRedirects {
-    all: HashMap<(RedirectedClientKey, (Uuid, i32)), LeaderRedirect>,
+    redirects: HashMap<(RedirectedClientKey, (Uuid, i32)), LeaderRedirect>,
     next_purge: Duration,
 }
 
 impl LeaderRedirects {
     /// Starts a referral after `delay`, unless a referral is already pending or active. Returns whether it is active.
-    pub(crate) fn refer(
+    pub(crate) fn start_redirect(
         &mut self,
         client: RedirectedClientKey,
         partition: (Uuid, i32),
@@ -50,12 +50,12 @@ impl LeaderRedirects {
         now: Duration,
     ) -> bool {
         if now >= self.next_purge {
-            self.all.retain(|_, referral| now < referral.starts_at + RETENTION);
+            self.redirects.retain(|_, referral| now < referral.starts_at + RETENTION);
             self.next_purge = now + LIFETIME;
         }
 
         let starts_at = now + delay;
-        let referral = self.all.entry((client, partition)).or_insert(LeaderRedirect { starts_at, attempt: 0 });
+        let referral = self.redirects.entry((client, partition)).or_insert(LeaderRedirect { starts_at, attempt: 0 });
         if now >= referral.starts_at + LIFETIME {
             *referral = LeaderRedirect { starts_at, attempt: referral.attempt + 1 };
         }
@@ -70,12 +70,12 @@ impl LeaderRedirects {
         successors: &[NodeId],
         now: Duration,
     ) -> Option<NodeId> {
-        let referral = self.all.get(&(client, partition))?;
+        let referral = self.redirects.get(&(client, partition))?;
         let is_active = (referral.starts_at..referral.starts_at + LIFETIME).contains(&now);
         successors.get(referral.attempt.checked_rem(successors.len())?).copied().filter(|_| is_active)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.redirects.is_empty()
     }
 }

@@ -20,38 +20,38 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// For each broker, the offset up to which it has applied the metadata log.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedMetadataOffsets {
-    known: Mutex<BrokerMetadataOffsets>,
+    state: Mutex<BrokerMetadataOffsets>,
     /// Notified when an offset has changed.
-    moved: Notify,
+    offset_changed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct BrokerMetadataOffsets {
     offsets: BTreeMap<NodeId, Offset>,
     /// Brokers that did not apply a change in time, with the offset that they must reach.
-    late: BTreeMap<NodeId, Offset>,
+    late_brokers: BTreeMap<NodeId, Offset>,
 }
 
 impl BrokerMetadataOffsets {
-    fn note(&mut self, id: NodeId, offset: Offset) {
+    fn record_offset(&mut self, id: NodeId, offset: Offset) {
         self.offsets.insert(id, offset);
-        if self.late.get(&id).is_some_and(|due| offset >= *due) {
-            self.late.remove(&id);
+        if self.late_brokers.get(&id).is_some_and(|due| offset >= *due) {
+            self.late_brokers.remove(&id);
         }
     }
 
     /// Returns the brokers in `live` that have not applied `offset`, excluding brokers already marked as late.
-    fn behind(&self, live: &BTreeSet<NodeId>, offset: Offset) -> Vec<NodeId> {
+    fn lagging_brokers(&self, live: &BTreeSet<NodeId>, offset: Offset) -> Vec<NodeId> {
         let is_behind = |id: &&NodeId| self.offsets.get(id).is_none_or(|applied| *applied < offset);
-        live.iter().filter(|id| !self.late.contains_key(id)).filter(is_behind).copied().collect()
+        live.iter().filter(|id| !self.late_brokers.contains_key(id)).filter(is_behind).copied().collect()
     }
 }
 
 impl ClusterMetadata {
     /// Records the offset that a broker's heartbeat reports as applied.
     pub(crate) fn has_applied(&self, id: NodeId, offset: Offset) {
-        self.applied.known.lock().note(id, offset);
-        self.applied.moved.notify_waiters();
+        self.applied_offsets.state.lock().record_offset(id, offset);
+        self.applied_offsets.offset_changed.notify_waiters();
     }
 
     /// Waits up to [`APPLY_TIMEOUT`] until every live broker has caught up with this active controller's metadata.
@@ -62,10 +62,10 @@ impl ClusterMetadata {
             live.filter(|id| *id != self.node.id).collect::<BTreeSet<NodeId>>()
         });
 
-        let behind = || self.applied.known.lock().behind(&other_brokers, offset);
+        let behind = || self.applied_offsets.state.lock().lagging_brokers(&other_brokers, offset);
         let applying = async {
             loop {
-                let progress = self.applied.moved.notified();
+                let progress = self.applied_offsets.offset_changed.notified();
                 tokio::pin!(progress);
                 progress.as_mut().enable();
                 if behind().is_empty() {
@@ -80,7 +80,7 @@ impl ClusterMetadata {
             () = self.node.socket_clock.sleep(APPLY_TIMEOUT) => {
                 let behind = behind();
                 tracing::debug!(brokers = ?behind, offset, "some brokers have not applied a metadata change in time");
-                self.applied.known.lock().late.extend(behind.into_iter().map(|id| (id, offset)));
+                self.applied_offsets.state.lock().late_brokers.extend(behind.into_iter().map(|id| (id, offset)));
             }
             () = self.node.shutdown.begun() => {}
         }
@@ -95,13 +95,13 @@ mod tests {
     fn a_late_broker_is_waited_for_again_after_it_has_caught_up() {
         let live = BTreeSet::from([1, 2]);
         let mut known = BrokerMetadataOffsets::default();
-        known.note(1, 7);
-        assert_eq!(known.behind(&live, 7), [2]);
-        known.late.insert(2, 7);
-        assert!(known.behind(&live, 7).is_empty());
-        known.note(2, 6);
-        assert_eq!(known.behind(&live, 8), [1]);
-        known.note(2, 7);
-        assert_eq!(known.behind(&live, 8), [1, 2]);
+        known.record_offset(1, 7);
+        assert_eq!(known.lagging_brokers(&live, 7), [2]);
+        known.late_brokers.insert(2, 7);
+        assert!(known.lagging_brokers(&live, 7).is_empty());
+        known.record_offset(2, 6);
+        assert_eq!(known.lagging_brokers(&live, 8), [1]);
+        known.record_offset(2, 7);
+        assert_eq!(known.lagging_brokers(&live, 8), [1, 2]);
     }
 }

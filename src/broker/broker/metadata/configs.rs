@@ -67,10 +67,10 @@ impl ClusterMetadata {
             Err(refusal) => return Ok(Err(refusal)),
         };
         let base = self.inherited_values(kind);
-        if self.applies_here(kind, &name)
+        if self.applies_to_this_node(kind, &name)
             && let Err(refusal) = self
                 .read(|image| plan::altered(image, &base, kind, &name, &changes))
-                .and_then(|wanted| self.check_here(&name, &wanted))
+                .and_then(|wanted| self.check_on_this_node(&name, &wanted))
         {
             return Ok(Err(refusal));
         }
@@ -91,8 +91,8 @@ impl ClusterMetadata {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        if self.applies_here(kind, &name)
-            && let Err(refusal) = self.check_here(&name, &wanted)
+        if self.applies_to_this_node(kind, &name)
+            && let Err(refusal) = self.check_on_this_node(&name, &wanted)
         {
             return Ok(Err(refusal));
         }
@@ -104,12 +104,12 @@ impl ClusterMetadata {
     }
 
     /// Returns whether the resource is this broker or the default for all brokers.
-    fn applies_here(&self, kind: ResourceType, name: &str) -> bool {
+    fn applies_to_this_node(&self, kind: ResourceType, name: &str) -> bool {
         kind == ResourceType::Broker && (name.is_empty() || name.parse() == Ok(self.node.id))
     }
 
     /// Validates new configs against this machine's files and environment.
-    fn check_here(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
+    fn check_on_this_node(&self, name: &str, wanted: &ResourceConfigMap) -> Result<(), ApiError> {
         if !name.is_empty() {
             self.check_certificates(name, wanted)?;
             self.check_cordoned(name, wanted)?;
@@ -142,7 +142,8 @@ impl ClusterMetadata {
 
         let values =
             self.node.values().with_dynamic(ConfigSource::DynamicBroker, changed).map_err(|error| error.to_string());
-        let check_tables = |values: &ConfigValues| self.node.tables.map_or(Ok(()), |tables| (tables.check)(values));
+        let check_tables =
+            |values: &ConfigValues| self.node.iceberg_sink_factory.map_or(Ok(()), |tables| (tables.check)(values));
         let checked = values.and_then(|values| {
             remote_store::check(&values).and(check_tables(&values))?;
             // If the current credentials have already expired, this change can only be stored with the new ones.

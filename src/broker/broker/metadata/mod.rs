@@ -60,8 +60,8 @@ pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> MetadataChangeResul
 pub(super) struct ClusterMetadata {
     pub(super) node: Arc<LocalNode>,
     pub(super) controller: Arc<Controller>,
-    pub(super) published: MetadataPublishProgress,
-    pub(super) applied: AppliedMetadataOffsets,
+    pub(super) publish_progress: MetadataPublishProgress,
+    pub(super) applied_offsets: AppliedMetadataOffsets,
 }
 
 /// How far this broker has applied the effects of metadata changes.
@@ -76,7 +76,7 @@ pub(super) struct MetadataPublishProgress {
     /// When the broker joined its cluster, on the socket clock.
     joined_at: OnceLock<Duration>,
     /// Registers callers that wait until all changes in the current image have been applied.
-    pub(super) waiting: Mutex<Option<mpsc::UnboundedSender<oneshot::Sender<()>>>>,
+    pub(super) waiter_sender: Mutex<Option<mpsc::UnboundedSender<oneshot::Sender<()>>>>,
 }
 
 impl ClusterMetadata {
@@ -84,8 +84,8 @@ impl ClusterMetadata {
         ClusterMetadata {
             node,
             controller,
-            published: MetadataPublishProgress::default(),
-            applied: AppliedMetadataOffsets::default(),
+            publish_progress: MetadataPublishProgress::default(),
+            applied_offsets: AppliedMetadataOffsets::default(),
         }
     }
 
@@ -129,7 +129,7 @@ impl ClusterMetadata {
         };
 
         let result = proposed?;
-        self.published().await;
+        self.wait_until_published().await;
         Ok(result)
     }
 
@@ -149,18 +149,19 @@ impl ClusterMetadata {
 
     /// Returns the offset up to which this broker has applied the metadata.
     pub(super) fn published_offset(&self) -> Offset {
-        self.published.offset.load(Ordering::Acquire)
+        self.publish_progress.offset.load(Ordering::Acquire)
     }
 
     /// Returns whether this broker has applied the change at `offset`, as a record or as part of a snapshot.
     pub(super) fn has_published(&self, offset: Offset) -> bool {
-        self.published_offset().max(self.published.image_offset.load(Ordering::Acquire)) >= offset
+        self.published_offset().max(self.publish_progress.image_offset.load(Ordering::Acquire)) >= offset
     }
 
     /// Waits until this broker has applied all changes in the current image.
-    pub(super) async fn published(&self) {
+    pub(super) async fn wait_until_published(&self) {
         let (sender, receiver) = oneshot::channel();
-        let sent = self.published.waiting.lock().as_ref().is_some_and(|waiting| waiting.send(sender).is_ok());
+        let sent =
+            self.publish_progress.waiter_sender.lock().as_ref().is_some_and(|waiting| waiting.send(sender).is_ok());
         if sent {
             tokio::select! {
                 _ = receiver => {}
@@ -171,15 +172,15 @@ impl ClusterMetadata {
     }
 
     /// Records that the broker has joined its cluster, and that the image includes this incarnation's registration.
-    pub(super) fn joined(&self) {
+    pub(super) fn mark_joined(&self) {
         // A broker joins only once.
-        let _ = self.published.joined_at.set(self.node.socket_clock.monotonic());
-        self.published.is_caught_up.send_replace(true);
+        let _ = self.publish_progress.joined_at.set(self.node.socket_clock.monotonic());
+        self.publish_progress.is_caught_up.send_replace(true);
     }
 
     /// Returns whether the broker has joined its cluster, so that the image includes this incarnation's registration.
     pub(super) fn has_joined(&self) -> bool {
-        *self.published.is_caught_up.borrow()
+        *self.publish_progress.is_caught_up.borrow()
     }
 
     /// Waits until the broker has joined its cluster.
@@ -187,7 +188,7 @@ impl ClusterMetadata {
     /// # Errors
     /// NOT_COORDINATOR if the broker stops first.
     pub(super) async fn until_joined(&self) -> Result<(), ErrorCode> {
-        let mut joined = self.published.is_caught_up.subscribe();
+        let mut joined = self.publish_progress.is_caught_up.subscribe();
         tokio::select! {
             joined = joined.wait_for(|joined| *joined) => joined.map(|_| ()).map_err(|_| ErrorCode::NOT_COORDINATOR),
             () = self.node.shutdown.begun() => Err(ErrorCode::NOT_COORDINATOR),
@@ -196,7 +197,7 @@ impl ClusterMetadata {
 
     /// Returns how long ago the broker joined its cluster, or `None` if it has not joined yet.
     pub(super) fn joined_since(&self) -> Option<Duration> {
-        self.published.joined_at.get().map(|at| self.node.socket_clock.monotonic().saturating_sub(*at))
+        self.publish_progress.joined_at.get().map(|at| self.node.socket_clock.monotonic().saturating_sub(*at))
     }
 
     /// Returns whether the partition exists.

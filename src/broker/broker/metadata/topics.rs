@@ -64,20 +64,20 @@ impl ClusterMetadata {
                     return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
                 }
 
-                if let Some(internal) = InternalTopic::named(&new_topic.name) {
-                    internal.complete(&mut new_topic, &values, registered_brokers(image));
+                if let Some(internal) = InternalTopic::find_by_name(&new_topic.name) {
+                    internal.fill_defaults(&mut new_topic, &values, registered_brokers(image));
                 }
                 let records = plan::create_topic(image, &new_topic, &values)?;
 
                 let others =
                     image.topics().map(|topic| topic.name.as_str()).chain(reserved_names.iter().map(String::as_str));
-                if let Some(message) = node.name_rules.refusal(&new_topic.name, others) {
+                if let Some(message) = node.name_rules.name_error(&new_topic.name, others) {
                     return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message));
                 }
                 check_partition_dirs(&node, &new_topic.name, &records)?;
 
                 let created = CreatedTopic::from_records(&records, new_topic.configs, validate_only);
-                quota.take(usize::try_from(created.partitions).unwrap_or(0))?;
+                quota.charge(usize::try_from(created.partitions).unwrap_or(0))?;
                 all_records.extend(records);
                 reserved_names.push(new_topic.name);
                 Ok(created)
@@ -106,7 +106,7 @@ impl ClusterMetadata {
                 let Some(topic) = image.topic_by_id(id).filter(|_| !deleted.contains(&id)) else {
                     return ErrorCode::UNKNOWN_TOPIC_ID;
                 };
-                if let Err(refusal) = quota.take(topic.partitions.len()) {
+                if let Err(refusal) = quota.charge(topic.partitions.len()) {
                     return refusal.code;
                 }
 
@@ -135,7 +135,7 @@ impl ClusterMetadata {
             let records = plan::create_partitions(image, &name, count, assignments.as_deref())?;
             check_partition_dirs(&node, &name, &records)?;
             // Each record is a new partition.
-            quota.take(records.len())?;
+            quota.charge(records.len())?;
             Ok(((), records))
         };
         self.change_for_client(decide, validate_only).await
@@ -175,7 +175,7 @@ impl Broker {
     /// controller are created in the background as soon as possible.
     pub fn create_first_topics(&self, topics: Vec<CreateTopic>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let to_controller = self.to_controller.clone();
+            let to_controller = self.controller_channel.clone();
             let mut waiting = to_controller.create_missing(topics).await;
             if waiting.is_empty() {
                 return;
@@ -241,12 +241,12 @@ impl ControllerChannel {
         let is_not_controller = |response: &CreateTopicsResponse| {
             response.topics.iter().any(|topic| topic.error_code == ErrorCode::NOT_CONTROLLER)
         };
-        let result = self.ask(&request, is_not_controller).await;
+        let result = self.send_request(&request, is_not_controller).await;
         let response = result.map_err(|code| ApiError::new(code, "no controller responded"))?;
 
         match response.topics.into_iter().next() {
             Some(topic) if topic.error_code == ErrorCode::NONE => {
-                self.until_known(&topic.name).await;
+                self.wait_for_topic(&topic.name).await;
                 Ok(())
             }
             Some(topic) => {
@@ -258,7 +258,7 @@ impl ControllerChannel {
     }
 
     /// Waits briefly for a topic to appear in this broker's metadata.
-    async fn until_known(&self, topic: &str) {
+    async fn wait_for_topic(&self, topic: &str) {
         let mut applied = self.metadata.controller.subscribe();
         let topic_visible = async {
             while self.metadata.controller.read(|image| image.topic(topic).is_none()) && applied.recv().await.is_some()

@@ -49,13 +49,13 @@ impl Broker {
 
         let mut complete_counts = ShareDeliveryCompleteCounts::new();
         for (index, name, summary) in summaries {
-            if let Some(summary) = summary.ok().filter(|summary| summary.start >= 0) {
+            if let Some(summary) = summary.ok().filter(|summary| summary.start_offset >= 0) {
                 let group = &mut groups[index];
                 complete_counts
                     .entry(group.group_id.clone())
                     .or_default()
-                    .insert(name.clone(), summary.done.max(0).into());
-                group.offsets.push((name, summary.start));
+                    .insert(name.clone(), summary.completed_count.max(0).into());
+                group.offsets.push((name, summary.start_offset));
             }
         }
         complete_counts

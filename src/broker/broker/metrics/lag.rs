@@ -48,24 +48,24 @@ struct PartitionCommittedOffsets {
     topic_id: Uuid,
     leader: NodeId,
     /// Whether this broker has a replica.
-    is_here: bool,
+    is_local: bool,
     /// The high watermark, if the leader is known and has responded.
-    end: Option<Offset>,
+    high_watermark: Option<Offset>,
     /// The search result so far for the first unread record after each committed offset.
-    unread: BTreeMap<Offset, OldestUnconsumedRecord>,
+    oldest_unconsumed: BTreeMap<Offset, OldestUnconsumedRecord>,
 }
 
 impl GroupLags {
     /// Returns the number of records after a committed offset; `None` if the end of the partition is unknown.
     pub(super) fn records(&self, id: &TopicPartition, committed: Offset) -> Option<Offset> {
-        Some((self.partitions.get(id)?.end? - committed).max(0))
+        Some((self.partitions.get(id)?.high_watermark? - committed).max(0))
     }
 
     /// Returns the age of the first record after a committed offset; `None` if it is unknown.
     pub(super) fn seconds(&self, id: &TopicPartition, committed: Offset) -> Option<f64> {
         let progress = self.partitions.get(id)?;
-        let end = progress.end?;
-        match *progress.unread.get(&committed)? {
+        let end = progress.high_watermark?;
+        match *progress.oldest_unconsumed.get(&committed)? {
             _ if committed >= end => Some(0.0),
             OldestUnconsumedRecord::NothingBefore(offset) => (offset >= end).then_some(0.0),
             OldestUnconsumedRecord::Record(time) | OldestUnconsumedRecord::Undecided(time) => {
@@ -77,7 +77,7 @@ impl GroupLags {
     /// Returns the cached search result for a committed offset, unless it may have changed since the last call.
     fn cached_result(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> OldestUnconsumedRecord {
         let progress = self.partitions.get(id).filter(|progress| progress.topic_id == topic_id);
-        match progress.and_then(|progress| progress.unread.get(&committed)) {
+        match progress.and_then(|progress| progress.oldest_unconsumed.get(&committed)) {
             None | Some(OldestUnconsumedRecord::Undecided(_)) => OldestUnconsumedRecord::NothingBefore(committed),
             Some(known) => *known,
         }
@@ -86,9 +86,9 @@ impl GroupLags {
 
 impl PartitionCommittedOffsets {
     /// Returns each committed offset whose search is incomplete, with the offset at which the search resumes.
-    fn missing(&self) -> Vec<(Offset, Offset)> {
-        let end = self.end.unwrap_or(0);
-        let missing = self.unread.iter().filter_map(|(committed, unread)| match unread {
+    fn pending_searches(&self) -> Vec<(Offset, Offset)> {
+        let end = self.high_watermark.unwrap_or(0);
+        let missing = self.oldest_unconsumed.iter().filter_map(|(committed, unread)| match unread {
             OldestUnconsumedRecord::NothingBefore(offset) if *offset < end => Some((*committed, *offset)),
             _ => None,
         });
@@ -125,16 +125,23 @@ impl GroupLagCalculator<'_> {
                     let Some(topic) = image.topic(&id.topic) else { continue };
                     let Some(partition) = image.partition(&id.topic, id.partition) else { continue };
 
-                    let is_here = partition.replicas.contains(&self.partitions.node.id);
+                    let is_local = partition.replicas.contains(&self.partitions.node.id);
                     let topic_id = topic.id;
                     let leader = partition.leader;
-                    let progress =
-                        PartitionCommittedOffsets { topic_id, leader, is_here, end: None, unread: BTreeMap::new() };
+                    let progress = PartitionCommittedOffsets {
+                        topic_id,
+                        leader,
+                        is_local,
+                        high_watermark: None,
+                        oldest_unconsumed: BTreeMap::new(),
+                    };
                     partitions.insert(id.clone(), progress);
                 }
 
                 if let Some(progress) = partitions.get_mut(id) {
-                    progress.unread.insert(*committed, previous.cached_result(id, progress.topic_id, *committed));
+                    progress
+                        .oldest_unconsumed
+                        .insert(*committed, previous.cached_result(id, progress.topic_id, *committed));
                 }
             }
         });
@@ -157,7 +164,7 @@ impl GroupLagCalculator<'_> {
         let requests = requests_by_leader.into_iter().map(|(leader, topics)| async move {
             let topic = |(name, partitions)| ListOffsetsTopic { name: Str::from(name), partitions };
             let topics = topics.into_iter().map(topic).collect();
-            self.ask_leader(leader, ListOffsetsRequest { topics, ..Default::default() }).await
+            self.send_to_leader(leader, ListOffsetsRequest { topics, ..Default::default() }).await
         });
 
         for topic in join_all(requests).await.into_iter().flatten().flat_map(|response| response.topics) {
@@ -168,7 +175,7 @@ impl GroupLagCalculator<'_> {
 
         for (id, end) in ends {
             if let Some(progress) = partitions.get_mut(&id) {
-                progress.end = Some(end);
+                progress.high_watermark = Some(end);
             }
         }
     }
@@ -176,14 +183,14 @@ impl GroupLagCalculator<'_> {
     /// Reads missing timestamps from the local replicas.
     async fn read_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let started_at = self.partitions.node.socket_clock.monotonic();
-        for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_here) {
+        for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_local) {
             // Retention may have removed a record whose timestamp is cached.
             let start = self.partitions.replicas.offsets(id).0;
-            for (_, unread) in progress.unread.range_mut(..start) {
+            for (_, unread) in progress.oldest_unconsumed.range_mut(..start) {
                 *unread = OldestUnconsumedRecord::NothingBefore(start);
             }
 
-            let missing = progress.missing();
+            let missing = progress.pending_searches();
             if missing.is_empty() {
                 continue;
             }
@@ -194,7 +201,7 @@ impl GroupLagCalculator<'_> {
             // `find` logs its own failures.
             let Ok(partition) = self.partitions.find(&id.topic, id.partition).await else { continue };
             let log = partition.log_reader();
-            let end = progress.end.unwrap_or(0);
+            let end = progress.high_watermark.unwrap_or(0);
             for (committed, offset) in missing {
                 let offset = offset.max(partition.local_log_start_offset());
                 // Without transactions, reading the first batch is enough.
@@ -206,7 +213,7 @@ impl GroupLagCalculator<'_> {
                     }
 
                     let unread = first_unread(&read.records, offset);
-                    progress.unread.insert(committed, unread);
+                    progress.oldest_unconsumed.insert(committed, unread);
                     if matches!(unread, OldestUnconsumedRecord::Record(_)) {
                         break;
                     }
@@ -221,10 +228,12 @@ impl GroupLagCalculator<'_> {
     /// Fetches missing timestamps from the leaders of partitions that have no local replica.
     async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let mut offsets_by_leader: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
-        for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_here) {
+        for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_local) {
             let leader_offsets = offsets_by_leader.entry(progress.leader).or_default();
             // Only one offset per partition, because a fetch can list each partition only once.
-            if let Some((_, offset)) = progress.missing().first().filter(|_| leader_offsets.len() < MAX_FETCHES) {
+            if let Some((_, offset)) =
+                progress.pending_searches().first().filter(|_| leader_offsets.len() < MAX_FETCHES)
+            {
                 leader_offsets.push((id, progress.topic_id, *offset));
             }
         }
@@ -235,7 +244,7 @@ impl GroupLagCalculator<'_> {
 
         for (id, offset, unread) in results {
             let Some(progress) = partitions.get_mut(&id) else { continue };
-            for cached in progress.unread.values_mut() {
+            for cached in progress.oldest_unconsumed.values_mut() {
                 if *cached == OldestUnconsumedRecord::NothingBefore(offset) {
                     *cached = unread;
                 }
@@ -259,7 +268,7 @@ impl GroupLagCalculator<'_> {
             FetchTopic { topic: Str::from(id.topic.as_str()), topic_id: *topic_id, partitions: vec![partition] }
         });
         let request = FetchRequest { max_bytes: MAX_BYTES, topics: topics.collect(), ..Default::default() };
-        let Some(response) = self.ask_leader(leader, request).await else { return Vec::new() };
+        let Some(response) = self.send_to_leader(leader, request).await else { return Vec::new() };
 
         let mut times = Vec::new();
         for topic in &response.responses {
@@ -278,9 +287,9 @@ impl GroupLagCalculator<'_> {
     }
 
     /// Sends a request to another leader. Returns `None` if it fails or times out.
-    async fn ask_leader<R: Request>(&self, leader: NodeId, request: R) -> Option<R::Response> {
+    async fn send_to_leader<R: Request>(&self, leader: NodeId, request: R) -> Option<R::Response> {
         tokio::select! {
-            answer = self.broker_channel.ask(leader, &request) => {
+            answer = self.broker_channel.send_request(leader, &request) => {
                 answer.inspect_err(|error| tracing::debug!(leader, %error, "could not compute consumer group lag")).ok()
             }
             () = self.partitions.node.socket_clock.sleep(LEADER_TIMEOUT) => None,

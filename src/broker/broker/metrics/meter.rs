@@ -23,8 +23,8 @@ pub(crate) struct RequestMetricsRecorder {
     clock: SharedClock,
     api: ApiKey,
     version: i16,
-    queued: Duration,
-    is_of_follower: AtomicBool,
+    queue_time: Duration,
+    is_from_follower: AtomicBool,
 }
 
 impl RequestMetricsRecorder {
@@ -36,7 +36,7 @@ impl RequestMetricsRecorder {
         api: ApiKey,
         version: i16,
     ) -> Option<Arc<RequestMetricsRecorder>> {
-        if node.metrics.counters().is_none() || connection.is_own {
+        if node.metrics.counters().is_none() || connection.is_from_self {
             return None;
         }
         Some(Arc::new(RequestMetricsRecorder {
@@ -44,14 +44,14 @@ impl RequestMetricsRecorder {
             clock: node.socket_clock.clone(),
             api,
             version,
-            queued: Duration::from_micros(connection.waited.load(Ordering::Relaxed)),
-            is_of_follower: AtomicBool::new(false),
+            queue_time: Duration::from_micros(connection.queue_time_micros.load(Ordering::Relaxed)),
+            is_from_follower: AtomicBool::new(false),
         }))
     }
 
     /// Classifies the request as a follower fetch.
-    pub(crate) fn is_of_follower(&self) {
-        self.is_of_follower.store(true, Ordering::Relaxed);
+    pub(crate) fn is_from_follower(&self) {
+        self.is_from_follower.store(true, Ordering::Relaxed);
     }
 
     /// Counts the errors in the response.
@@ -88,7 +88,7 @@ impl RequestMetricsRecorder {
                 let poll_time = ended_at.saturating_sub(resumed_at);
                 local += poll_time;
                 if poll_time > STALL {
-                    self.stalled(poll_time);
+                    self.record_stall(poll_time);
                 }
                 polled
             })
@@ -102,7 +102,7 @@ impl RequestMetricsRecorder {
             let throttled = if let ResponseAction::Mute(_, time) = &reply { *time } else { Duration::ZERO };
             let remote = ended_at.saturating_sub(started_at.unwrap_or(ended_at) + local);
             if let Some(BrokerCounters { requests, .. }) = self.metrics.counters() {
-                let durations = RequestDurations { queued: self.queued, local, remote, throttled };
+                let durations = RequestDurations { queued: self.queue_time, local, remote, throttled };
                 requests.record(self.kind(), self.version, durations);
             }
             reply
@@ -110,7 +110,7 @@ impl RequestMetricsRecorder {
     }
 
     #[cold]
-    fn stalled(&self, turn: Duration) {
+    fn record_stall(&self, turn: Duration) {
         if let Some(counters) = self.metrics.counters() {
             counters.request_stalls.add(1);
         }
@@ -118,7 +118,7 @@ impl RequestMetricsRecorder {
     }
 
     fn kind(&self) -> usize {
-        if self.is_of_follower.load(Ordering::Relaxed) {
+        if self.is_from_follower.load(Ordering::Relaxed) {
             return FOLLOWER_FETCH;
         }
         // `ApiKey::ALL` is sorted by key.
@@ -144,8 +144,8 @@ mod tests {
             clock: clock.clone(),
             api: ApiKey::Produce,
             version: 9,
-            queued: Duration::ZERO,
-            is_of_follower: AtomicBool::new(false),
+            queue_time: Duration::ZERO,
+            is_from_follower: AtomicBool::new(false),
         };
         let working = clock.clone();
         let mut turns = [50, 51, 1].into_iter();

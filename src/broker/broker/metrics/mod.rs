@@ -63,13 +63,13 @@ impl Broker {
     pub fn metrics(&self) -> BoxFuture<'_, MetricSamples> {
         Box::pin(async move {
             // Allow only one caller at a time, because collecting a large cluster's metrics uses a lot of memory.
-            let mut previous_lags = self.lags.lock().await;
+            let mut previous_lags = self.group_lags.lock().await;
 
             let coordinator = self.coordinators.groups.clone();
             let mut groups = self.node.shutdown.blocking(move || coordinator.progress()).await.unwrap_or_default();
             let done = self.add_share_offsets(&mut groups).await;
 
-            let calculator = GroupLagCalculator { partitions: &self.partitions, broker_channel: &self.other_brokers };
+            let calculator = GroupLagCalculator { partitions: &self.partitions, broker_channel: &self.broker_channel };
             let lags = Arc::new(calculator.find(&groups, &previous_lags).await);
             *previous_lags = lags.clone();
 

@@ -27,9 +27,9 @@ struct PartitionMetricsInput {
     preferred_leader: NodeId,
     replicas: usize,
     in_sync: usize,
-    is_moving: bool,
+    is_reassigning: bool,
     /// Whether this broker has a replica.
-    is_here: bool,
+    is_local: bool,
 }
 
 impl TopicMetricsInput {
@@ -42,8 +42,8 @@ impl TopicMetricsInput {
             preferred_leader: partition.replicas.first().copied().unwrap_or(-1),
             replicas: partition.replicas.len(),
             in_sync: partition.isr.len(),
-            is_moving: partition.is_reassigning(),
-            is_here: partition.replicas.contains(&node),
+            is_reassigning: partition.is_reassigning(),
+            is_local: partition.replicas.contains(&node),
         };
 
         let config = |name| image.topic_config(&topic.name, name);
@@ -62,12 +62,12 @@ impl TopicMetricsInput {
 /// Partition counts by state.
 #[derive(Default)]
 struct PartitionCountsByState {
-    here: usize,
-    led: usize,
+    local: usize,
+    leaders: usize,
     under_replicated: usize,
     under_min_isr: usize,
     at_min_isr: usize,
-    moving: usize,
+    reassigning: usize,
     offline: usize,
     imbalanced: usize,
 }
@@ -90,10 +90,10 @@ impl LocalPartitions {
         for topic in &topics {
             for (index, state) in (0..).zip(&topic.partitions) {
                 let id = TopicPartition::new(topic.name.as_str(), index);
-                counts.here += usize::from(state.is_here);
+                counts.local += usize::from(state.is_local);
                 counts.offline += usize::from(state.leader < 0);
                 counts.imbalanced += usize::from(state.leader != state.preferred_leader);
-                if state.is_here {
+                if state.is_local {
                     self.add_log(&id, samples);
                 }
 
@@ -102,11 +102,11 @@ impl LocalPartitions {
                 }
                 if state.leader == node {
                     let min_isr = topic.min_isr.min(state.replicas);
-                    counts.led += 1;
+                    counts.leaders += 1;
                     counts.under_replicated += usize::from(state.in_sync < state.replicas);
                     counts.under_min_isr += usize::from(state.in_sync < min_isr);
                     counts.at_min_isr += usize::from(state.in_sync == min_isr);
-                    counts.moving += usize::from(state.is_moving);
+                    counts.reassigning += usize::from(state.is_reassigning);
 
                     let labels: [&str; 2] = [&id.topic, &index.to_string()];
                     let (start, end) = self.replicas.offsets(&id);
@@ -128,16 +128,16 @@ impl LocalPartitions {
             }
         }
 
-        samples.add(Metric::Partitions, &[], counts.here);
+        samples.add(Metric::Partitions, &[], counts.local);
         if !is_current {
             return;
         }
 
-        samples.add(Metric::Leaders, &[], counts.led);
+        samples.add(Metric::Leaders, &[], counts.leaders);
         samples.add(Metric::UnderReplicated, &[], counts.under_replicated);
         samples.add(Metric::UnderMinIsr, &[], counts.under_min_isr);
         samples.add(Metric::AtMinIsr, &[], counts.at_min_isr);
-        samples.add(Metric::Reassigning, &[], counts.moving);
+        samples.add(Metric::Reassigning, &[], counts.reassigning);
 
         if is_controller {
             samples.add(Metric::ClusterTopics, &[], topics.len());
@@ -160,7 +160,7 @@ impl LocalPartitions {
 
     pub(super) fn add_log_dir(&self, samples: &mut MetricSamples) {
         let dir = self.absolute_log_dir().display().to_string();
-        samples.add(Metric::Uncleanable, &[&dir], self.replicas.uncleanable());
+        samples.add(Metric::Uncleanable, &[&dir], self.replicas.uncleanable_count());
         samples.add(Metric::HeldBytes, &[], self.held_bytes());
         if let Some((total, usable)) = self.log_dir_volume() {
             samples.add(Metric::VolumeSize, &[&dir], total);

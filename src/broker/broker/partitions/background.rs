@@ -37,7 +37,7 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
         LocalPartitions::checkpoint,
     );
     spawn_periodic(partitions, |values| values.get(key::LOG_CLEANER_BACKOFF_MS), LocalPartitions::clean_logs);
-    spawn_periodic(partitions, |_| TIDY_INTERVAL_MS, LocalPartitions::tidy);
+    spawn_periodic(partitions, |_| TIDY_INTERVAL_MS, LocalPartitions::run_housekeeping);
     spawn_periodic(
         partitions,
         |_| PREALLOCATION_INTERVAL_MS,
@@ -165,7 +165,7 @@ impl LocalPartitions {
     }
 
     /// Unlinks deleted files whose delay has passed, and saves the log start offsets and the object store checkpoint.
-    fn tidy(&self) {
+    fn run_housekeeping(&self) {
         self.store_checkpoint.iter().for_each(|checkpoint| checkpoint.save());
         self.replicas.empty_trash(self.node.clock.now());
         if let Err(error) = self.replicas.checkpoint_log_starts() {

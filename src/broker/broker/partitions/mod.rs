@@ -51,10 +51,10 @@ impl LocalPartitions {
             let is_current =
                 |image: &MetadataImage| image.topic(topic).is_none_or(|known| known.id == partition.topic_id());
             if self.metadata.read(is_current) {
-                return self.filled(partition).await;
+                return self.wait_until_log_ready(partition).await;
             }
             // This partition belongs to a deleted topic with the same name, and is about to be removed.
-            self.metadata.published().await;
+            self.metadata.wait_until_published().await;
         }
         Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
     }
@@ -101,7 +101,7 @@ impl LocalPartitions {
 
     /// Returns the partition once its log is ready. If only the object store has records, the local log is first
     /// positioned after them.
-    pub(super) async fn filled(&self, partition: Arc<Partition>) -> Result<Arc<Partition>, ErrorCode> {
+    pub(super) async fn wait_until_log_ready(&self, partition: Arc<Partition>) -> Result<Arc<Partition>, ErrorCode> {
         if let Some(remote_segments) = &self.remote_segments {
             remote_segments.fill(&partition).await?;
         }
@@ -128,7 +128,7 @@ impl LocalPartitions {
         });
         match found {
             None => Err(ErrorCode::UNKNOWN_TOPIC_ID),
-            Some(Ok(partition)) => self.filled(partition).await,
+            Some(Ok(partition)) => self.wait_until_log_ready(partition).await,
             Some(Err(name)) => self.find(&name, index).await,
         }
     }
@@ -178,7 +178,7 @@ impl LocalPartitions {
         Some(PartitionSpec {
             id: TopicPartition::new(topic, index),
             topic_id: image.topic(topic)?.id,
-            local: self.node.id,
+            local_id: self.node.id,
             leader: partition.leader,
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
@@ -196,7 +196,7 @@ impl LocalPartitions {
         PartitionSpec {
             id: TopicPartition::new(topic, index),
             topic_id,
-            local: self.node.id,
+            local_id: self.node.id,
             leader: -1,
             leader_epoch: -1,
             partition_epoch: -1,
@@ -259,7 +259,7 @@ impl LocalPartitions {
             let open = move || {
                 let current = || {
                     let spec = partitions.metadata.read(|image| partitions.spec(image, &id.topic, id.partition))?;
-                    (spec.replicas == [spec.local] && spec.config.tiered.is_none()).then_some(spec)
+                    (spec.replicas == [spec.local_id] && spec.config.tiered.is_none()).then_some(spec)
                 };
                 if let Some(Err(error)) = partitions.replicas.open_current(&id, current, None) {
                     partitions.replicas.log_open_failure(&id, &error.to_string());

@@ -49,19 +49,19 @@ pub(crate) fn start(
     let local_node = node.clone();
     let broker_channel = broker_channel.clone();
     replicas.start_fetchers(FetcherOptions {
-        local: node.id,
-        local_epoch: Arc::new(move || local_node.epoch()),
+        local_id: node.id,
+        broker_epoch: Arc::new(move || local_node.epoch()),
         dialer: broker_channel.dialer().clone(),
         address_of: Arc::new(move |id| broker_channel.address_of(id)),
         shutdown: node.shutdown.clone(),
-        fetchers: values.get(key::NUM_REPLICA_FETCHERS),
+        fetcher_count: values.get(key::NUM_REPLICA_FETCHERS),
         limits: FetchLimits::from_config(&values),
         socket_timeout: millis(values.get(key::REPLICA_SOCKET_TIMEOUT_MS)),
-        old_records: partitions.remote_segments.clone().map(|segments| RemoteLogSource {
-            start_behind: Arc::new(move |partition, offset| {
+        remote_log_source: partitions.remote_segments.clone().map(|segments| RemoteLogSource {
+            resolve_log_start: Arc::new(move |partition, offset| {
                 let segments = segments.clone();
                 let partition = partition.clone();
-                Box::pin(async move { segments.start_behind(&partition, offset).await })
+                Box::pin(async move { segments.follower_log_start(&partition, offset).await })
             }),
             skips_tiered_records: values.get(key::FOLLOWER_FETCH_LAST_TIERED_OFFSET_ENABLE),
         }),
@@ -74,7 +74,7 @@ pub(crate) fn start(
     replicas.set_eligibility(Arc::new(move |id, epoch| is_active(&metadata, id, epoch)));
 
     if let Some(requests) = replicas.isr_requests() {
-        let changes = AlterPartitionManager { replicas: replicas.clone(), to_controller: to_controller.clone() };
+        let changes = AlterPartitionManager { replicas: replicas.clone(), controller_channel: to_controller.clone() };
         node.shutdown.spawn(changes.send_all(requests));
     }
 }
@@ -88,8 +88,8 @@ fn is_active(metadata: &ClusterMetadata, id: NodeId, epoch: i64) -> bool {
 
 impl LocalPartitions {
     /// Returns whether the last attempts to fetch from a leader failed.
-    pub(crate) fn has_lost(&self, leader: NodeId) -> bool {
-        self.replicas.has_lost(leader, self.node.socket_clock.monotonic())
+    pub(crate) fn is_leader_unreachable(&self, leader: NodeId) -> bool {
+        self.replicas.is_leader_unreachable(leader, self.node.socket_clock.monotonic())
     }
 
     /// Returns whether responses to the clients of `listener` include the fenced brokers. They do if every broker is
@@ -97,7 +97,7 @@ impl LocalPartitions {
     /// the first to return.
     pub(crate) fn lists_fenced_brokers(&self, image: &MetadataImage, listener: &str) -> bool {
         let mut active = image.brokers().filter(|broker| broker.is_active() && broker.endpoint(listener).is_some());
-        self.metadata.has_joined() && active.all(|broker| self.has_lost(broker.id))
+        self.metadata.has_joined() && active.all(|broker| self.is_leader_unreachable(broker.id))
     }
 
     /// Returns the node that is reported to clients as the controller. This is normally this broker, because every
@@ -109,7 +109,7 @@ impl LocalPartitions {
         if live().any(|id| id == self.node.id) {
             return self.node.id;
         }
-        live().find(|id| !self.has_lost(*id)).unwrap_or(-1)
+        live().find(|id| !self.is_leader_unreachable(*id)).unwrap_or(-1)
     }
 
     /// Requests that followers which have lagged for too long be removed from the ISR (`replica.lag.time.max.ms`).
@@ -121,7 +121,7 @@ impl LocalPartitions {
 /// Sends the ISR changes requested by this broker's leaders to the active controller.
 struct AlterPartitionManager {
     replicas: Arc<ReplicaManager>,
-    to_controller: Arc<ControllerChannel>,
+    controller_channel: Arc<ControllerChannel>,
 }
 
 impl AlterPartitionManager {
@@ -130,7 +130,7 @@ impl AlterPartitionManager {
         loop {
             let count = tokio::select! {
                 count = requests.recv_many(&mut batch, MAX_ISR_CHANGES_PER_REQUEST) => count,
-                () = self.to_controller.node.shutdown.begun() => return,
+                () = self.controller_channel.node.shutdown.begun() => return,
             };
             if count == 0 {
                 return;
@@ -140,7 +140,7 @@ impl AlterPartitionManager {
     }
 
     async fn send(&self, requests: Vec<IsrChangeRequest>) {
-        let node = &self.to_controller.node;
+        let node = &self.controller_channel.node;
         let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
         let mut unanswered: BTreeMap<(Uuid, i32), TopicPartition> = BTreeMap::new();
         for request in requests {
@@ -163,7 +163,7 @@ impl AlterPartitionManager {
             AlterPartitionRequest { broker_id: node.id, broker_epoch: node.epoch(), topics: topics.collect() };
 
         let is_not_controller = |response: &AlterPartitionResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let code = match self.to_controller.ask(&request, is_not_controller).await {
+        let code = match self.controller_channel.send_request(&request, is_not_controller).await {
             Ok(response) if response.error_code.is_none() => {
                 for topic in response.topics {
                     for partition in topic.partitions {
@@ -178,7 +178,7 @@ impl AlterPartitionManager {
                             }),
                             code => Err(code),
                         };
-                        self.replicas.isr_answered(&id, topic.topic_id, result);
+                        self.replicas.handle_isr_response(&id, topic.topic_id, result);
                     }
                 }
                 ErrorCode::UNKNOWN_SERVER_ERROR
@@ -188,7 +188,7 @@ impl AlterPartitionManager {
         };
 
         for ((topic_id, _), id) in unanswered {
-            self.replicas.isr_answered(&id, topic_id, Err(code));
+            self.replicas.handle_isr_response(&id, topic_id, Err(code));
         }
     }
 }

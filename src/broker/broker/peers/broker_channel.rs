@@ -61,7 +61,7 @@ impl InterBrokerChannel {
     }
 
     /// Reloads the certificates and keys for new connections after a config change.
-    pub(crate) fn follow(&self, values: &ConfigValues) {
+    pub(crate) fn reload_security(&self, values: &ConfigValues) {
         if let Err(error) = nodes::follow(&self.connector().security, values) {
             tracing::warn!(%error, "could not reload the certificates: the old ones stay in use");
         }
@@ -71,13 +71,17 @@ impl InterBrokerChannel {
     /// same name as this broker's.
     pub(crate) fn address_of(&self, id: NodeId) -> Option<HostPort> {
         self.metadata.read(|image| {
-            let endpoint = image.broker(id)?.endpoint(&self.node.inter_broker)?;
+            let endpoint = image.broker(id)?.endpoint(&self.node.inter_broker_listener)?;
             Some(HostPort::new(&endpoint.host, endpoint.port))
         })
     }
 
     /// Sends a request to another broker, without retrying.
-    pub(crate) async fn ask<R: Request>(&self, id: NodeId, request: &R) -> Result<R::Response, InterBrokerError> {
+    pub(crate) async fn send_request<R: Request>(
+        &self,
+        id: NodeId,
+        request: &R,
+    ) -> Result<R::Response, InterBrokerError> {
         let connection = self.connection_to(id, R::KEY).await?;
         // The other broker may itself wait for a full request timeout.
         let timeout = 2 * self.node.request_timeout();

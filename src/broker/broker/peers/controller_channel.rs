@@ -61,10 +61,10 @@ pub(crate) struct ControllerConnection {
     last_failure: Mutex<Option<ClientError>>,
     /// Held while connecting, so that requests share one connection. The controller treats the closing of a connection
     /// that carried a heartbeat as a hint that the broker is dead.
-    opening: tokio::sync::Mutex<()>,
+    connect_lock: tokio::sync::Mutex<()>,
     /// The controllers to try in round-robin order while no leader is known.
-    others: Vec<QuorumNode>,
-    turn: AtomicUsize,
+    fallback_controllers: Vec<QuorumNode>,
+    next_fallback: AtomicUsize,
 }
 
 #[derive(Debug, Clone)]
@@ -76,14 +76,14 @@ struct OpenControllerConnection {
 }
 
 impl ControllerConnection {
-    pub(crate) fn new(dialer: NodeDialer, others: Vec<QuorumNode>) -> ControllerConnection {
+    pub(crate) fn new(dialer: NodeDialer, fallback_controllers: Vec<QuorumNode>) -> ControllerConnection {
         ControllerConnection {
             dialer,
             last_failure: Mutex::default(),
             connection: Mutex::default(),
-            opening: tokio::sync::Mutex::default(),
-            others,
-            turn: AtomicUsize::new(0),
+            connect_lock: tokio::sync::Mutex::default(),
+            fallback_controllers,
+            next_fallback: AtomicUsize::new(0),
         }
     }
 
@@ -105,7 +105,7 @@ impl ControllerConnection {
             return Ok(connection);
         }
 
-        let _opening = self.opening.lock().await;
+        let _opening = self.connect_lock.lock().await;
         if let Some(connection) = cached() {
             return Ok(connection);
         }
@@ -127,8 +127,8 @@ impl ControllerConnection {
     }
 
     fn next(&self) -> Option<QuorumNode> {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        self.others.get(turn % self.others.len().max(1)).cloned()
+        let turn = self.next_fallback.fetch_add(1, Ordering::Relaxed);
+        self.fallback_controllers.get(turn % self.fallback_controllers.len().max(1)).cloned()
     }
 }
 
@@ -176,7 +176,7 @@ impl ControllerChannel {
         if leadership.is_us {
             return tokio::select! {
                 biased;
-                result = self.ask_self(request) => result,
+                result = self.send_to_self(request) => result,
                 // A heartbeat that waits for this node's disk must move to the successor, or the session would expire.
                 () = self.until_resigned(), if R::KEY == ApiKey::BrokerHeartbeat => {
                     Err(ControllerRequestError::NoController)
@@ -224,7 +224,7 @@ impl ControllerChannel {
     ///
     /// # Errors
     /// REQUEST_TIMED_OUT after `request.timeout.ms`; NOT_CONTROLLER when this broker stops.
-    pub(crate) async fn ask<R: Request>(
+    pub(crate) async fn send_request<R: Request>(
         &self,
         request: &R,
         is_not_controller: impl Fn(&R::Response) -> bool,
@@ -247,7 +247,7 @@ impl ControllerChannel {
                     Ok(_) => self.connection.drop_unverified(),
                     Err(reason) => tracing::debug!(api = %R::KEY, %reason, "the controller did not respond"),
                 }
-                self.rest().await;
+                self.back_off().await;
             }
         };
 
@@ -258,19 +258,19 @@ impl ControllerChannel {
         }
     }
 
-    /// Like [`ControllerChannel::ask`], for a heartbeat or a registration. While the response is overdue, this broker
+    /// Like [`ControllerChannel::send_request`], for a heartbeat or a registration. While the response is overdue, this broker
     /// notifies the other controllers, so that an unreachable active controller resigns.
-    pub(crate) async fn ask_or_report<R: Request>(
+    pub(crate) async fn send_or_report<R: Request>(
         &self,
         request: &R,
         is_not_controller: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ErrorCode> {
         let session = BrokerTimers::from_config(&self.node.values()).session_timeout;
         let hedge_delay = session / 4;
-        let hedged = self.hedge(request, &is_not_controller, hedge_delay);
+        let hedged = self.send_hedged(request, &is_not_controller, hedge_delay);
         tokio::select! {
             biased;
-            result = self.ask(request, &is_not_controller) => result,
+            result = self.send_request(request, &is_not_controller) => result,
             response = hedged, if hedge_delay < RESPONSE_TIMEOUT => Ok(response),
             never = self.metadata.controller.report_disconnection((session / 8).min(RESPONSE_TIMEOUT)) => match never {},
         }
@@ -278,7 +278,7 @@ impl ControllerChannel {
 
     /// Sends a second copy of a request after `delay`, in case the first is stuck on a half-open connection or behind a
     /// slow request. Never returns unless the active controller responds to that copy.
-    async fn hedge<R: Request>(
+    async fn send_hedged<R: Request>(
         &self,
         request: &R,
         is_not_controller: impl Fn(&R::Response) -> bool,
@@ -300,7 +300,7 @@ impl ControllerChannel {
     }
 
     /// Sends a request to this node.
-    async fn ask_self<R: Request>(&self, request: &R) -> Result<R::Response, ControllerRequestError> {
+    async fn send_to_self<R: Request>(&self, request: &R) -> Result<R::Response, ControllerRequestError> {
         let version = R::KEY.spec().served.max;
         let frame = encode_request(request, version, 0, Some(&Str::from_static("broker")));
         let frame = frame.map_err(|error| ControllerRequestError::Reply(error.to_string()))?.into_bytes();
@@ -324,7 +324,7 @@ impl ControllerChannel {
     }
 
     /// Sends a request to the given voter on a temporary connection, without retrying.
-    pub(crate) async fn ask_voter<R: Request>(
+    pub(crate) async fn send_to_voter<R: Request>(
         &self,
         voter: &QuorumNode,
         request: &R,
@@ -345,7 +345,7 @@ impl ControllerChannel {
     }
 
     /// Waits for the retry backoff, or until the leader changes.
-    pub(crate) async fn rest(&self) {
+    pub(crate) async fn back_off(&self) {
         let mut leader = self.metadata.controller.leader();
         leader.mark_unchanged();
         tokio::select! {

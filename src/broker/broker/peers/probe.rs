@@ -20,7 +20,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 const CLIENT_ID: Str = Str::from_static("controller-probe");
 
 /// Returns `true` only if it is certain that no process is listening at `host:port`.
-pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u16) -> bool {
+pub(crate) async fn is_port_closed(dialer: &NodeDialer, id: NodeId, host: &str, port: u16) -> bool {
     let connector = dialer.connector();
     let probing = async {
         loop {
@@ -123,7 +123,7 @@ mod tests {
             security: ClientSecurity::default(),
         };
         let dialer = NodeDialer::new(connector, None);
-        let mut probing = std::pin::pin!(is_gone(&dialer, 1, "fake", 9092));
+        let mut probing = std::pin::pin!(is_port_closed(&dialer, 1, "fake", 9092));
         loop {
             tokio::select! {
                 biased;

@@ -29,34 +29,34 @@ pub(super) enum SchemaTopicReplayError {
 pub(super) struct LogPosition {
     pub(super) topic_id: Uuid,
     /// The offset of the next record.
-    pub(super) next: Offset,
-    /// The leader epoch of the offset before `next`.
+    pub(super) next_offset: Offset,
+    /// The leader epoch of the offset before `next_offset`.
     last_epoch: LeaderEpoch,
 }
 
 impl LogPosition {
-    fn in_log(partition: &Partition, next: Offset) -> LogPosition {
-        LogPosition { topic_id: partition.topic_id(), next, last_epoch: partition.epoch_of(next - 1) }
+    fn in_log(partition: &Partition, next_offset: Offset) -> LogPosition {
+        LogPosition { topic_id: partition.topic_id(), next_offset, last_epoch: partition.epoch_of(next_offset - 1) }
     }
 
     /// Returns whether a replica's log contains the prefix that ends at this position.
     pub(super) fn is_in(self, partition: &Partition) -> bool {
         let offsets = partition.local_log_start_offset()..=partition.log_end_offset();
-        offsets.contains(&self.next) && self == LogPosition::in_log(partition, self.next)
+        offsets.contains(&self.next_offset) && self == LogPosition::in_log(partition, self.next_offset)
     }
 
     pub(super) fn encode(self) -> Vec<u8> {
         let mut bytes = self.topic_id.0.to_vec();
-        bytes.put_i64(self.next);
+        bytes.put_i64(self.next_offset);
         bytes.put_i32(self.last_epoch);
         bytes
     }
 
     pub(super) fn decode(bytes: &mut Bytes) -> Option<LogPosition> {
         let topic_id = Uuid(bytes.try_get_u128().ok()?.to_be_bytes());
-        let next = bytes.try_get_i64().ok()?;
+        let next_offset = bytes.try_get_i64().ok()?;
         let last_epoch = bytes.try_get_i32().ok()?;
-        Some(LogPosition { topic_id, next, last_epoch })
+        Some(LogPosition { topic_id, next_offset, last_epoch })
     }
 }
 
@@ -78,7 +78,7 @@ impl SchemaChanges {
     pub(super) fn read(partition: &Partition, position: LogPosition) -> Result<SchemaChanges, SchemaTopicReplayError> {
         let high_watermark = partition.high_watermark();
         let is_reset = !position.is_in(partition);
-        let start = if is_reset { partition.local_log_start_offset() } else { position.next };
+        let start = if is_reset { partition.local_log_start_offset() } else { position.next_offset };
 
         let mut records = Bytes::new();
         if start < high_watermark {
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn changes_round_trip_and_truncated_headers_are_rejected() {
-        let end = LogPosition { topic_id: Uuid([7; 16]), next: 12, last_epoch: 3 };
+        let end = LogPosition { topic_id: Uuid([7; 16]), next_offset: 12, last_epoch: 3 };
         for (is_reset, is_last) in [(false, false), (false, true), (true, false), (true, true)] {
             let changes = SchemaChanges { is_reset, is_last, end, records: "batches".into() };
             let encoded = changes.encode();

@@ -83,7 +83,7 @@ impl SchemaRegistry {
             ..Default::default()
         };
         // An earlier release rejects the method with a 4xx status. During that upgrade, the lease alone must suffice.
-        self.broker_channel.ask(follower, &request).await.is_ok_and(|response| response.status != 0)
+        self.broker_channel.send_request(follower, &request).await.is_ok_and(|response| response.status != 0)
     }
 
     /// Handles a [`CONFIRM_METHOD`] request. Returns `None` if the sender is not the leader.

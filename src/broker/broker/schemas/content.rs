@@ -37,7 +37,7 @@ impl AppliedSchemaRegistryImage {
         if changes.is_reset {
             *self = AppliedSchemaRegistryImage::default();
         }
-        if self.is_loaded && has_gaps(self.position.next, changes)? {
+        if self.is_loaded && has_gaps(self.position.next_offset, changes)? {
             // Compaction has removed records that this image never saw, which may include tombstones.
             *self = AppliedSchemaRegistryImage::default();
             return Ok(false);
@@ -45,7 +45,7 @@ impl AppliedSchemaRegistryImage {
 
         for batch in batches(&changes.records) {
             let batch = batch?;
-            let first_unread = std::mem::replace(&mut self.position.next, batch.next_offset());
+            let first_unread = std::mem::replace(&mut self.position.next_offset, batch.next_offset());
             if !batch.is_control() {
                 self.replay(&batch, first_unread)?;
             }
@@ -83,7 +83,7 @@ fn has_gaps(start: Offset, changes: &SchemaChanges) -> Result<bool, BatchError> 
     for batch in batches(&changes.records) {
         record_count += i64::from(batch?.record_count());
     }
-    Ok(record_count < changes.end.next.saturating_sub(start))
+    Ok(record_count < changes.end.next_offset.saturating_sub(start))
 }
 
 impl SchemaRegistryState {
@@ -110,7 +110,8 @@ impl SchemaRegistryState {
             return Ok(state.apply(changes)?);
         }
 
-        let has_passed = state.position.topic_id == changes.end.topic_id && state.position.next >= changes.end.next;
+        let has_passed =
+            state.position.topic_id == changes.end.topic_id && state.position.next_offset >= changes.end.next_offset;
         Ok(has_passed && state.is_loaded && changes.is_last && !changes.is_reset)
     }
 
@@ -139,7 +140,7 @@ impl SchemaRegistry {
     /// # Errors
     /// KAFKA_STORAGE_ERROR if the log cannot be read.
     pub(super) async fn catch_up(&self, partition: &Arc<Partition>) -> Result<(), ErrorCode> {
-        let content = self.content.clone();
+        let content = self.state.clone();
         let replica = partition.clone();
         self.run_replay(move || content.replay(&replica)).await
     }
@@ -155,7 +156,7 @@ impl SchemaRegistry {
         let result = self.node.shutdown.blocking(replay).await.ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
         result.map_err(|error| {
             let message = error.to_string();
-            let previous = self.content.logged_error.lock().replace(message.clone());
+            let previous = self.state.logged_error.lock().replace(message.clone());
             if previous != Some(message) {
                 tracing::error!(%error, partition = %"_schemas-0", "could not read the schemas");
             }

@@ -49,11 +49,11 @@ impl SchemaRegistry {
     /// # Errors
     /// NOT_LEADER_OR_FOLLOWER if another broker leads the topic, or any error from the append. The inner error is the
     /// registry's response.
-    pub(super) async fn lead(
+    pub(super) async fn evaluate_and_commit(
         &self,
         operation: &Operation,
     ) -> Result<Result<RegistryResponse, RegistryApiError>, ErrorCode> {
-        let _turn = self.turn.lock().await;
+        let _turn = self.write_lock.lock().await;
         let partition = self.partitions.find(SCHEMAS.name, 0).await?;
 
         loop {
@@ -70,11 +70,13 @@ impl SchemaRegistry {
             let committed = partition.high_watermark();
             self.catch_up(&partition).await?;
 
-            let content = self.content.clone();
+            let content = self.state.clone();
             let operation = operation.clone();
             let end = partition.log_end_offset();
             let deciding = self.node.shutdown.blocking(move || {
-                content.read(|image, position| (position.next >= committed).then(|| image.decide(&operation))).flatten()
+                content
+                    .read(|image, position| (position.next_offset >= committed).then(|| image.decide(&operation)))
+                    .flatten()
             });
             let decision = match deciding.await {
                 Some(Some(Ok(decision))) => decision,

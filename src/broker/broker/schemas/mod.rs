@@ -96,12 +96,12 @@ enum ResponseSource {
 pub struct SchemaRegistry {
     node: Arc<LocalNode>,
     partitions: Arc<LocalPartitions>,
-    to_controller: Arc<ControllerChannel>,
+    controller_channel: Arc<ControllerChannel>,
     broker_channel: Arc<InterBrokerChannel>,
     access: Arc<AccessControl>,
-    content: Arc<SchemaRegistryState>,
+    state: Arc<SchemaRegistryState>,
     /// Serializes writes.
-    turn: tokio::sync::Mutex<()>,
+    write_lock: tokio::sync::Mutex<()>,
     sync_rounds: SyncRounds,
 }
 
@@ -115,11 +115,11 @@ impl SchemaRegistry {
         SchemaRegistry {
             node: partitions.node.clone(),
             partitions: partitions.clone(),
-            to_controller: to_controller.clone(),
+            controller_channel: to_controller.clone(),
             broker_channel: broker_channel.clone(),
             access: access.clone(),
-            content: Arc::default(),
-            turn: tokio::sync::Mutex::default(),
+            state: Arc::default(),
+            write_lock: tokio::sync::Mutex::default(),
             sync_rounds: SyncRounds::default(),
         }
     }
@@ -148,7 +148,7 @@ impl SchemaRegistry {
                 }
 
                 let response = self.execute(request, &operation, source).await?;
-                Ok(self.visible(&operation, client, response))
+                Ok(self.filter_visible(&operation, client, response))
             };
             match answering.await {
                 Ok(response) => response,
@@ -158,7 +158,10 @@ impl SchemaRegistry {
     }
 
     /// Handles another broker's request. Returns `None` if the sender is wrong about who leads the topic.
-    pub(super) async fn answer_here(&self, request: &SchemaRegistryHttpRequest) -> Option<SchemaRegistryHttpResponse> {
+    pub(super) async fn handle_peer_request(
+        &self,
+        request: &SchemaRegistryHttpRequest,
+    ) -> Option<SchemaRegistryHttpResponse> {
         let result = match request.method.as_str() {
             schema_uses::CHECK_METHOD => return self.answer_check(&request.body).await,
             confirmation::CONFIRM_METHOD => return self.answer_confirm(request.body.clone()),
@@ -214,7 +217,7 @@ impl SchemaRegistry {
         operation: &Operation,
     ) -> Result<SchemaRegistryHttpResponse, RegistryApiError> {
         loop {
-            let created = self.to_controller.ensure_internal_topic(&SCHEMAS).await;
+            let created = self.controller_channel.ensure_internal_topic(&SCHEMAS).await;
             match self.leader().filter(|_| created.is_ok()) {
                 None => {}
                 Some(id) if id == self.node.id => match self.execute_as_leader(operation).await {
@@ -229,7 +232,7 @@ impl SchemaRegistry {
                         query: Str::from(request.query.as_str()),
                         body: request.body.clone(),
                     };
-                    match self.broker_channel.ask(id, &request).await {
+                    match self.broker_channel.send_request(id, &request).await {
                         Ok(response) if response.status != 0 => {
                             let status = u16::try_from(response.status).unwrap_or(500);
                             return Ok(SchemaRegistryHttpResponse { status, body: response.body });
@@ -245,13 +248,13 @@ impl SchemaRegistry {
                 }
             }
 
-            self.to_controller.rest().await;
+            self.controller_channel.back_off().await;
         }
     }
 
     async fn execute_as_leader(&self, operation: &Operation) -> Result<SchemaRegistryHttpResponse, ErrorCode> {
         if operation.is_write() {
-            return Ok(self.lead(operation).await?.into());
+            return Ok(self.evaluate_and_commit(operation).await?.into());
         }
         self.catch_up_as_leader().await?;
         self.read(operation).await
@@ -263,7 +266,7 @@ impl SchemaRegistry {
     /// COORDINATOR_LOAD_IN_PROGRESS if the image has just been reset.
     async fn read(&self, operation: &Operation) -> Result<SchemaRegistryHttpResponse, ErrorCode> {
         let environment = self.environment();
-        let content = self.content.clone();
+        let content = self.state.clone();
         let operation = operation.clone();
 
         // Comparing schemas can be slow, so use a blocking thread.

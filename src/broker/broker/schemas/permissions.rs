@@ -96,7 +96,7 @@ fn protected_by(subject: &Subject) -> String {
     }
 }
 
-fn denial(principal: &Principal, permission: Permission, name: &str) -> RegistryApiError {
+fn access_denied_error(principal: &Principal, permission: Permission, name: &str) -> RegistryApiError {
     tracing::info!(%principal, %permission, subject = name, "schema registry: operation denied");
     RegistryApiError::new(40301, format!("{principal} is denied operation {permission} on {name}"))
 }
@@ -121,8 +121,8 @@ impl SchemaRegistry {
 
         self.authorize_operation(operation, client, source).await?;
         let targets = self.indirect_targets(operation, source).await?;
-        match targets.iter().find(|target| !self.may(client, Permission::Describe, target)) {
-            Some(target) => Err(denial(client.0, Permission::Describe, &protected_by(target))),
+        match targets.iter().find(|target| !self.is_allowed(client, Permission::Describe, target)) {
+            Some(target) => Err(access_denied_error(client.0, Permission::Describe, &protected_by(target))),
             None => Ok(()),
         }
     }
@@ -161,9 +161,13 @@ impl SchemaRegistry {
     ) -> Result<(), RegistryApiError> {
         let (permission, name) = match required_permission(operation) {
             SchemaRegistryPermission::Nothing => return Ok(()),
-            SchemaRegistryPermission::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
+            SchemaRegistryPermission::On(permission, subject) if self.is_allowed(client, permission, subject) => {
+                return Ok(());
+            }
             SchemaRegistryPermission::On(permission, subject) => (permission, protected_by(subject)),
-            SchemaRegistryPermission::OnContext(context) if self.may(client, Permission::AlterConfigs, &context) => {
+            SchemaRegistryPermission::OnContext(context)
+                if self.is_allowed(client, Permission::AlterConfigs, &context) =>
+            {
                 return Ok(());
             }
             SchemaRegistryPermission::OnContext(context) => (Permission::AlterConfigs, protected_by(&context)),
@@ -195,7 +199,7 @@ impl SchemaRegistry {
             }
         };
 
-        Err(denial(client.0, permission, &name))
+        Err(access_denied_error(client.0, permission, &name))
     }
 
     /// Returns whether the client may see a schema. Also returns `true` if the schema does not exist.
@@ -209,7 +213,7 @@ impl SchemaRegistry {
         let context = percent::encode(context);
         let subjects = self.get_list(format!("/contexts/{context}/schemas/ids/{id}/subjects"), source).await?;
         let mut known = subjects.iter().filter_map(Value::as_str).map(|name| Subject::parse(name, "."));
-        Ok(subjects.is_empty() || known.any(|subject| self.may(client, Permission::Describe, &subject)))
+        Ok(subjects.is_empty() || known.any(|subject| self.is_allowed(client, Permission::Describe, &subject)))
     }
 
     /// Reads a list from the registry, including deleted subjects. Returns an empty list if the resource does not
@@ -242,7 +246,7 @@ impl SchemaRegistry {
         }
     }
 
-    fn may(&self, client: (&Principal, IpAddr), permission: Permission, subject: &Subject) -> bool {
+    fn is_allowed(&self, client: (&Principal, IpAddr), permission: Permission, subject: &Subject) -> bool {
         let resource =
             if subject.is_context() { AuthorizerResource::CLUSTER } else { AuthorizerResource::topic(topic(subject)) };
         self.access
@@ -252,7 +256,7 @@ impl SchemaRegistry {
     }
 
     /// Filters a list response down to the subjects that the client may describe.
-    pub(super) fn visible(
+    pub(super) fn filter_visible(
         &self,
         operation: &Operation,
         client: (&Principal, IpAddr),
@@ -268,7 +272,7 @@ impl SchemaRegistry {
         let Ok(Value::Array(mut items)) = serde_json::from_slice(&response.body) else { return response };
         items.retain(|item| {
             let name = item.as_str().or_else(|| item.get("subject")?.as_str()).unwrap_or_default();
-            self.may(client, Permission::Describe, &Subject::parse(name, "."))
+            self.is_allowed(client, Permission::Describe, &Subject::parse(name, "."))
         });
         SchemaRegistryHttpResponse { body: Value::Array(items).to_string().into(), ..response }
     }

@@ -33,7 +33,7 @@ impl SchemaRegistry {
         }
 
         if self.synchronize().await.ok()? != ResponseSource::Leader {
-            return self.content.read(|image, _| uses.iter().map(|used| image.check_use(used)).collect());
+            return self.state.read(|image, _| uses.iter().map(|used| image.check_use(used)).collect());
         }
         tokio::select! {
             biased;
@@ -51,7 +51,7 @@ impl SchemaRegistry {
                 body: schema_use.to_json().to_string().into(),
                 ..Default::default()
             };
-            let response = self.broker_channel.ask(self.leader()?, &request).await.ok()?;
+            let response = self.broker_channel.send_request(self.leader()?, &request).await.ok()?;
 
             verdicts.push(match u16::try_from(response.status).ok()? {
                 STATUS_REGISTERED => Ok(()),
@@ -67,7 +67,7 @@ impl SchemaRegistry {
         let schema_use = SchemaUse::from_json(&serde_json::from_slice(body).ok()?)?;
         self.catch_up_as_leader().await.ok()?;
 
-        Some(match self.content.read(|image, _| image.check_use(&schema_use))? {
+        Some(match self.state.read(|image, _| image.check_use(&schema_use))? {
             Ok(()) => SchemaRegistryHttpResponse { status: STATUS_REGISTERED, body: Bytes::new() },
             Err(cause) => SchemaRegistryHttpResponse { status: STATUS_UNREGISTERED, body: cause.0.into() },
         })

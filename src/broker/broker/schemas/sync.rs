@@ -36,7 +36,7 @@ pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct SyncRounds {
     /// Held during a round.
-    turn: tokio::sync::Mutex<()>,
+    round_lock: tokio::sync::Mutex<()>,
     schedule: Mutex<SyncSchedule<ResponseSource>>,
     /// Whether the current outage has been logged.
     has_warned: AtomicBool,
@@ -45,7 +45,7 @@ pub(super) struct SyncRounds {
 impl Default for SyncRounds {
     fn default() -> SyncRounds {
         let schedule = Mutex::new(SyncSchedule::new());
-        SyncRounds { turn: tokio::sync::Mutex::default(), schedule, has_warned: AtomicBool::new(false) }
+        SyncRounds { round_lock: tokio::sync::Mutex::default(), schedule, has_warned: AtomicBool::new(false) }
     }
 }
 
@@ -55,7 +55,7 @@ impl SchemaRegistry {
         let Some(topic_id) = self.partitions.metadata.read(|image| Some(image.topic(SCHEMAS.name)?.id)) else {
             return false;
         };
-        let check = || self.content.read(|image, position| position.topic_id == topic_id && is_known(image));
+        let check = || self.state.read(|image, position| position.topic_id == topic_id && is_known(image));
 
         let replica = self.catch_up_locally().await;
         if check() != Some(true) {
@@ -77,9 +77,9 @@ impl SchemaRegistry {
     async fn catch_up_locally(&self) -> Option<Arc<Partition>> {
         let replica = self.partitions.find(SCHEMAS.name, 0).await.ok()?;
         let is_current = |position: LogPosition| {
-            position.topic_id == replica.topic_id() && position.next >= replica.high_watermark()
+            position.topic_id == replica.topic_id() && position.next_offset >= replica.high_watermark()
         };
-        if self.content.read(|_, position| is_current(position)) == Some(true) {
+        if self.state.read(|_, position| is_current(position)) == Some(true) {
             return Some(replica);
         }
 
@@ -99,7 +99,7 @@ impl SchemaRegistry {
 
         let may_be_behind = match replica {
             // An in-sync replica receives each write before it is acknowledged, but learns later that it is committed.
-            Some(replica) if is_in_sync => self.content.position().next != replica.log_end_offset(),
+            Some(replica) if is_in_sync => self.state.position().next_offset != replica.log_end_offset(),
             _ => !self.sync_rounds.schedule.lock().has_recent_round(now),
         };
         may_be_behind && !self.sync_rounds.schedule.lock().is_stalled(now)
@@ -130,12 +130,12 @@ impl SchemaRegistry {
 
     /// Waits for a successful round that starts after this call. The waiting calls take turns at running the rounds.
     async fn await_round(&self) -> Result<ResponseSource, ErrorCode> {
-        let SyncRounds { turn, schedule, has_warned } = &self.sync_rounds;
+        let SyncRounds { round_lock, schedule, has_warned } = &self.sync_rounds;
         let clock = &self.node.socket_clock;
         let first_round = schedule.lock().next_round();
 
         loop {
-            let _turn = turn.lock().await;
+            let _turn = round_lock.lock().await;
             if let Some(source) = schedule.lock().result_since(first_round) {
                 return Ok(source);
             }
@@ -155,7 +155,7 @@ impl SchemaRegistry {
                     return Ok(source);
                 }
                 Err(ErrorCode::KAFKA_STORAGE_ERROR) => return Err(ErrorCode::KAFKA_STORAGE_ERROR),
-                Err(_) => self.to_controller.rest().await,
+                Err(_) => self.controller_channel.back_off().await,
             }
         }
     }
@@ -175,7 +175,7 @@ impl SchemaRegistry {
     async fn run_round(&self) -> Result<ResponseSource, ErrorCode> {
         if !self.has_topic() {
             self.confirm_topic_is_absent().await?;
-            self.content.clear();
+            self.state.clear();
             return Ok(ResponseSource::CurrentImage);
         }
 
@@ -188,7 +188,7 @@ impl SchemaRegistry {
         self.catch_up_locally().await;
         let replaced = async {
             while self.leader() == Some(leader) {
-                self.to_controller.rest().await;
+                self.controller_channel.back_off().await;
             }
         };
         tokio::select! {
@@ -208,7 +208,9 @@ impl SchemaRegistry {
             let has_error =
                 |response: &CreateTopicsResponse, code| response.topics.iter().any(|topic| topic.error_code == code);
 
-            let asking = self.to_controller.ask(&request, |response| has_error(response, ErrorCode::NOT_CONTROLLER));
+            let asking = self
+                .controller_channel
+                .send_request(&request, |response| has_error(response, ErrorCode::NOT_CONTROLLER));
             if has_error(&asking.await?, ErrorCode::TOPIC_ALREADY_EXISTS) {
                 return Err(ErrorCode::TOPIC_ALREADY_EXISTS);
             }
@@ -219,14 +221,14 @@ impl SchemaRegistry {
     /// Fetches and applies the leader's changes, up to its high watermark.
     async fn fetch_changes(&self, leader: NodeId) -> Result<ResponseSource, ErrorCode> {
         loop {
-            let start = self.content.position();
+            let start = self.state.position();
             let request = SchemaRegistryRequest {
                 method: Str::from(SYNC_METHOD),
                 path: Str::from("/sync"),
                 body: [&self.node.id.to_be_bytes()[..], &start.encode()].concat().into(),
                 ..Default::default()
             };
-            let response = self.broker_channel.ask(leader, &request).await.map_err(|reason| {
+            let response = self.broker_channel.send_request(leader, &request).await.map_err(|reason| {
                 tracing::debug!(%reason, "the leader of _schemas did not respond");
                 ErrorCode::NOT_LEADER_OR_FOLLOWER
             })?;
@@ -239,7 +241,7 @@ impl SchemaRegistry {
                 _ => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             };
 
-            let content = self.content.clone();
+            let content = self.state.clone();
             if self.run_replay(move || content.apply(start, &changes)).await? {
                 return Ok(ResponseSource::CurrentImage);
             }

@@ -95,8 +95,8 @@ impl ValidatedPart {
 /// The schema IDs in a batch.
 struct BatchSchemas {
     /// The distinct IDs of each part, in order of first use.
-    used: Vec<(ValidatedPart, SchemaKey)>,
-    /// Whether every record has an ID, and `used` contains them all.
+    used_schemas: Vec<(ValidatedPart, SchemaKey)>,
+    /// Whether every record has an ID, and `used_schemas` contains them all.
     is_complete: bool,
 }
 
@@ -110,7 +110,7 @@ fn batch_schemas<'a>(
     records: impl Iterator<Item = Result<RecordView<'a>, BatchError>>,
     parts: &[ValidatedPart],
 ) -> Result<BatchSchemas, BatchError> {
-    let mut schemas = BatchSchemas { used: Vec::new(), is_complete: true };
+    let mut schemas = BatchSchemas { used_schemas: Vec::new(), is_complete: true };
     let mut seen = HashSet::new();
     // Consecutive records almost always share a schema, which avoids hashing it.
     let mut previous = [None; 2];
@@ -123,7 +123,7 @@ fn batch_schemas<'a>(
                 Some(Ok(schema)) if previous.replace(schema) == Some(schema) || seen.contains(&(part, schema)) => {}
                 Some(Ok(schema)) if seen.len() < MAX_SCHEMAS_PER_BATCH => {
                     seen.insert((part, schema));
-                    schemas.used.push((part, schema));
+                    schemas.used_schemas.push((part, schema));
                 }
                 Some(_) => schemas.is_complete = false,
             }
@@ -174,8 +174,8 @@ impl SchemaRegistry {
         let body = batch.body(DECOMPRESSED_LIMIT)?;
         let schemas = batch_schemas(body.iter(), &parts)?;
 
-        let mut uses = Vec::with_capacity(schemas.used.len());
-        for &(part, schema) in &schemas.used {
+        let mut uses = Vec::with_capacity(schemas.used_schemas.len());
+        for &(part, schema) in &schemas.used_schemas {
             uses.push(SchemaUse { topic: topic.to_owned(), is_key: part.is_key, strategy: part.strategy, schema });
         }
         let Some(verdicts) = self.check_uses(&uses).await else {
@@ -186,7 +186,7 @@ impl SchemaRegistry {
             return Ok(());
         }
 
-        let verdicts: Verdicts = schemas.used.into_iter().zip(verdicts).collect();
+        let verdicts: Verdicts = schemas.used_schemas.into_iter().zip(verdicts).collect();
         let mut invalid_records = Vec::new();
         for (index, record) in (0..).zip(body.iter()) {
             if let Some((part, cause)) = rejected_part(&record?, &parts, &verdicts) {

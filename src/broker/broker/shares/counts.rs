@@ -29,13 +29,13 @@ impl SharePartitionManager {
     /// Returns a share partition's counts of locked and given-up (rejected, dead-lettered or at the delivery limit)
     /// records.
     pub(crate) fn counts(&self, key: &SharePartitionKey) -> (i64, i64) {
-        let locked = self.loaded(key).map_or(0, |led| led.locked());
+        let locked = self.get_if_loaded(key).map_or(0, |led| led.locked_record_count());
         (locked, self.given_up.0.lock().get(key).copied().unwrap_or(0))
     }
 
     /// Adds the counts of all share partitions to the metrics, and drops the counts of deleted topics.
     pub(crate) fn add_metrics(&self, samples: &mut MetricSamples) {
-        let mut keys: BTreeSet<SharePartitionKey> = self.led.lock().keys().cloned().collect();
+        let mut keys: BTreeSet<SharePartitionKey> = self.leaders.lock().keys().cloned().collect();
         keys.extend(self.given_up.0.lock().keys().cloned());
 
         for key in keys {

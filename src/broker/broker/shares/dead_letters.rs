@@ -139,7 +139,7 @@ impl SharePartitionManager {
             ];
             let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect();
             let new_topic = CreateTopic { configs, ..CreateTopic::auto_created(name, &broker_values) };
-            if let Err(error) = self.to_controller.create_topic(new_topic).await
+            if let Err(error) = self.controller_channel.create_topic(new_topic).await
                 && error.code != ErrorCode::TOPIC_ALREADY_EXISTS
             {
                 return Err(DeadLetterError::Failed(error.code));
@@ -268,8 +268,11 @@ impl SharePartitionManager {
         let timeout_ms = i32::try_from(self.node.request_timeout().as_millis()).unwrap_or(i32::MAX);
         let request = ProduceRequest { acks: -1, timeout_ms, topic_data: vec![topic], ..Default::default() };
 
-        let response =
-            self.broker_channel.ask(target.leader, &request).await.map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
+        let response = self
+            .broker_channel
+            .send_request(target.leader, &request)
+            .await
+            .map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
 
         let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         match result.map(|result| result.error_code) {

@@ -23,7 +23,7 @@ pub(crate) struct ShareFetch<'a> {
     pub(crate) epoch: i32,
     /// The partitions to read, in this order.
     pub(crate) partitions: &'a [(Uuid, i32)],
-    pub(crate) wanted: ShareAcquireLimit,
+    pub(crate) acquire_limit: ShareAcquireLimit,
     pub(crate) min_bytes: usize,
     pub(crate) max_bytes: usize,
     pub(crate) max_wait: Duration,
@@ -33,7 +33,7 @@ pub(crate) struct ShareFetch<'a> {
 #[derive(Debug)]
 pub(crate) struct ShareFetchPartitionResult {
     pub(crate) partition: (Uuid, i32),
-    pub(crate) found: Result<AcquiredBatches, ErrorCode>,
+    pub(crate) result: Result<AcquiredBatches, ErrorCode>,
 }
 
 /// A fetch's registration in the wait queues of several partitions. Dropping it leaves the queues.
@@ -44,7 +44,7 @@ struct QueuedShareFetch {
 
 impl Drop for QueuedShareFetch {
     fn drop(&mut self) {
-        self.queues.iter().for_each(|leader| leader.leave(&self.waiter));
+        self.queues.iter().for_each(|leader| leader.dequeue_waiter(&self.waiter));
     }
 }
 
@@ -53,7 +53,7 @@ impl SharePartitionManager {
     /// an error.
     pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<ShareFetchPartitionResult> {
         let mut timeout = self.node.socket_clock.sleep(fetch.max_wait);
-        if fetch.partitions.is_empty() || fetch.wanted.records <= 0 || fetch.max_bytes == 0 {
+        if fetch.partitions.is_empty() || fetch.acquire_limit.records <= 0 || fetch.max_bytes == 0 {
             return Vec::new();
         }
 
@@ -68,7 +68,7 @@ impl SharePartitionManager {
         }
 
         if fetch.epoch == 0 {
-            self.begin(fetch.group_id, &fetch.member).await;
+            self.end_stale_sessions(fetch.group_id, &fetch.member).await;
         }
 
         let mut queued = QueuedShareFetch { waiter: PartitionWaiter::new(), queues: Vec::new() };
@@ -88,7 +88,7 @@ impl SharePartitionManager {
 
             let is_first_wait = queued.queues.is_empty();
             for leader in &leaders {
-                leader.wait(&queued.waiter);
+                leader.enqueue_waiter(&queued.waiter);
             }
             queued.queues = leaders;
             if is_first_wait {
@@ -115,7 +115,7 @@ impl SharePartitionManager {
     ) -> (Vec<ShareFetchPartitionResult>, Vec<Arc<SharePartitionLeader>>) {
         let mut deliveries = Vec::new();
         let mut leaders = Vec::with_capacity(fetch.partitions.len());
-        let mut records_left = fetch.wanted.records;
+        let mut records_left = fetch.acquire_limit.records;
         let mut bytes_left = fetch.max_bytes;
         let clock = &self.node.socket_clock;
         let deadline = clock.monotonic() + WAIT_WITH_OTHERS;
@@ -126,16 +126,16 @@ impl SharePartitionManager {
                 topic_id: partition.0,
                 partition: partition.1,
             };
-            let leader = match self.led(&key).await {
+            let leader = match self.get_or_load(&key).await {
                 Ok(leader) => leader,
                 Err(code) => {
-                    deliveries.extend(failed(*partition, code));
+                    deliveries.extend(error_result(*partition, code));
                     continue;
                 }
             };
 
             if records_left > 0 && bytes_left > 0 {
-                let limit = ShareAcquireLimit { records: records_left, ..fetch.wanted };
+                let limit = ShareAcquireLimit { records: records_left, ..fetch.acquire_limit };
                 let remote = match &self.partitions.remote_segments {
                     Some(remote_segments) => tokio::select! {
                         biased;
@@ -151,9 +151,9 @@ impl SharePartitionManager {
                     Ok(Some(acquired)) => {
                         records_left -= acquired.ranges.iter().map(|range| range.last - range.first + 1).sum::<i64>();
                         bytes_left = bytes_left.saturating_sub(acquired.records.len());
-                        deliveries.push(ShareFetchPartitionResult { partition: *partition, found: Ok(acquired) });
+                        deliveries.push(ShareFetchPartitionResult { partition: *partition, result: Ok(acquired) });
                     }
-                    Err(code) => deliveries.extend(failed(*partition, code)),
+                    Err(code) => deliveries.extend(error_result(*partition, code)),
                 }
             }
             leaders.push(leader);
@@ -172,7 +172,7 @@ impl SharePartitionManager {
 
 /// Returns the result for a failed partition, or `None` to hide an error that a later attempt may not hit. The Java
 /// client throws an exception on any error that it does not expect.
-fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<ShareFetchPartitionResult> {
+fn error_result(partition: (Uuid, i32), code: ErrorCode) -> Option<ShareFetchPartitionResult> {
     let is_known = matches!(
         code,
         ErrorCode::NOT_LEADER_OR_FOLLOWER
@@ -183,5 +183,5 @@ fn failed(partition: (Uuid, i32), code: ErrorCode) -> Option<ShareFetchPartition
             | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
             | ErrorCode::TOPIC_AUTHORIZATION_FAILED
     );
-    is_known.then_some(ShareFetchPartitionResult { partition, found: Err(code) })
+    is_known.then_some(ShareFetchPartitionResult { partition, result: Err(code) })
 }

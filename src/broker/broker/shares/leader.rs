@@ -50,11 +50,11 @@ pub(crate) struct SharePartitionLeader {
     pub(crate) partition: Arc<Partition>,
     leader_epoch: LeaderEpoch,
     state_epoch: i32,
-    shares: Weak<SharePartitionManager>,
+    manager: Weak<SharePartitionManager>,
     state: Mutex<ShareLeaderState>,
     /// The fetches waiting for records, in arrival order.
-    queue: Mutex<VecDeque<Weak<PartitionWaiter>>>,
-    tokens: AtomicU64,
+    waiting_fetches: Mutex<VecDeque<Weak<PartitionWaiter>>>,
+    next_request_id: AtomicU64,
     deadline: Notify,
     /// Set when no member reads this share partition any more. It closes once its state is persisted.
     is_retired: AtomicBool,
@@ -67,17 +67,17 @@ pub(crate) struct SharePartitionLeader {
 #[derive(Debug)]
 struct ShareLeaderState {
     machine: SharePartition,
-    waiting: HashMap<PendingRequestId, oneshot::Sender<Result<(), ErrorCode>>>,
+    pending_replies: HashMap<PendingRequestId, oneshot::Sender<Result<(), ErrorCode>>>,
     read_committed: bool,
     /// The version of the group configs that the state machine is using.
-    configs: u64,
+    config_version: u64,
 }
 
 /// Records read from the object store.
 pub(crate) struct RemoteRecordReader {
     /// The offset at which the read started.
     offset: Offset,
-    found: RemoteRecords,
+    records: RemoteRecords,
 }
 
 /// Records that are locked for a member.
@@ -96,30 +96,38 @@ impl SharePartitionLeader {
         partition: Arc<Partition>,
         leader_epoch: LeaderEpoch,
     ) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
-        let states = &shares.states;
-        let LoadedShareState { state_epoch, start, batches } =
-            states.until_done(MAX_ATTEMPTS, || states.read(key, leader_epoch)).await?;
+        let states = &shares.persister;
+        let LoadedShareState { state_epoch, start_offset, batches } =
+            states.with_retries(MAX_ATTEMPTS, || states.read(key, leader_epoch)).await?;
 
-        let is_decided = start >= 0;
+        let is_decided = start_offset >= 0;
         // If the coordinator has stored no start offset, the leader must choose it.
-        let start = if is_decided { start } else { shares.groups.share_calls.first_offset(key).await? };
+        let start_offset = if is_decided { start_offset } else { shares.groups.share_calls.first_offset(key).await? };
 
-        let configs = shares.states.config_version();
+        let config_version = shares.persister.config_version();
         let values = shares.group_values(&key.group_id);
-        let (machine, effects) =
-            SharePartition::load(shares.rules(&values), start.max(partition.log_start_offset()), is_decided, batches);
+        let (machine, effects) = SharePartition::load(
+            shares.rules(&values),
+            start_offset.max(partition.log_start_offset()),
+            is_decided,
+            batches,
+        );
 
-        let state =
-            ShareLeaderState { machine, waiting: HashMap::new(), read_committed: reads_committed(&values), configs };
+        let state = ShareLeaderState {
+            machine,
+            pending_replies: HashMap::new(),
+            read_committed: reads_committed(&values),
+            config_version,
+        };
         let leader = Arc::new(SharePartitionLeader {
             key: key.clone(),
             partition,
             leader_epoch,
             state_epoch,
-            shares: Arc::downgrade(shares),
+            manager: Arc::downgrade(shares),
             state: Mutex::new(state),
-            queue: Mutex::default(),
-            tokens: AtomicU64::new(0),
+            waiting_fetches: Mutex::default(),
+            next_request_id: AtomicU64::new(0),
             deadline: Notify::new(),
             is_retired: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
@@ -141,8 +149,8 @@ impl SharePartitionLeader {
         self.has_ended.store(true, Ordering::Release);
         self.ended.notify_one();
         // Dropping the senders makes the waiting requests report a leader change.
-        self.state.lock().waiting.clear();
-        let queue = std::mem::take(&mut *self.queue.lock());
+        self.state.lock().pending_replies.clear();
+        let queue = std::mem::take(&mut *self.waiting_fetches.lock());
         queue.iter().filter_map(Weak::upgrade).for_each(|waiter| waiter.wake());
     }
 
@@ -164,7 +172,7 @@ impl SharePartitionLeader {
     }
 
     /// Returns how many records members have locked.
-    pub(super) fn locked(&self) -> i64 {
+    pub(super) fn locked_record_count(&self) -> i64 {
         self.state.lock().machine.locked()
     }
 
@@ -179,13 +187,13 @@ impl SharePartitionLeader {
         member_id: &str,
         acknowledgements: &[ShareAcknowledgement],
     ) -> Result<(), ErrorCode> {
-        let token = PendingRequestId(self.tokens.fetch_add(1, Ordering::Relaxed));
+        let token = PendingRequestId(self.next_request_id.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = oneshot::channel();
         if self.has_ended() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
-        self.state.lock().waiting.insert(token, sender);
+        self.state.lock().pending_replies.insert(token, sender);
         self.run(|machine, now| machine.acknowledge(token, member_id, acknowledgements, now));
         receiver.await.unwrap_or(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
     }
@@ -204,8 +212,8 @@ impl SharePartitionLeader {
             (state.machine.next_offset(), state.read_committed)
         };
         let Some(offset) = offset.filter(|offset| self.partition.is_remote(*offset)) else { return Ok(None) };
-        let found = remote_segments.fetch(&self.partition, RemoteFetch { offset, max_bytes, read_committed }).await?;
-        Ok(Some(RemoteRecordReader { offset, found }))
+        let records = remote_segments.fetch(&self.partition, RemoteFetch { offset, max_bytes, read_committed }).await?;
+        Ok(Some(RemoteRecordReader { offset, records }))
     }
 
     /// Acquires records for a member, using `remote` if it starts at the next offset. Returns `None` if there are no
@@ -230,7 +238,7 @@ impl SharePartitionLeader {
             self.run(|machine, _| machine.on_log_start(log_start));
         }
 
-        let Some(shares) = self.shares.upgrade() else { return Ok(None) };
+        let Some(shares) = self.manager.upgrade() else { return Ok(None) };
         let now = shares.node.clock.now();
         let mut state = self.state.lock();
         let previous_deadline = state.machine.next_deadline();
@@ -248,7 +256,7 @@ impl SharePartitionLeader {
             };
 
             let (records, has_more, aborted) = match remote.as_ref().filter(|remote| remote.offset == offset) {
-                Some(remote) => (remote.found.records.clone(), true, remote.found.aborted.clone()),
+                Some(remote) => (remote.records.records.clone(), true, remote.records.aborted.clone()),
                 None => {
                     let fetched = self.partition.fetch(read_params).map_err(|error| error.code())?;
                     (fetched.records, fetched.has_more, fetched.aborted)
@@ -274,22 +282,22 @@ impl SharePartitionLeader {
 
     /// Reloads the group's configs if they have changed.
     fn refresh(&self) {
-        let Some(shares) = self.shares.upgrade() else { return };
+        let Some(shares) = self.manager.upgrade() else { return };
 
-        let version = shares.states.config_version();
-        if self.state.lock().configs != version {
+        let version = shares.persister.config_version();
+        if self.state.lock().config_version != version {
             let values = shares.group_values(&self.key.group_id);
             let rules = shares.rules(&values);
             let mut state = self.state.lock();
             state.machine.set_rules(rules);
             state.read_committed = reads_committed(&values);
-            state.configs = version;
+            state.config_version = version;
         }
     }
 
     /// Adds a fetch to the wait queue, unless it is already queued. The first fetch in the queue watches the log.
-    pub(super) fn wait(&self, waiter: &Arc<PartitionWaiter>) {
-        let mut queue = self.queue.lock();
+    pub(super) fn enqueue_waiter(&self, waiter: &Arc<PartitionWaiter>) {
+        let mut queue = self.waiting_fetches.lock();
         let is_this_waiter = |known: &Weak<PartitionWaiter>| known.as_ptr() == Arc::as_ptr(waiter);
         while queue.front().is_some_and(|first| !is_this_waiter(first) && first.strong_count() == 0) {
             queue.pop_front();
@@ -304,9 +312,9 @@ impl SharePartitionLeader {
     }
 
     /// Removes a fetch from the wait queue. If it was first, wakes the next fetch.
-    pub(super) fn leave(&self, waiter: &Arc<PartitionWaiter>) {
+    pub(super) fn dequeue_waiter(&self, waiter: &Arc<PartitionWaiter>) {
         let next = {
-            let mut queue = self.queue.lock();
+            let mut queue = self.waiting_fetches.lock();
             let was_first = queue.front().is_some_and(|first| first.as_ptr() == Arc::as_ptr(waiter));
             queue.retain(|known| known.as_ptr() != Arc::as_ptr(waiter) && known.strong_count() > 0);
             queue.front().filter(|_| was_first).and_then(Weak::upgrade)
@@ -318,7 +326,7 @@ impl SharePartitionLeader {
 
     /// Wakes the first waiting fetch if a record is available.
     fn wake_first_waiter(&self) {
-        let Some(first) = self.queue.lock().iter().find_map(Weak::upgrade) else { return };
+        let Some(first) = self.waiting_fetches.lock().iter().find_map(Weak::upgrade) else { return };
         let next = self.state.lock().machine.next_offset();
         if next.is_some_and(|offset| offset < self.partition.high_watermark()) {
             first.wake();
@@ -326,7 +334,7 @@ impl SharePartitionLeader {
     }
 
     pub(super) fn run(self: &Arc<Self>, work: impl FnOnce(&mut SharePartition, Timestamp) -> SharePartitionEffects) {
-        let Some(shares) = self.shares.upgrade() else { return };
+        let Some(shares) = self.manager.upgrade() else { return };
         let now = shares.node.clock.now();
 
         let effects = {
@@ -351,7 +359,7 @@ impl SharePartitionLeader {
             {
                 let mut state = self.state.lock();
                 for (token, reply) in effects.replies {
-                    if let Some(sender) = state.waiting.remove(&token) {
+                    if let Some(sender) = state.pending_replies.remove(&token) {
                         // The request may have been dropped.
                         let _ = sender.send(reply);
                     }
@@ -363,16 +371,16 @@ impl SharePartitionLeader {
             }
 
             let Some(change) = effects.write else { break };
-            let mut writing = Box::pin(self.clone().store(change));
+            let mut writing = Box::pin(self.clone().persist_change(change));
             // The write often completes immediately.
             match writing.as_mut().poll(&mut Context::from_waker(noop_waker_ref())) {
-                Poll::Ready(result) => effects = self.written(result),
+                Poll::Ready(result) => effects = self.handle_write_result(result),
                 Poll::Pending => {
                     let leader = self.clone();
-                    if let Some(shares) = self.shares.upgrade() {
+                    if let Some(shares) = self.manager.upgrade() {
                         shares.node.shutdown.spawn(async move {
                             let result = writing.await;
-                            let effects = leader.written(result);
+                            let effects = leader.handle_write_result(result);
                             leader.apply_effects(effects);
                         });
                     }
@@ -385,18 +393,18 @@ impl SharePartitionLeader {
         self.end_if_retired();
     }
 
-    fn written(&self, result: Result<(), ErrorCode>) -> SharePartitionEffects {
-        let now = self.shares.upgrade().map_or(0, |shares| shares.node.clock.now());
+    fn handle_write_result(&self, result: Result<(), ErrorCode>) -> SharePartitionEffects {
+        let now = self.manager.upgrade().map_or(0, |shares| shares.node.clock.now());
         self.state.lock().machine.on_written(result, now)
     }
 
-    async fn store(self: Arc<Self>, change: ShareStateChange) -> Result<(), ErrorCode> {
-        let Some(shares) = self.shares.upgrade() else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
+    async fn persist_change(self: Arc<Self>, change: ShareStateChange) -> Result<(), ErrorCode> {
+        let Some(shares) = self.manager.upgrade() else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
         let ShareStateChange { start, done, batches } = change;
         let update = ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches };
-        let states = &shares.states;
+        let states = &shares.persister;
 
-        let written = states.until_done(MAX_ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
+        let written = states.with_retries(MAX_ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
         match written {
             Ok(()) => Ok(()),
             // The state was replaced or deleted, or another broker leads the partition. The next fetch reloads the
@@ -425,7 +433,7 @@ impl SharePartitionLeader {
     }
 
     fn spawn_dead_letter_writes(self: &Arc<Self>, letters: Vec<DeadLetterRange>) {
-        let Some(shares) = self.shares.upgrade() else { return };
+        let Some(shares) = self.manager.upgrade() else { return };
         let leader = self.clone();
         shares.node.shutdown.clone().spawn(async move {
             let _order = leader.dead_letter_lock.lock().await;
@@ -508,19 +516,19 @@ struct ShareFetchBatchIter<'a> {
     batches: RecordBatchIter<'a>,
     aborted: Vec<AbortedTxn>,
     /// The first offset, last offset and end position of each batch visited so far.
-    seen: Vec<(Offset, Offset, usize)>,
+    seen_batches: Vec<(Offset, Offset, usize)>,
 }
 
 impl<'a> ShareFetchBatchIter<'a> {
     fn new(records: &'a Bytes, aborted: Vec<AbortedTxn>) -> ShareFetchBatchIter<'a> {
-        ShareFetchBatchIter { records, batches: batches(records), aborted, seen: Vec::new() }
+        ShareFetchBatchIter { records, batches: batches(records), aborted, seen_batches: Vec::new() }
     }
 
     /// Returns the batches that contain the offsets `first` to `last`.
     fn slice(&self, first: Offset, last: Offset) -> Bytes {
-        let before = self.seen.iter().take_while(|(_, to, _)| *to < first).last();
+        let before = self.seen_batches.iter().take_while(|(_, to, _)| *to < first).last();
         let begin = before.map_or(0, |(.., end)| *end);
-        let end = self.seen.iter().find(|(_, to, _)| *to >= last).map_or(self.records.len(), |(.., end)| *end);
+        let end = self.seen_batches.iter().find(|(_, to, _)| *to >= last).map_or(self.records.len(), |(.., end)| *end);
         self.records.slice(begin..end)
     }
 }
@@ -533,7 +541,7 @@ impl Iterator for &mut ShareFetchBatchIter<'_> {
         let batch = self.batches.next()?.ok()?;
         let first = batch.base_offset();
         let last = batch.last_offset();
-        self.seen.push((first, last, self.batches.position()));
+        self.seen_batches.push((first, last, self.batches.position()));
 
         let is_aborted = batch.is_transactional()
             && self.aborted.iter().any(|txn| {

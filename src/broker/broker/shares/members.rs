@@ -23,7 +23,7 @@ const NEGATIVE_CACHE_TTL: Duration = Duration::from_millis(100);
 /// Cached member lists of groups that other brokers coordinate, each with the time it was requested.
 #[derive(Debug, Default)]
 pub(super) struct ShareGroupMemberCache {
-    known: Mutex<HashMap<String, (Duration, HashSet<String>)>>,
+    members_by_group: Mutex<HashMap<String, (Duration, HashSet<String>)>>,
 }
 
 impl SharePartitionManager {
@@ -44,7 +44,7 @@ impl SharePartitionManager {
 
         let now = self.node.socket_clock.monotonic();
         let cached = {
-            let cached = self.members.known.lock();
+            let cached = self.members.members_by_group.lock();
             cached.get(group_id).map(|(since, members)| (now.saturating_sub(*since), members.contains(member_id)))
         };
         if let Some((age, is_member)) = cached
@@ -54,14 +54,14 @@ impl SharePartitionManager {
         }
 
         let request = ShareGroupDescribeRequest { group_ids: vec![Str::from(group_id)], ..Default::default() };
-        let Ok(response) = self.broker_channel.ask(coordinator, &request).await else { return true };
+        let Ok(response) = self.broker_channel.send_request(coordinator, &request).await else { return true };
         let Some(group) = response.groups.into_iter().next().filter(|group| group.error_code.is_none()) else {
             return true;
         };
         let members: HashSet<String> = group.members.into_iter().map(|member| member.member_id.into()).collect();
         let is_member = members.contains(member_id);
 
-        let mut cached = self.members.known.lock();
+        let mut cached = self.members.members_by_group.lock();
         cached.retain(|_, (since, _)| now.saturating_sub(*since) < CACHE_TTL);
         cached.insert(group_id.to_owned(), (now, members));
         is_member

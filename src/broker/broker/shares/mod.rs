@@ -47,21 +47,21 @@ pub(super) use self::leader::SharePartitionLeader;
 pub(super) struct SharePartitionManager {
     pub(super) node: Arc<LocalNode>,
     pub(super) partitions: Arc<LocalPartitions>,
-    states: Arc<ShareStatePersister>,
+    persister: Arc<ShareStatePersister>,
     groups: Arc<GroupCoordinator>,
-    to_controller: Arc<ControllerChannel>,
+    controller_channel: Arc<ControllerChannel>,
     broker_channel: Arc<InterBrokerChannel>,
     pub(super) sessions: ShareSessions,
     members: ShareGroupMemberCache,
     given_up: ArchivedShareRecordCounts,
-    led: Mutex<BTreeMap<SharePartitionKey, Arc<SharePartitionCacheEntry>>>,
+    leaders: Mutex<BTreeMap<SharePartitionKey, Arc<SharePartitionCacheEntry>>>,
 }
 
 /// A share partition that is loaded, or being loaded.
 #[derive(Debug)]
 struct SharePartitionCacheEntry {
     leader_epoch: LeaderEpoch,
-    led: OnceCell<Arc<SharePartitionLeader>>,
+    leader: OnceCell<Arc<SharePartitionLeader>>,
 }
 
 impl SharePartitionManager {
@@ -74,14 +74,14 @@ impl SharePartitionManager {
         Arc::new(SharePartitionManager {
             node: partitions.node.clone(),
             partitions: partitions.clone(),
-            states: coordinators.share.clone(),
+            persister: coordinators.share.clone(),
             groups: coordinators.groups.clone(),
-            to_controller: to_controller.clone(),
+            controller_channel: to_controller.clone(),
             broker_channel: broker_channel.clone(),
             sessions: ShareSessions::default(),
             members: ShareGroupMemberCache::default(),
             given_up: ArchivedShareRecordCounts::default(),
-            led: Mutex::default(),
+            leaders: Mutex::default(),
         })
     }
 
@@ -94,32 +94,35 @@ impl SharePartitionManager {
     ///
     /// # Errors
     /// This broker is not the partition's leader, or the state cannot be loaded at the moment.
-    pub(super) async fn led(self: &Arc<Self>, key: &SharePartitionKey) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
+    pub(super) async fn get_or_load(
+        self: &Arc<Self>,
+        key: &SharePartitionKey,
+    ) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
         let partition = self.partitions.find_by_id(key.topic_id, key.partition).await?;
         partition.check_leader().map_err(|error| error.code())?;
         let slot = self.slot(key, partition.leader_epoch());
         let led =
-            slot.led.get_or_try_init(|| SharePartitionLeader::load(self, key, partition, slot.leader_epoch)).await;
+            slot.leader.get_or_try_init(|| SharePartitionLeader::load(self, key, partition, slot.leader_epoch)).await;
         led.cloned().inspect_err(|_| self.evict(key, &slot))
     }
 
     /// Returns a share partition if it is loaded.
-    pub(super) fn loaded(&self, key: &SharePartitionKey) -> Option<Arc<SharePartitionLeader>> {
-        let slot = self.led.lock().get(key).cloned()?;
-        slot.led.get().filter(|led| !led.has_ended()).cloned()
+    pub(super) fn get_if_loaded(&self, key: &SharePartitionKey) -> Option<Arc<SharePartitionLeader>> {
+        let slot = self.leaders.lock().get(key).cloned()?;
+        slot.leader.get().filter(|led| !led.has_ended()).cloned()
     }
 
     fn slot(&self, key: &SharePartitionKey, leader_epoch: LeaderEpoch) -> Arc<SharePartitionCacheEntry> {
-        let mut slots = self.led.lock();
+        let mut slots = self.leaders.lock();
         let is_current = |slot: &&Arc<SharePartitionCacheEntry>| {
-            slot.leader_epoch == leader_epoch && slot.led.get().is_none_or(|led| !led.has_ended())
+            slot.leader_epoch == leader_epoch && slot.leader.get().is_none_or(|led| !led.has_ended())
         };
         if let Some(slot) = slots.get(key).filter(is_current) {
             return slot.clone();
         }
 
-        let slot = Arc::new(SharePartitionCacheEntry { leader_epoch, led: OnceCell::new() });
-        if let Some(replaced) = slots.insert(key.clone(), slot.clone()).and_then(|old| old.led.get().cloned()) {
+        let slot = Arc::new(SharePartitionCacheEntry { leader_epoch, leader: OnceCell::new() });
+        if let Some(replaced) = slots.insert(key.clone(), slot.clone()).and_then(|old| old.leader.get().cloned()) {
             replaced.end();
         }
         slot
@@ -127,7 +130,7 @@ impl SharePartitionManager {
 
     /// Removes a share partition that failed to load or has been closed.
     fn evict(&self, key: &SharePartitionKey, slot: &Arc<SharePartitionCacheEntry>) {
-        let mut slots = self.led.lock();
+        let mut slots = self.leaders.lock();
         if slots.get(key).is_some_and(|known| Arc::ptr_eq(known, slot)) {
             slots.remove(key);
         }
@@ -136,9 +139,9 @@ impl SharePartitionManager {
     /// Returns the loaded share partitions of a group.
     fn loaded_for_group(&self, group_id: &str) -> Vec<Arc<SharePartitionLeader>> {
         let first = SharePartitionKey { group_id: group_id.to_owned(), topic_id: Uuid::ZERO, partition: i32::MIN };
-        let slots = self.led.lock();
+        let slots = self.leaders.lock();
         let entries = slots.range(first..).take_while(|(key, _)| key.group_id == group_id);
-        entries.filter_map(|(_, slot)| slot.led.get().cloned()).collect()
+        entries.filter_map(|(_, slot)| slot.leader.get().cloned()).collect()
     }
 
     /// Releases the records of a member whose session has ended. If the group has no sessions left, drops its share
@@ -153,14 +156,15 @@ impl SharePartitionManager {
     /// Drops a group's share partitions as soon as their state is persisted, unless a member reads them first.
     fn retire(&self, group_id: &str) {
         self.loaded_for_group(group_id).iter().for_each(|leader| leader.retire());
-        let mut slots = self.led.lock();
-        slots.retain(|key, slot| key.group_id != group_id || slot.led.get().is_none_or(|leader| !leader.has_ended()));
+        let mut slots = self.leaders.lock();
+        slots
+            .retain(|key, slot| key.group_id != group_id || slot.leader.get().is_none_or(|leader| !leader.has_ended()));
     }
 
     /// Ends the sessions of members that have left the group without closing their connection. If no other member reads
     /// from this broker, forces the state to be reloaded, because an admin client may have changed it while the group
     /// was empty.
-    async fn begin(&self, group_id: &str, member_id: &str) {
+    async fn end_stale_sessions(&self, group_id: &str, member_id: &str) {
         let mut has_others = false;
         for other in self.sessions.members(group_id).iter().filter(|other| ***other != *member_id) {
             if self.is_member(group_id, other).await {
@@ -177,7 +181,7 @@ impl SharePartitionManager {
     }
 
     /// Ends the sessions of a closed connection.
-    pub(super) fn disconnected(&self, connection: u64) {
+    pub(super) fn handle_disconnect(&self, connection: u64) {
         for (group_id, member_id) in self.sessions.end_for_connection(connection) {
             self.release(&group_id, &member_id);
         }

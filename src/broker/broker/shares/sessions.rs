@@ -31,7 +31,7 @@ pub(crate) struct ShareSessions {
 struct ShareSession {
     /// The epoch of the next request.
     next_epoch: i32,
-    connection: u64,
+    connection_id: u64,
     /// The partitions in the order in which they are read.
     partitions: Vec<(Uuid, i32)>,
     /// The previous fetch's waiter, if that fetch is still waiting.
@@ -65,7 +65,7 @@ impl ShareSessions {
         member_id: &str,
         epoch: i32,
         changes: ShareSessionChanges,
-        connection: u64,
+        connection_id: u64,
         max_sessions: usize,
     ) -> Result<ShareFetchContext, ErrorCode> {
         let mut sessions = self.sessions.lock();
@@ -82,7 +82,7 @@ impl ShareSessions {
 
             let member = MemberId::from(member_id);
             let session =
-                ShareSession { next_epoch: 1, connection, partitions: changes.added.clone(), waiter: Weak::new() };
+                ShareSession { next_epoch: 1, connection_id, partitions: changes.added.clone(), waiter: Weak::new() };
             sessions.entry(group_id.to_owned()).or_default().insert(member.clone(), session);
             return Ok(ShareFetchContext { member, partitions: changes.added });
         }
@@ -157,7 +157,7 @@ impl ShareSessions {
         let mut ended = Vec::new();
         self.sessions.lock().retain(|group_id, members| {
             members.retain(|member, session| {
-                let stays = session.connection != connection;
+                let stays = session.connection_id != connection;
                 if !stays {
                     ended.push((group_id.clone(), member.clone()));
                 }

@@ -32,7 +32,7 @@ struct HandoverState {
     /// The metadata offset that includes the last handover.
     offset: Offset,
     /// Limits how often this node resigns, in case it is reelected.
-    resignation: Probation,
+    resignation_probation: Probation,
     is_resigning: bool,
 }
 
@@ -48,7 +48,7 @@ impl SlowBrokerHandover {
     }
 
     /// Returns the broker that has stepped aside, and the metadata offset that includes its handover.
-    pub(crate) fn current(&self) -> Option<(NodeId, Offset)> {
+    pub(crate) fn current_handover(&self) -> Option<(NodeId, Offset)> {
         let state = self.state.lock();
         Some((state.tracker.stepped_aside()?, state.offset))
     }
@@ -77,7 +77,7 @@ impl SlowBrokerHandover {
 
     /// Rejects an ISR change that would undo a handover.
     pub(crate) fn check_isr(&self, image: &MetadataImage, request: &AlterIsr) -> Result<(), ApiError> {
-        let Some((id, _)) = self.current() else { return Ok(()) };
+        let Some((id, _)) = self.current_handover() else { return Ok(()) };
         plan::check_stays_aside(image, request, id, self.default_min_isr())
     }
 
@@ -94,7 +94,7 @@ impl SlowBrokerHandover {
         let mut state = self.state.lock();
         state.tracker.report(id, slowness.is_some(), &live, now);
         let cause = slowness?;
-        let is_busy = state.offset == UNCOMMITTED || state.is_resigning && state.resignation.is_active(now);
+        let is_busy = state.offset == UNCOMMITTED || state.is_resigning && state.resignation_probation.is_active(now);
         if is_busy || !state.tracker.may_hand_over(id, &live) || !node.values().get(key::SLOW_BROKER_DETECTION_ENABLE) {
             return None;
         }
@@ -104,8 +104,8 @@ impl SlowBrokerHandover {
             return Some(HandoverScope::Leaderships);
         }
 
-        if id == node.id && !state.resignation.is_active(now) && self.metadata.controller.resign_as_slow() {
-            state.resignation.begin(now);
+        if id == node.id && !state.resignation_probation.is_active(now) && self.metadata.controller.resign_as_slow() {
+            state.resignation_probation.begin(now);
             state.is_resigning = true;
             return None;
         }

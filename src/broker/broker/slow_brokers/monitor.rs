@@ -41,9 +41,9 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
         };
 
         let is_slow = slowness.is_some();
-        let was_slow = std::mem::replace(&mut *node.slowness.lock(), slowness).is_some();
+        let was_slow = std::mem::replace(&mut *node.slowness_reason.lock(), slowness).is_some();
         if is_slow && !was_slow {
-            lifecycle.hurry_heartbeat();
+            lifecycle.trigger_heartbeat();
         }
     }
 }

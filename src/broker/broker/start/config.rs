@@ -51,7 +51,7 @@ impl StartupConfig {
         if !properties.get(key::AUTHORIZER_CLASS_NAME).is_empty() {
             authorizer::super_users(properties)?;
         }
-        if let Some(tables) = options.tables {
+        if let Some(tables) = options.iceberg_sink_factory {
             (tables.check)(properties)?;
         }
 

@@ -34,14 +34,14 @@ const MAX_NAME_BYTES: usize = 500;
 /// The fields of a PushTelemetry request, excluding the metrics.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PushTelemetryHeader {
-    pub(super) instance: Uuid,
+    pub(super) client_instance_id: Uuid,
     pub(super) subscription_id: i32,
     /// Whether this is the client's final push.
-    pub(super) is_last: bool,
+    pub(super) is_terminating: bool,
     /// Whether the compression codec is supported.
-    pub(super) is_readable: bool,
+    pub(super) is_codec_supported: bool,
     /// Whether the payload is within `telemetry.max.bytes`.
-    pub(super) is_small: bool,
+    pub(super) is_within_size_limit: bool,
 }
 
 /// A value that a client has pushed.
@@ -79,7 +79,7 @@ pub(super) struct TelemetryClients {
     /// The client instance on each connection.
     connections: HashMap<u64, Uuid>,
     /// The total number of stored values.
-    values: usize,
+    value_count: usize,
 }
 
 impl TelemetryClients {
@@ -122,15 +122,15 @@ impl TelemetryClients {
         subscriptions: &ClientMetricsSubscriptions,
         now: Duration,
     ) -> Result<(), ErrorCode> {
-        let client = self.client(push.instance, sender, subscriptions, now);
+        let client = self.client(push.client_instance_id, sender, subscriptions, now);
         let result = client.validate_push(push, now);
         client.last_error = result.err().unwrap_or(ErrorCode::NONE);
-        client.has_ended = push.is_last;
+        client.has_ended = push.is_terminating;
         result
     }
 
     /// Records why a client's metrics could not be decoded.
-    pub(super) fn refused(&mut self, instance: Uuid, error: ErrorCode) {
+    pub(super) fn record_decode_error(&mut self, instance: Uuid, error: ErrorCode) {
         if let Some(client) = self.clients.get_mut(&instance) {
             client.last_error = error;
         }
@@ -144,13 +144,13 @@ impl TelemetryClients {
         let mut dropped = 0;
         for point in points {
             let OtlpDataPoint { metric, attributes, value, is_delta, is_counter } = point;
-            let attributes = joined(attributes);
+            let attributes = format_attributes(attributes);
             // The Java client pushes non-finite averages when it has no samples.
             if !value.is_finite() {
                 continue;
             }
 
-            let has_capacity = self.values < MAX_VALUES && client.values.len() < MAX_VALUES_PER_CLIENT;
+            let has_capacity = self.value_count < MAX_VALUES && client.values.len() < MAX_VALUES_PER_CLIENT;
             let key = (Box::from(metric), attributes.into_boxed_str());
             match client.values.get_mut(&key) {
                 Some(stored) => {
@@ -159,7 +159,7 @@ impl TelemetryClients {
                 }
                 None if has_capacity && key.0.len() + key.1.len() <= MAX_NAME_BYTES => {
                     client.values.insert(key, ClientMetricValue { number: value, is_counter });
-                    self.values += 1;
+                    self.value_count += 1;
                 }
                 None => dropped += 1,
             }
@@ -169,7 +169,7 @@ impl TelemetryClients {
     }
 
     /// Evicts the client of a closed connection.
-    pub(super) fn disconnected(&mut self, connection: u64) {
+    pub(super) fn handle_disconnect(&mut self, connection: u64) {
         if let Some(instance) = self.connections.remove(&connection) {
             self.forget(instance);
         }
@@ -219,11 +219,11 @@ impl TelemetryClients {
         }
 
         // A client may switch to another connection.
-        let previous_connection = std::mem::replace(&mut client.sender.connection, sender.connection);
-        if previous_connection != sender.connection {
+        let previous_connection = std::mem::replace(&mut client.sender.connection_id, sender.connection_id);
+        if previous_connection != sender.connection_id {
             self.connections.remove(&previous_connection);
         }
-        self.connections.insert(sender.connection, instance);
+        self.connections.insert(sender.connection_id, instance);
 
         self.by_age.remove(&(client.forgotten_at, instance));
         client.forgotten_at = now + MIN_IDLE_TIMEOUT.max(3 * client.requested.interval());
@@ -241,10 +241,10 @@ impl TelemetryClients {
         if let Some(client) = self.clients.remove(&instance) {
             self.by_age.remove(&(client.forgotten_at, instance));
             // Another client may have used the connection since.
-            if self.connections.get(&client.sender.connection) == Some(&instance) {
-                self.connections.remove(&client.sender.connection);
+            if self.connections.get(&client.sender.connection_id) == Some(&instance) {
+                self.connections.remove(&client.sender.connection_id);
             }
-            self.values -= client.values.len();
+            self.value_count -= client.values.len();
         }
     }
 }
@@ -260,7 +260,7 @@ impl TelemetryClient {
         let is_due = self.last_push.is_none_or(|last| now.saturating_sub(last) >= self.requested.interval());
         if is_first || is_due {
             self.last_push = Some(now);
-        } else if !push.is_last {
+        } else if !push.is_terminating {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
 
@@ -268,15 +268,15 @@ impl TelemetryClient {
             PushTelemetryHeader { subscription_id, .. } if subscription_id != self.requested.subscription_id => {
                 Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID)
             }
-            PushTelemetryHeader { is_readable: false, .. } => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
-            PushTelemetryHeader { is_small: false, .. } => Err(ErrorCode::TELEMETRY_TOO_LARGE),
+            PushTelemetryHeader { is_codec_supported: false, .. } => Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE),
+            PushTelemetryHeader { is_within_size_limit: false, .. } => Err(ErrorCode::TELEMETRY_TOO_LARGE),
             _ => Ok(()),
         }
     }
 }
 
 /// Formats attributes as `key=value,key=value`, sorted by key.
-pub(super) fn joined(mut attributes: super::otlp::OtlpAttributes<'_>) -> String {
+pub(super) fn format_attributes(mut attributes: super::otlp::OtlpAttributes<'_>) -> String {
     attributes.sort_unstable();
     let pairs: Vec<String> = attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
     pairs.join(",")
@@ -303,7 +303,7 @@ mod tests {
                 client_id: String::new(),
                 software: Default::default(),
                 address: ([127, 0, 0, 1], 4_000).into(),
-                connection: number as u64,
+                connection_id: number as u64,
             };
             clients.get(instance, &sender, &subscriptions, Duration::ZERO).unwrap();
             let dropped = clients.store(instance, String::new(), vec![point("a"), point("b")]);
@@ -312,6 +312,6 @@ mod tests {
         }
 
         assert_eq!([clients.clients.len(), clients.by_age.len(), clients.connections.len()], [MAX_CLIENTS; 3]);
-        assert_eq!(clients.values, MAX_VALUES);
+        assert_eq!(clients.value_count, MAX_VALUES);
     }
 }

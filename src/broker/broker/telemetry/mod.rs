@@ -26,7 +26,7 @@ use strandline_record::Codec;
 use strandline_record::compression::decompress;
 
 use super::metadata::ClusterMetadata;
-use clients::{PushTelemetryHeader, TelemetryClients, joined};
+use clients::{PushTelemetryHeader, TelemetryClients, format_attributes};
 use subscriptions::ClientMetricsSubscriptions;
 pub(super) use subscriptions::{RequestedClientMetrics, TelemetryClientAttributes};
 
@@ -40,7 +40,7 @@ pub(crate) struct ClientMetricsManager {
     subscriptions: RwLock<Arc<ClientMetricsSubscriptions>>,
     clients: Mutex<TelemetryClients>,
     /// Counts the values dropped because of the storage limits.
-    left_out: MonotonicCounter,
+    dropped_values: MonotonicCounter,
 }
 
 impl ClientMetricsManager {
@@ -49,7 +49,7 @@ impl ClientMetricsManager {
             metadata,
             subscriptions: RwLock::default(),
             clients: Mutex::default(),
-            left_out: MonotonicCounter::default(),
+            dropped_values: MonotonicCounter::default(),
         };
         telemetry.subscriptions_changed();
         telemetry
@@ -73,7 +73,7 @@ impl ClientMetricsManager {
     ///
     /// # Errors
     /// THROTTLING_QUOTA_EXCEEDED if the request is too early.
-    pub(super) fn requested(
+    pub(super) fn requested_metrics(
         &self,
         instance: Uuid,
         sender: &TelemetryClientAttributes,
@@ -86,7 +86,7 @@ impl ClientMetricsManager {
     ///
     /// # Errors
     /// The errors of [`TelemetryClients::push`], or INVALID_RECORD if the metrics cannot be decoded.
-    pub(super) fn take(
+    pub(super) fn handle_push(
         &self,
         sender: &TelemetryClientAttributes,
         request: &PushTelemetryRequest,
@@ -100,11 +100,11 @@ impl ClientMetricsManager {
         let max_bytes = usize::try_from(self.max_bytes()).unwrap_or(0);
         let codec = u8::try_from(request.compression_type).ok().and_then(Codec::from_id);
         let push = PushTelemetryHeader {
-            instance,
+            client_instance_id: instance,
             subscription_id: request.subscription_id,
-            is_last: request.terminating,
-            is_readable: codec.is_some(),
-            is_small: metrics.len() <= max_bytes,
+            is_terminating: request.terminating,
+            is_codec_supported: codec.is_some(),
+            is_within_size_limit: metrics.len() <= max_bytes,
         };
 
         let subscriptions = self.subscriptions.read().clone();
@@ -115,7 +115,7 @@ impl ClientMetricsManager {
 
         self.store(instance, codec.unwrap_or_default(), metrics, max_bytes * MAX_EXPANSION_FACTOR).map_err(|problem| {
             tracing::warn!(client_id = sender.client_id, %instance, problem, "rejected client metrics");
-            self.clients.lock().refused(instance, ErrorCode::INVALID_RECORD);
+            self.clients.lock().record_decode_error(instance, ErrorCode::INVALID_RECORD);
             ErrorCode::INVALID_RECORD
         })
     }
@@ -132,14 +132,14 @@ impl ClientMetricsManager {
 
         let mut points = Vec::new();
         let attributes = otlp::read(metrics, &mut |point| points.push(point)).map_err(|error| error.to_string())?;
-        let left_out = self.clients.lock().store(instance, joined(attributes), points);
-        self.left_out.add(u64::try_from(left_out).unwrap_or(0));
+        let left_out = self.clients.lock().store(instance, format_attributes(attributes), points);
+        self.dropped_values.add(u64::try_from(left_out).unwrap_or(0));
         Ok(())
     }
 
     /// Evicts the client of a closed connection.
-    pub(super) fn disconnected(&self, connection: u64) {
-        self.clients.lock().disconnected(connection);
+    pub(super) fn handle_disconnect(&self, connection: u64) {
+        self.clients.lock().handle_disconnect(connection);
     }
 
     /// Adds the values of all clients.
@@ -161,7 +161,7 @@ impl ClientMetricsManager {
         }
 
         samples.add(Metric::ClientInstances, &[], count);
-        samples.add(Metric::ClientValuesLeftOut, &[], self.left_out.get());
+        samples.add(Metric::ClientValuesLeftOut, &[], self.dropped_values.get());
     }
 }
 

@@ -22,15 +22,15 @@ pub(crate) struct TelemetryClientAttributes {
     /// The name and version of the client library, or empty strings if unknown.
     pub(super) software: (String, String),
     pub(super) address: SocketAddr,
-    pub(super) connection: u64,
+    pub(super) connection_id: u64,
 }
 
 impl TelemetryClientAttributes {
     /// Collects a client's attributes from its connection.
     pub(crate) fn from_connection(connection: &Connection, client_id: String) -> TelemetryClientAttributes {
-        let software = connection.software.get().cloned().unwrap_or_default();
+        let software = connection.client_software.get().cloned().unwrap_or_default();
         let software = (software.0.to_string(), software.1.to_string());
-        TelemetryClientAttributes { client_id, software, address: connection.peer, connection: connection.id }
+        TelemetryClientAttributes { client_id, software, address: connection.peer, connection_id: connection.id }
     }
 
     fn value(&self, attribute: ClientMatchAttribute, instance: Uuid) -> String {
@@ -73,7 +73,7 @@ struct ClientMetricsSubscription {
 #[derive(Debug, Default)]
 pub(super) struct ClientMetricsSubscriptions {
     version: u64,
-    all: Vec<ClientMetricsSubscription>,
+    subscriptions: Vec<ClientMetricsSubscription>,
     /// The `interval.ms` for a client that matches no subscription.
     default_interval_ms: i32,
 }
@@ -94,11 +94,11 @@ impl ClientMetricsSubscriptions {
                 patterns: patterns.ok()?,
             })
         };
-        let all = image.configured(ResourceType::ClientMetrics).filter_map(read_subscription).collect();
+        let subscriptions = image.configured(ResourceType::ClientMetrics).filter_map(read_subscription).collect();
 
         let default = key::INTERVAL_MS.def().default_value();
         let default_interval_ms = interval(default.text().and_then(|text| text.parse().ok()).unwrap_or(i64::MAX));
-        ClientMetricsSubscriptions { version, all, default_interval_ms }
+        ClientMetricsSubscriptions { version, subscriptions, default_interval_ms }
     }
 
     /// Returns a number that changes whenever the subscriptions change.
@@ -115,7 +115,7 @@ impl ClientMetricsSubscriptions {
 
         let mut metrics = Vec::new();
         let mut interval_ms = self.default_interval_ms;
-        for subscription in self.all.iter().filter(matches) {
+        for subscription in self.subscriptions.iter().filter(matches) {
             metrics.extend(subscription.metrics.iter().cloned());
             interval_ms = interval_ms.min(subscription.interval_ms);
         }

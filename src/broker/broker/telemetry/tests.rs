@@ -27,18 +27,24 @@ fn subscriptions(version: u64, configs: &[(&str, &str, &str)]) -> ClientMetricsS
     ClientMetricsSubscriptions::read(&image, &Arc::new(ConfigValues::broker(none).unwrap().0), version)
 }
 
-fn sender(client_id: &str, connection: u64) -> TelemetryClientAttributes {
+fn sender(client_id: &str, connection_id: u64) -> TelemetryClientAttributes {
     let software = ("librdkafka".to_owned(), "2.6.1".to_owned());
     TelemetryClientAttributes {
         client_id: client_id.to_owned(),
         software,
         address: ([192, 0, 2, 7], 4_000).into(),
-        connection,
+        connection_id,
     }
 }
 
 fn push(subscription_id: i32) -> PushTelemetryHeader {
-    PushTelemetryHeader { instance: INSTANCE_ID, subscription_id, is_last: false, is_readable: true, is_small: true }
+    PushTelemetryHeader {
+        client_instance_id: INSTANCE_ID,
+        subscription_id,
+        is_terminating: false,
+        is_codec_supported: true,
+        is_within_size_limit: true,
+    }
 }
 
 fn points(bytes: &[u8]) -> Vec<otlp::OtlpDataPoint<'_>> {
@@ -90,8 +96,15 @@ fn client_may_push_once_per_interval() {
         Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED)
     );
     let mut send = |push, at| clients.push(push, &sender, &subscriptions, seconds(at));
-    assert_eq!(send(PushTelemetryHeader { is_small: false, ..push(id) }, 32), Err(ErrorCode::TELEMETRY_TOO_LARGE));
-    assert_eq!(send(PushTelemetryHeader { is_last: true, ..push(id) }, 33), Ok(()), "the last one is never too early");
+    assert_eq!(
+        send(PushTelemetryHeader { is_within_size_limit: false, ..push(id) }, 32),
+        Err(ErrorCode::TELEMETRY_TOO_LARGE)
+    );
+    assert_eq!(
+        send(PushTelemetryHeader { is_terminating: true, ..push(id) }, 33),
+        Ok(()),
+        "the last one is never too early"
+    );
     assert_eq!(send(push(id), 60), Err(ErrorCode::INVALID_REQUEST));
 }
 
@@ -130,9 +143,9 @@ fn counter_deltas_accumulate_until_client_is_evicted() {
     assert_eq!(values(&mut clients, now), expected);
     // The client switches to another connection, and the first connection closes.
     clients.push(push(0), &sender("a", 2), &subscriptions, now).unwrap_err();
-    clients.disconnected(1);
+    clients.handle_disconnect(1);
     assert_eq!(values(&mut clients, now).len(), 2);
-    clients.disconnected(2);
+    clients.handle_disconnect(2);
     assert_eq!(values(&mut clients, now), []);
     clients.get(INSTANCE_ID, &sender("a", 3), &subscriptions, now).unwrap();
     assert_eq!(clients.all(now + Duration::from_secs(1_000)).count(), 0, "it was silent for three intervals");
@@ -147,7 +160,7 @@ fn values_beyond_per_client_limits_are_dropped() {
         (0..MAX_VALUES_PER_CLIENT + 5).flat_map(|node| message("m", &node.to_string(), 1.0, true)).collect();
     assert_eq!(clients.store(INSTANCE_ID, String::new(), points(&many)), 5);
     assert_eq!(clients.store(INSTANCE_ID, String::new(), points(&many)), 5, "the known ones go on");
-    clients.disconnected(1);
+    clients.handle_disconnect(1);
     clients.get(INSTANCE_ID, &sender("a", 1), &subscriptions(1, &[]), now).unwrap();
     assert_eq!(clients.store(INSTANCE_ID, String::new(), points(&message(&"m".repeat(600), "1", 1.0, true))), 1);
 }

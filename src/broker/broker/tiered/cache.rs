@@ -50,15 +50,15 @@ pub(super) struct RemoteSegmentCache {
 
 struct RemoteSegmentCacheInner {
     files: RemoteSegmentStore,
-    on_disk: SegmentChunkFiles,
-    limit: u64,
+    chunk_files: SegmentChunkFiles,
+    max_bytes: u64,
     permits: Semaphore,
     shutdown: Shutdown,
     traffic: Arc<RemoteStorageTraffic>,
-    kept: Mutex<CachedSegmentChunks>,
+    cached_chunks: Mutex<CachedSegmentChunks>,
     positions: RemoteReadPositionCache,
-    memory: RemoteReadMemoryBudget,
-    ahead: RemoteSegmentPrefetcher,
+    memory_budget: RemoteReadMemoryBudget,
+    prefetcher: RemoteSegmentPrefetcher,
 }
 
 #[derive(Default)]
@@ -77,7 +77,7 @@ struct CachedSegmentChunk {
 
 impl CachedSegmentChunks {
     /// Evicts the least recently used chunks until the cache is within `limit`. Reads in progress can still finish.
-    fn make_room(&mut self, limit: u64) {
+    fn evict_to_fit(&mut self, limit: u64) {
         while self.bytes > limit && self.chunks.len() > 1 {
             let oldest = self.chunks.iter().min_by_key(|(_, chunk)| chunk.last_used).map(|(key, _)| key.clone());
             let Some(chunk) = oldest.and_then(|key| self.chunks.remove(&key)) else { return };
@@ -92,7 +92,7 @@ impl RemoteSegmentCache {
         files: RemoteSegmentStore,
         fs: SharedFs,
         dir: PathBuf,
-        limit: u64,
+        max_bytes: u64,
         readers: usize,
         shutdown: Shutdown,
         traffic: Arc<RemoteStorageTraffic>,
@@ -100,15 +100,15 @@ impl RemoteSegmentCache {
         RemoteSegmentCache {
             shared: Arc::new(RemoteSegmentCacheInner {
                 files,
-                on_disk: SegmentChunkFiles::new(fs, dir),
-                limit,
+                chunk_files: SegmentChunkFiles::new(fs, dir),
+                max_bytes,
                 permits: Semaphore::new(readers),
                 shutdown,
                 traffic,
-                kept: Mutex::default(),
+                cached_chunks: Mutex::default(),
                 positions: RemoteReadPositionCache::default(),
-                memory: RemoteReadMemoryBudget::default(),
-                ahead: RemoteSegmentPrefetcher::default(),
+                memory_budget: RemoteReadMemoryBudget::default(),
+                prefetcher: RemoteSegmentPrefetcher::default(),
             }),
         }
     }
@@ -116,7 +116,7 @@ impl RemoteSegmentCache {
     /// Returns a byte range of an object, from the cache or from the store.
     fn load(&self, object: &str, range: Range<u64>) -> SharedRemoteReadFuture<Arc<OnDiskSegmentChunk>> {
         let key = (object.to_owned(), range.start);
-        let mut cached = self.shared.kept.lock();
+        let mut cached = self.shared.cached_chunks.lock();
         cached.tick += 1;
         let now = cached.tick;
         if let Some(chunk) = cached.chunks.get_mut(&key) {
@@ -130,7 +130,7 @@ impl RemoteSegmentCache {
         let loading = loading::spawn(&self.shared.shutdown, async move {
             let loaded = shared.fetch(&task_key.0, range).await;
             if loaded.is_err() {
-                let mut cached = shared.kept.lock();
+                let mut cached = shared.cached_chunks.lock();
                 if let Some(chunk) = cached.chunks.remove(&task_key) {
                     cached.bytes -= chunk.bytes;
                 }
@@ -140,7 +140,7 @@ impl RemoteSegmentCache {
 
         cached.chunks.insert(key, CachedSegmentChunk { loading: loading.clone(), bytes, last_used: now });
         cached.bytes += bytes;
-        cached.make_room(self.shared.limit);
+        cached.evict_to_fit(self.shared.max_bytes);
         loading
     }
 
@@ -174,13 +174,13 @@ impl RemoteSegmentCache {
 
     /// Drops the cached chunks of an object.
     pub(super) fn evict(&self, object: &str) {
-        let mut kept = self.shared.kept.lock();
+        let mut kept = self.shared.cached_chunks.lock();
         kept.chunks.retain(|(name, _), _| name != object);
         kept.bytes = kept.chunks.values().map(|chunk| chunk.bytes).sum();
     }
 
     fn has(&self, object: &str, position: u64) -> bool {
-        self.shared.kept.lock().chunks.contains_key(&(object.to_owned(), position))
+        self.shared.cached_chunks.lock().chunks.contains_key(&(object.to_owned(), position))
     }
 }
 
@@ -200,8 +200,8 @@ impl RemoteSegmentCacheInner {
     ) -> Result<Arc<OnDiskSegmentChunk>, RemoteStorageError> {
         let read = self.request(object, range).await?;
         let shared = self.clone();
-        let stored = self.shutdown.blocking(move || shared.on_disk.store(&read)).await;
-        Ok(stored.unwrap_or_else(|| Err(loading::stopping()))?)
+        let stored = self.shutdown.blocking(move || shared.chunk_files.store(&read)).await;
+        Ok(stored.unwrap_or_else(|| Err(loading::shutdown_error()))?)
     }
 }
 
@@ -284,8 +284,8 @@ mod tests {
             assert_eq!(u64::from(bytes[0]), position);
         }
 
-        assert_eq!(cache.shared.kept.lock().bytes, 4);
-        assert_eq!(cache.shared.kept.lock().chunks.len(), 4);
+        assert_eq!(cache.shared.cached_chunks.lock().bytes, 4);
+        assert_eq!(cache.shared.cached_chunks.lock().chunks.len(), 4);
         assert_eq!(cache.shared.permits.available_permits(), 2);
     }
 }

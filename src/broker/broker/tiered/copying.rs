@@ -53,7 +53,7 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
                 () = shutdown.begun() => return,
             };
 
-            remote_segments.examine(&partitions);
+            remote_segments.spawn_due_tasks(&partitions);
 
             let deleting = remote_segments.clone();
             let busy = clock.busy();
@@ -77,7 +77,7 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
 /// # Errors
 /// File system errors.
 #[cfg_attr(not(feature = "test-util"), allow(unreachable_pub))]
-pub fn examined(
+pub fn collect_log_state(
     partition: &Partition,
     topic: RemoteTopicMetadata,
     stored_end: Option<Offset>,
@@ -87,7 +87,7 @@ pub fn examined(
     let has_work = segments.iter().any(|segment| segment.is_closed && Some(segment.end) > stored_end);
     if !has_work && let Some(job) = partition.with_log(|log| log.flush_closed_job()) {
         let result = job.run();
-        partition.with_log(|log| log.flushed(result, now))?;
+        partition.with_log(|log| log.complete_flush(result, now))?;
     }
 
     let last_stable = partition.last_stable_offset();
@@ -157,7 +157,7 @@ fn topic_metadata(image: &MetadataImage, topic: &str, retention: BTreeMap<String
 impl RemoteSegments {
     /// Uploads the segments that are due, and deletes the objects of deleted topics.
     pub(crate) async fn drain(&self, partitions: &LocalPartitions) {
-        for id in self.unopened(partitions) {
+        for id in self.unopened_partitions(partitions) {
             // `find` logs its own failures.
             let _ = partitions.find(&id.topic, id.partition).await;
         }
@@ -168,14 +168,14 @@ impl RemoteSegments {
         let turn = Mutex::new(None);
         let mut uploads = Vec::new();
         for partition in &led {
-            uploads.push(self.work_on(partitions, partition, &turn, TieringTrigger::Final));
+            uploads.push(self.run_partition_tasks(partitions, partition, &turn, TieringTrigger::Final));
         }
         tokio::join!(futures_util::future::join_all(uploads), self.delete_topics());
     }
 
     /// Spawns a tiering task for each partition that needs one.
-    fn examine(self: &Arc<Self>, partitions: &Arc<LocalPartitions>) {
-        for id in self.unopened(partitions) {
+    fn spawn_due_tasks(self: &Arc<Self>, partitions: &Arc<LocalPartitions>) {
+        for id in self.unopened_partitions(partitions) {
             let remote_segments = self.clone();
             let partitions = partitions.clone();
             let turn = Mutex::new(Some(self.node.clock.busy()));
@@ -183,7 +183,9 @@ impl RemoteSegments {
                 let work = async {
                     // `find` logs its own failures, and the next round retries.
                     if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
-                        remote_segments.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic).await;
+                        remote_segments
+                            .run_partition_tasks(&partitions, &partition, &turn, TieringTrigger::Periodic)
+                            .await;
                     }
                 };
                 remote_segments.node.shutdown.unless_begun(work).await;
@@ -202,7 +204,7 @@ impl RemoteSegments {
             let turn = Mutex::new(Some(self.node.clock.busy()));
             self.node.shutdown.spawn(async move {
                 tokio::select! {
-                    () = remote_segments.work_on(&partitions, &partition, &turn, TieringTrigger::Periodic) => {}
+                    () = remote_segments.run_partition_tasks(&partitions, &partition, &turn, TieringTrigger::Periodic) => {}
                     () = remote_segments.node.shutdown.begun() => {}
                 }
             });
@@ -211,7 +213,7 @@ impl RemoteSegments {
 
     /// Returns the tiered partitions that this broker leads but has not opened since startup, if they may contain
     /// records.
-    fn unopened(&self, partitions: &LocalPartitions) -> Vec<TopicPartition> {
+    fn unopened_partitions(&self, partitions: &LocalPartitions) -> Vec<TopicPartition> {
         let led: Vec<(TopicPartition, bool)> = self.metadata.read(|image| {
             let tiered = image.configured(ResourceType::Topic).filter(|topic| is_tiered(image, topic));
             let led_partitions = |topic: &TopicImage| {
@@ -237,7 +239,7 @@ impl RemoteSegments {
         })
     }
 
-    async fn work_on(
+    async fn run_partition_tasks(
         &self,
         partitions: &LocalPartitions,
         partition: &Arc<Partition>,
@@ -269,7 +271,9 @@ impl RemoteSegments {
                 Some(Ok(local)) if trigger == TieringTrigger::Final => {
                     LocalLogState { retention_ms: None, retention_bytes: None, ..local }
                 }
-                Some(Ok(local)) => LocalLogState { expirable_to: partitions.replicas.removable(partition), ..local },
+                Some(Ok(local)) => {
+                    LocalLogState { expirable_to: partitions.replicas.removable_end(partition), ..local }
+                }
                 Some(Err(error)) => {
                     tracing::warn!(partition = %partition.id(), %error, "could not examine the segments of a partition");
                     return;
@@ -350,7 +354,7 @@ impl RemoteSegments {
         let topic = self.metadata.read(|image| topic_metadata(image, &partition.id().topic, retention.into()));
 
         let partition = partition.clone();
-        self.node.shutdown.blocking(move || examined(&partition, topic, stored_end, now)).await
+        self.node.shutdown.blocking(move || collect_log_state(&partition, topic, stored_end, now)).await
     }
 
     async fn run_task(
@@ -367,7 +371,7 @@ impl RemoteSegments {
         };
 
         // The semaphore is never closed.
-        let _permit = self.copies.acquire().await;
+        let _permit = self.task_permits.acquire().await;
         match task {
             TieringTask::Load => match self.load(&name).await {
                 Ok(found) => TieringTaskOutcome::Loaded(Some(found)),
@@ -424,14 +428,14 @@ impl RemoteSegments {
 
         let is_created = self.files.create_state(name, number, state).await?;
         if is_created {
-            self.checkpoint.note(name.topic_id, &name.states(), number);
+            self.checkpoint.record_file(name.topic_id, &name.states(), number);
         }
         Ok(is_created)
     }
 
     /// Returns a partition's newest state with its number, or an initial state numbered 0 if there is none.
     async fn load(&self, name: &RemotePartitionDir) -> Result<(u64, RemoteLogState), RemoteStorageError> {
-        if let Some(newest) = self.states.newest(name).await? {
+        if let Some(newest) = self.states.read_newest(name).await? {
             return Ok(newest);
         }
 

@@ -56,18 +56,18 @@ impl RemoteSegments {
             RemotePartitionDir { cluster_id: self.node.cluster_id.to_string(), topic, topic_id, partition: 0 }
                 .topic_prefix()
         };
-        self.deleted.change(|directories| directories.extend(topics.iter().cloned().map(directory)));
+        self.topic_deletions.change(|directories| directories.extend(topics.iter().cloned().map(directory)));
 
         for (_, topic_id) in topics {
             self.managers.lock().retain(|(id, _), _| *id != topic_id);
             self.states.remove(topic_id);
-            self.starts.lock().remove(topic_id);
+            self.log_start_resolver.lock().remove(topic_id);
         }
     }
 
     /// Deletes the objects of deleted topics.
     pub(super) async fn delete_topics(&self) {
-        let directories: Vec<String> = self.deleted.directories.lock().iter().cloned().collect();
+        let directories: Vec<String> = self.topic_deletions.directories.lock().iter().cloned().collect();
         let mut emptied = BTreeSet::new();
         for prefix in directories {
             // Verify the store first, because the directory would also appear empty in the wrong store.
@@ -91,7 +91,7 @@ impl RemoteSegments {
         }
 
         if !emptied.is_empty() {
-            self.deleted.change(|directories| directories.retain(|prefix| !emptied.contains(prefix)));
+            self.topic_deletions.change(|directories| directories.retain(|prefix| !emptied.contains(prefix)));
         }
     }
 }

@@ -28,10 +28,10 @@ pub(super) fn spawn<T: Clone + Send + 'static>(
             let _ = sender.send(read);
         }
     });
-    async move { receiver.await.unwrap_or_else(|_| Err(stopping().into())).map_err(Arc::new) }.boxed().shared()
+    async move { receiver.await.unwrap_or_else(|_| Err(shutdown_error().into())).map_err(Arc::new) }.boxed().shared()
 }
 
 /// Returns the error for a read that was interrupted by shutdown.
-pub(super) fn stopping() -> io::Error {
+pub(super) fn shutdown_error() -> io::Error {
     io::Error::other("the broker is stopping")
 }

@@ -22,7 +22,7 @@ use super::{PartitionKey, RemoteSegments};
 #[derive(Default)]
 pub(super) struct RemoteLogStartResolver {
     /// The resolved starts, each valid for one leader epoch.
-    found: HashMap<PartitionKey, (LeaderEpoch, Option<TieredLogStart>)>,
+    resolved: HashMap<PartitionKey, (LeaderEpoch, Option<TieredLogStart>)>,
     pending: HashMap<(PartitionKey, LeaderEpoch), PendingRemoteLogStartRead>,
 }
 
@@ -32,7 +32,7 @@ type PendingRemoteLogStartRead = (Duration, SharedRemoteReadFuture<Option<Tiered
 impl RemoteLogStartResolver {
     /// Removes the entries of a deleted topic.
     pub(super) fn remove(&mut self, topic_id: Uuid) {
-        self.found.retain(|(id, _), _| *id != topic_id);
+        self.resolved.retain(|(id, _), _| *id != topic_id);
     }
 }
 
@@ -73,7 +73,11 @@ impl RemoteSegments {
     }
 
     /// Returns the starting state for an empty follower log, given that the leader's first local record is at `offset`.
-    pub(crate) async fn start_behind(&self, partition: &Partition, offset: Offset) -> Result<TieredLogStart, String> {
+    pub(crate) async fn follower_log_start(
+        &self,
+        partition: &Partition,
+        offset: Offset,
+    ) -> Result<TieredLogStart, String> {
         let reaches_offset = |state: &RemoteLogState| state.end().is_some_and(|end| end >= offset);
         let state = self.states.get(partition, reaches_offset).await.map_err(|error| error.to_string())?;
         let name = self.states.name(partition.id(), partition.topic_id());
@@ -97,8 +101,8 @@ impl RemoteSegments {
         let clock = &self.node.socket_clock;
 
         let (deadline, start) = {
-            let mut starts = self.starts.lock();
-            if let Some((_, start)) = starts.found.get(&key).filter(|(found_in, _)| *found_in == epoch) {
+            let mut starts = self.log_start_resolver.lock();
+            if let Some((_, start)) = starts.resolved.get(&key).filter(|(found_in, _)| *found_in == epoch) {
                 return Ok(start.clone());
             }
 
@@ -135,10 +139,10 @@ impl RemoteSegments {
         loading::spawn(&self.node.shutdown, async move {
             let start = this.read_start(&name, epoch).await;
 
-            let mut starts = this.starts.lock();
+            let mut starts = this.log_start_resolver.lock();
             starts.pending.remove(&(key, epoch));
             match &start {
-                Ok(start) => drop(starts.found.insert(key, (epoch, start.clone()))),
+                Ok(start) => drop(starts.resolved.insert(key, (epoch, start.clone()))),
                 Err(error) => tracing::error!(
                     partition = %TopicPartition::new(&*name.topic, name.partition),
                     %error,
@@ -154,7 +158,7 @@ impl RemoteSegments {
         name: &RemotePartitionDir,
         epoch: LeaderEpoch,
     ) -> Result<Option<TieredLogStart>, RemoteStorageError> {
-        let Some((_, state)) = self.states.newest(name).await? else { return Ok(None) };
+        let Some((_, state)) = self.states.read_newest(name).await? else { return Ok(None) };
 
         // Even if retention has deleted all segments, their offsets must not be reused.
         let Some(end) = state.end() else {

@@ -41,7 +41,7 @@ use super::store_checkpoint::ObjectStoreCheckpoint;
 
 pub(super) use copying::start;
 #[cfg(feature = "test-util")]
-pub use copying::{apply_to_log, examined};
+pub use copying::{apply_to_log, collect_log_state};
 pub(super) use reading::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 pub(crate) use traffic::{RemoteStorageTraffic, RemoteTransferCounts, RemoteTransferDirection};
 
@@ -68,13 +68,13 @@ pub(super) struct RemoteSegments {
     /// The remote log managers of the partitions that this broker leads.
     managers: Mutex<HashMap<PartitionKey, Arc<tokio::sync::Mutex<RemoteLogManager>>>>,
     /// The starting state of empty leader logs.
-    starts: Mutex<RemoteLogStartResolver>,
+    log_start_resolver: Mutex<RemoteLogStartResolver>,
     /// The topics that existed when this broker started.
     topics_at_start: HashSet<Uuid>,
     /// Limits the number of concurrent uploads and other tiering tasks.
-    copies: tokio::sync::Semaphore,
+    task_permits: tokio::sync::Semaphore,
     /// The deleted topics whose objects may still be in the store.
-    deleted: deleting::RemoteTopicDeletions,
+    topic_deletions: deleting::RemoteTopicDeletions,
 }
 
 /// Returns whether a topic sets `remote.storage.enable=true`.
@@ -162,10 +162,12 @@ impl RemoteSegments {
             states: RemoteLogStateCache::new(node.clone(), metadata.clone(), files.clone(), checkpoint.clone()),
             checkpoint,
             managers: Mutex::default(),
-            starts: Mutex::default(),
+            log_start_resolver: Mutex::default(),
             topics_at_start: metadata.read(|image| image.topics().map(|topic| topic.id).collect()),
-            copies: tokio::sync::Semaphore::new(count(values.get(key::REMOTE_LOG_MANAGER_COPIER_THREAD_POOL_SIZE))),
-            deleted: deleting::RemoteTopicDeletions::read(fs, &dir),
+            task_permits: tokio::sync::Semaphore::new(count(
+                values.get(key::REMOTE_LOG_MANAGER_COPIER_THREAD_POOL_SIZE),
+            )),
+            topic_deletions: deleting::RemoteTopicDeletions::read(fs, &dir),
             node,
             metadata,
             files,
@@ -184,6 +186,6 @@ impl RemoteSegments {
 
     /// Returns the newest known state of a partition.
     pub(super) fn known_state(&self, partition: &Partition) -> Option<Arc<RemoteLogState>> {
-        self.states.known(partition)
+        self.states.cached_state(partition)
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct RemoteLogStateCache {
 #[derive(Default, Clone)]
 struct CachedRemoteLogState {
     /// The newest known state.
-    known: Option<Arc<RemoteLogState>>,
+    latest: Option<Arc<RemoteLogState>>,
     /// The read that is in progress.
     loading: Option<SharedRemoteReadFuture<Arc<RemoteLogState>>>,
 }
@@ -53,13 +53,13 @@ impl RemoteLogStateCache {
     }
 
     /// Returns the newest known state of a partition.
-    pub(super) fn known(&self, partition: &Partition) -> Option<Arc<RemoteLogState>> {
-        self.entries.lock().get(&key_of(partition))?.known.clone()
+    pub(super) fn cached_state(&self, partition: &Partition) -> Option<Arc<RemoteLogState>> {
+        self.entries.lock().get(&key_of(partition))?.latest.clone()
     }
 
     /// Caches the state that this broker maintains as the leader.
     pub(super) fn set(&self, partition: &Partition, state: RemoteLogState) {
-        self.entries.lock().entry(key_of(partition)).or_default().known = Some(Arc::new(state));
+        self.entries.lock().entry(key_of(partition)).or_default().latest = Some(Arc::new(state));
     }
 
     /// Removes the entries of a deleted topic.
@@ -73,10 +73,10 @@ impl RemoteLogStateCache {
         partition: &Partition,
         is_sufficient: impl Fn(&RemoteLogState) -> bool,
     ) -> Result<Arc<RemoteLogState>, RemoteStorageError> {
-        let CachedRemoteLogState { known, loading } =
+        let CachedRemoteLogState { latest, loading } =
             self.entries.lock().get(&key_of(partition)).cloned().unwrap_or_default();
-        if let Some(known) = known.filter(|known| is_sufficient(known)) {
-            return Ok(known);
+        if let Some(latest) = latest.filter(|latest| is_sufficient(latest)) {
+            return Ok(latest);
         }
 
         if let Some(earlier) = loading {
@@ -97,17 +97,17 @@ impl RemoteLogStateCache {
         let entry = entries.entry(key).or_default();
         let this = self.clone();
         let name = self.name(partition.id(), partition.topic_id());
-        let known_before = entry.known.clone();
+        let known_before = entry.latest.clone();
 
         let read = async move {
-            let found = this.newest(&name).await;
+            let found = this.read_newest(&name).await;
             let state = found.map(|found| Arc::new(found.map_or_else(RemoteLogState::default, |(_, state)| state)));
             if let Some(entry) = this.entries.lock().get_mut(&key) {
                 entry.loading = None;
                 // Keep any state that this broker set during the load, because it is newer.
-                let is_unchanged = entry.known.as_ref().map(Arc::as_ptr) == known_before.as_ref().map(Arc::as_ptr);
+                let is_unchanged = entry.latest.as_ref().map(Arc::as_ptr) == known_before.as_ref().map(Arc::as_ptr);
                 if is_unchanged && let Ok(state) = &state {
-                    entry.known = Some(state.clone());
+                    entry.latest = Some(state.clone());
                 }
             }
             state
@@ -118,12 +118,14 @@ impl RemoteLogStateCache {
 
     /// Reads a partition's newest state file, and returns it with its number. For a forked or restored topic without a
     /// state file, creates the first state from the topic's origin.
-    pub(super) async fn newest(
+    pub(super) async fn read_newest(
         &self,
         name: &RemotePartitionDir,
     ) -> Result<Option<(u64, RemoteLogState)>, RemoteStorageError> {
         let directory = name.states();
-        if let Some(found) = self.checkpoint.checked(name.topic_id, &directory, self.files.newest_state(name)).await? {
+        if let Some(found) =
+            self.checkpoint.read_validated(name.topic_id, &directory, self.files.newest_state(name)).await?
+        {
             return Ok(Some(found));
         }
 
@@ -147,7 +149,7 @@ impl RemoteLogStateCache {
         }
 
         let (number, state) = self.files.adopt(name, &origin, false).await?;
-        self.checkpoint.note(name.topic_id, &directory, number);
+        self.checkpoint.record_file(name.topic_id, &directory, number);
         Ok(Some((number, state)))
     }
 }

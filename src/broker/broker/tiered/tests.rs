@@ -206,11 +206,11 @@ async fn open(
         transport: TcpTransport::shared(),
         metrics: Metrics::default(),
         file_system: SimulatedWindowsFs::as_on_windows(Arc::new(fs.clone())),
-        durable: false,
+        sync_metadata: false,
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),
-        tables: None,
+        iceberg_sink_factory: None,
         object_store: Some(Store::over(Arc::new(store.clone()), Default::default(), url)),
     };
     let broker = Broker::open(options).await.unwrap();
@@ -412,7 +412,7 @@ async fn synced_segments_are_copied_before_the_next_ones_are_synced() {
     let mut fixture = TieredBroker::new().await;
     let partition = fixture.broker().open_partition("flights", 0).await.unwrap();
     let synced = |stored_end| {
-        let local = super::copying::examined(&partition, Default::default(), stored_end, NOW).unwrap();
+        let local = super::copying::collect_log_state(&partition, Default::default(), stored_end, NOW).unwrap();
         local.segments.iter().filter(|segment| segment.is_closed).count()
     };
     fixture.produce(8).await;

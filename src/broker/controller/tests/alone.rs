@@ -265,7 +265,7 @@ async fn metadata_changes_fail_until_the_disk_is_writable_again() {
     let controller = open(&fs, &clock, NEVER).await;
     create_topic(&controller, "before").await.unwrap();
     let kind = std::io::ErrorKind::StorageFull;
-    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written: 20 }));
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, is_permanent: true, partial_write_bytes: 20 }));
     for _ in 0..3 {
         assert_eq!(create_topic(&controller, "lost").await.unwrap_err().code, ErrorCode::KAFKA_STORAGE_ERROR);
     }

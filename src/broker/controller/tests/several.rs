@@ -236,7 +236,7 @@ async fn a_snapshot_that_could_not_be_written_is_sent_again() {
     quorum.run(gone).await;
     let disk = quorum.disks[&gone].clone();
     let kind = std::io::ErrorKind::StorageFull;
-    disk.fail_at(Some(MemoryFsFault { at: disk.operations(), kind, stays: true, written: 0 }));
+    disk.fail_at(Some(MemoryFsFault { at: disk.operations(), kind, is_permanent: true, partial_write_bytes: 0 }));
     SystemClock::shared().sleep(Duration::from_millis(500)).await;
     assert!(quorum.nodes[&gone].core.store.failure.lock().is_some(), "the disk failed");
     disk.fail_at(None);
@@ -261,7 +261,12 @@ async fn a_follower_does_not_acknowledge_entries_that_it_could_not_sync() {
         quorum.net.cut(away, &quorum.others(away));
         let disk = quorum.disks[&follower].clone();
         let kind = std::io::ErrorKind::StorageFull;
-        disk.fail_at(Some(MemoryFsFault { at: disk.operations() + operation, kind, stays: false, written: 0 }));
+        disk.fail_at(Some(MemoryFsFault {
+            at: disk.operations() + operation,
+            kind,
+            is_permanent: false,
+            partial_write_bytes: 0,
+        }));
         let node = quorum.nodes[&leader].clone();
         let records = topic("proposal");
         let proposal = tokio::spawn(async move { node.propose(move |_| Ok(((), records))).await });

@@ -200,8 +200,8 @@ impl Storm {
         let fault = MemoryFsFault {
             at: self.quorum.disks[&id].operations() + self.random.random_range(0..6),
             kind: std::io::ErrorKind::StorageFull,
-            stays: self.chance(0.5),
-            written: self.random.random_range(0..40),
+            is_permanent: self.chance(0.5),
+            partial_write_bytes: self.random.random_range(0..40),
         };
         self.note(format!("the disk of {id}: {fault:?}"));
         self.quorum.disks[&id].fail_at(Some(fault));

@@ -33,7 +33,7 @@ pub(super) enum TxnMarkerRetention {
 #[derive(Debug, Clone, Default)]
 pub(super) struct SegmentCompactionOutcome {
     /// The marker offsets of aborted transactions that have no records left.
-    pub(super) emptied: HashSet<Offset>,
+    pub(super) emptied_markers: HashSet<Offset>,
     /// The offset of the last marker that was removed.
     pub(super) last_removed: Option<Offset>,
 }
@@ -43,7 +43,7 @@ pub(super) struct SegmentCompactionOutcome {
 pub(super) struct TxnMarkerTracker {
     /// The producers that have records after their last marker.
     with_records: HashSet<ProducerId>,
-    effects: SegmentCompactionOutcome,
+    outcome: SegmentCompactionOutcome,
 }
 
 impl TxnMarkerTracker {
@@ -69,7 +69,7 @@ impl TxnMarkerTracker {
 
         let is_indexed = aborted.binary_search_by_key(&offset, |txn| txn.last_offset).is_ok();
         if is_indexed {
-            self.effects.emptied.insert(offset);
+            self.outcome.emptied_markers.insert(offset);
         }
 
         let Some(horizon) = marker.delete_horizon() else { return TxnMarkerRetention::SetDeleteHorizon };
@@ -80,12 +80,12 @@ impl TxnMarkerTracker {
             return TxnMarkerRetention::Keep;
         }
 
-        self.effects.last_removed = Some(offset);
+        self.outcome.last_removed = Some(offset);
         TxnMarkerRetention::Remove
     }
 
     /// Returns and resets the outcome accumulated since the previous call.
-    pub(super) fn take_effects(&mut self) -> SegmentCompactionOutcome {
-        std::mem::take(&mut self.effects)
+    pub(super) fn take_outcome(&mut self) -> SegmentCompactionOutcome {
+        std::mem::take(&mut self.outcome)
     }
 }

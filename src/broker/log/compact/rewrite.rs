@@ -74,17 +74,17 @@ impl CompactionJob {
         stop: CompactionCancelCheck<'_>,
     ) -> Result<(OffsetMap, Offset), StorageError> {
         // The dirty range cannot contain more keys than offsets, so a small partition gets a small table.
-        let offset_count = usize::try_from(self.dirty.1 - self.dirty.0).unwrap_or(usize::MAX);
+        let offset_count = usize::try_from(self.dirty_range.1 - self.dirty_range.0).unwrap_or(usize::MAX);
         let capacity = OffsetMap::capacity_for(max_map_bytes).min(offset_count);
         let mut map =
             OffsetMap::with_capacity(capacity).map_err(StorageError::io("allocating the key map for", &self.dir))?;
 
-        let mut end = self.dirty.0;
+        let mut end = self.dirty_range.0;
         let mut is_full = false;
-        let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty.0);
+        let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty_range.0);
         for segment in &self.segments[first.saturating_sub(1)..] {
             let visit = |batch: &Batch<'_>| {
-                if is_full || batch.last_offset() < self.dirty.0 {
+                if is_full || batch.last_offset() < self.dirty_range.0 {
                     return Ok(());
                 }
                 is_full = !self.map_batch(batch, &mut map)?;
@@ -98,7 +98,7 @@ impl CompactionJob {
                 return Ok((map, end));
             }
         }
-        Ok((map, self.dirty.1))
+        Ok((map, self.dirty_range.1))
     }
 
     /// Adds a batch's keys to the map, and returns whether all of them fit.
@@ -137,7 +137,7 @@ impl CompactionJob {
         let mut groups: VecDeque<Vec<Arc<Segment>>> = VecDeque::new();
         let mut group_size = 0;
         for (index, segment) in segments.iter().enumerate() {
-            let end_offset = self.segments.get(index + 1).map_or(self.dirty.1, |next| next.base_offset());
+            let end_offset = self.segments.get(index + 1).map_or(self.dirty_range.1, |next| next.base_offset());
             let fits = |group: &Vec<Arc<Segment>>| {
                 group_size + segment.size() <= self.config.segment_bytes
                     && end_offset - group[0].base_offset() <= i64::from(i32::MAX)
@@ -186,17 +186,17 @@ impl SegmentRewriter {
     /// Writes the batches of `old` that survive compaction to a new file at `path`, and syncs it.
     fn rewrite_group(
         &self,
-        old: Vec<Arc<Segment>>,
+        source_segments: Vec<Arc<Segment>>,
         path: &Path,
         markers: &mut TxnMarkerTracker,
         stop: CompactionCancelCheck<'_>,
     ) -> io::Result<CleanedSegments> {
-        let CompactionJob { file_cache, config, truncations, .. } = &self.compaction;
-        let base_offset = old[0].base_offset();
+        let CompactionJob { file_cache, config, truncation_count, .. } = &self.compaction;
+        let base_offset = source_segments[0].base_offset();
 
         let file = file_cache.fs().open(path, OpenMode::Fresh)?;
         let mut out = BufferedWriter { file: file.as_ref(), size: 0, buffer: Vec::with_capacity(WRITE_BYTES) };
-        for segment in &old {
+        for segment in &source_segments {
             each_batch(segment, stop, |batch| self.batch(batch, markers, &mut out))?;
         }
         out.flush()?;
@@ -206,8 +206,16 @@ impl SegmentRewriter {
         let segment = Segment::open_at(file_cache, path.to_owned(), base_offset, size, segment_config(config));
         let indexes = segment.build_indexes()?;
         let summary = segment.summarize(ExpectedSegmentContents::empty(base_offset))?;
-        let effects = markers.take_effects();
-        Ok(CleanedSegments { old, path: path.to_owned(), size, indexes, summary, effects, truncations: *truncations })
+        let outcome = markers.take_outcome();
+        Ok(CleanedSegments {
+            source_segments,
+            path: path.to_owned(),
+            size,
+            indexes,
+            summary,
+            outcome,
+            truncation_count: *truncation_count,
+        })
     }
 
     fn batch(&self, batch: &Batch<'_>, markers: &mut TxnMarkerTracker, out: &mut BufferedWriter<'_>) -> io::Result<()> {
@@ -231,7 +239,7 @@ impl SegmentRewriter {
             let is_latest =
                 record.key.is_some_and(|key| self.map.get(key).is_none_or(|latest| record.offset >= latest));
             let is_expired_tombstone =
-                record.value.is_none() && horizon.is_some_and(|horizon| horizon <= self.compaction.expired);
+                record.value.is_none() && horizon.is_some_and(|horizon| horizon <= self.compaction.expiry_cutoff);
             is_latest && !is_expired_tombstone
         };
 
@@ -270,10 +278,13 @@ impl SegmentRewriter {
         markers: &mut TxnMarkerTracker,
         out: &mut BufferedWriter<'_>,
     ) -> io::Result<()> {
-        let CompactionJob { aborted, last_batches, high_watermark, config, now, expired, .. } = &self.compaction;
+        let CompactionJob { aborted, last_batches, high_watermark, config, now, expiry_cutoff, .. } = &self.compaction;
         let is_marker = EndTxnMarker::read(batch).map_err(invalid)?.is_some();
-        let retention =
-            if is_marker { markers.decide(batch, last_batches, aborted, *expired) } else { TxnMarkerRetention::Keep };
+        let retention = if is_marker {
+            markers.decide(batch, last_batches, aborted, *expiry_cutoff)
+        } else {
+            TxnMarkerRetention::Keep
+        };
 
         match retention {
             TxnMarkerRetention::Keep => out.put(batch.as_bytes()),

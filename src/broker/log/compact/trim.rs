@@ -40,7 +40,8 @@ impl Log {
         // Skip compacted logs, because the cleaner writes the same files, and tiered logs, whose segments must match
         // their uploads.
         let is_plain = self.config.delete && !self.config.compact && self.config.tiered.is_none();
-        let Some(limit) = self.config.retention_bytes.filter(|_| is_plain && !self.failed && !self.closed) else {
+        let Some(limit) = self.config.retention_bytes.filter(|_| is_plain && !self.has_failed && !self.is_closed)
+        else {
             return Ok(None);
         };
 
@@ -94,13 +95,13 @@ impl Log {
             Segment::open_at(&self.file_cache, path.to_owned(), segment.base_offset(), size, self.segment_config());
         let indexes = written.build_indexes()?;
         Ok(CleanedSegments {
-            old: vec![segment],
+            source_segments: vec![segment],
             path: path.to_owned(),
             size,
             indexes,
             summary: written.summarize(ExpectedSegmentContents::empty(written.base_offset()))?,
-            effects: SegmentCompactionOutcome::default(),
-            truncations: self.truncations,
+            outcome: SegmentCompactionOutcome::default(),
+            truncation_count: self.truncation_count,
         })
     }
 }

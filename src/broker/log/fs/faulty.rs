@@ -116,7 +116,7 @@ pub struct DiskFaults(Arc<DiskFaultState>);
 
 #[derive(Debug, Default)]
 struct DiskFaultState {
-    any: AtomicBool,
+    has_faults: AtomicBool,
     faults: Mutex<Vec<DiskFault>>,
 }
 
@@ -134,28 +134,28 @@ enum DiskOperation {
 }
 
 impl DiskFaults {
-    /// Wraps the file system `under` so that it fails with these faults.
-    pub fn wrap(&self, under: SharedFs) -> SharedFs {
-        Arc::new(FaultyFs { under, faults: self.clone() })
+    /// Wraps the file system `inner` so that it fails with these faults.
+    pub fn wrap(&self, inner: SharedFs) -> SharedFs {
+        Arc::new(FaultyFs { inner, faults: self.clone() })
     }
 
     /// Replaces all faults.
     pub fn set(&self, faults: Vec<DiskFault>) {
         let mut current = self.0.faults.lock();
-        self.0.any.store(!faults.is_empty(), Ordering::Relaxed);
+        self.0.has_faults.store(!faults.is_empty(), Ordering::Relaxed);
         *current = faults;
     }
 
     /// Adds a fault.
     pub fn add(&self, fault: DiskFault) {
         let mut current = self.0.faults.lock();
-        self.0.any.store(true, Ordering::Relaxed);
+        self.0.has_faults.store(true, Ordering::Relaxed);
         current.push(fault);
     }
 
     #[inline]
     fn check(&self, path: &Path, operation: DiskOperation) -> io::Result<()> {
-        if self.0.any.load(Ordering::Relaxed) { self.fail(path, operation) } else { Ok(()) }
+        if self.0.has_faults.load(Ordering::Relaxed) { self.fail(path, operation) } else { Ok(()) }
     }
 
     #[cold]
@@ -169,7 +169,7 @@ impl DiskFaults {
             *times = times.saturating_sub(1);
             if *times == 0 {
                 faults.remove(index);
-                self.0.any.store(!faults.is_empty(), Ordering::Relaxed);
+                self.0.has_faults.store(!faults.is_empty(), Ordering::Relaxed);
             }
         }
         Err(error)
@@ -178,7 +178,7 @@ impl DiskFaults {
 
 #[derive(Debug)]
 struct FaultyFs {
-    under: SharedFs,
+    inner: SharedFs,
     faults: DiskFaults,
 }
 
@@ -187,100 +187,102 @@ impl FileSystem for FaultyFs {
         match mode {
             OpenMode::Read => self.faults.check(path, DiskOperation::Reads)?,
             // Opening an existing file needs no space.
-            OpenMode::Create if self.faults.0.any.load(Ordering::Relaxed) && self.under.stat(path)?.is_some() => {
+            OpenMode::Create
+                if self.faults.0.has_faults.load(Ordering::Relaxed) && self.inner.stat(path)?.is_some() =>
+            {
                 self.faults.check(path, DiskOperation::Keeps)?;
             }
             OpenMode::Create | OpenMode::Fresh => self.faults.check(path, DiskOperation::Grows)?,
         }
-        let under = self.under.open(path, mode)?;
-        Ok(Arc::new(FaultyFile { under, path: path.into(), faults: self.faults.clone(), is_bulk: is_bulk(path) }))
+        let inner = self.inner.open(path, mode)?;
+        Ok(Arc::new(FaultyFile { inner, path: path.into(), faults: self.faults.clone(), is_bulk: is_bulk(path) }))
     }
 
     fn read_link(&self, path: &Path) -> io::Result<Option<std::path::PathBuf>> {
-        self.under.read_link(path)
+        self.inner.read_link(path)
     }
 
     fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {
-        self.under.set_access(path, like)
+        self.inner.set_access(path, like)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        self.under.list(dir)
+        self.inner.list(dir)
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
-        self.under.stat(path)
+        self.inner.stat(path)
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.faults.check(dir, DiskOperation::Grows)?;
-        self.under.create_dir_all(dir)
+        self.inner.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.faults.check(from, DiskOperation::Keeps)?;
-        self.under.rename(from, to)
+        self.inner.rename(from, to)
     }
 
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
         self.faults.check(name, DiskOperation::Grows)?;
-        self.under.reflink(file, name)
+        self.inner.reflink(file, name)
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
         self.faults.check(name, DiskOperation::Grows)?;
-        self.under.link(file, name)
+        self.inner.link(file, name)
     }
 
     fn reserve(&self, path: &Path, len: u64) {
-        self.under.reserve(path, len);
+        self.inner.reserve(path, len);
     }
 
     fn progress(&self) -> u64 {
-        self.under.progress()
+        self.inner.progress()
     }
 
     fn uncached_ranges(&self, path: &Path, bytes: Range<u64>) -> Vec<Range<u64>> {
-        self.under.uncached_ranges(path, bytes)
+        self.inner.uncached_ranges(path, bytes)
     }
 
     fn drop_pages(&self, path: std::path::PathBuf, bytes: Range<u64>) {
-        self.under.drop_pages(path, bytes);
+        self.inner.drop_pages(path, bytes);
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         self.faults.check(path, DiskOperation::Keeps)?;
-        self.under.remove_file(path)
+        self.inner.remove_file(path)
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.faults.check(dir, DiskOperation::Keeps)?;
-        self.under.remove_dir_all(dir)
+        self.inner.remove_dir_all(dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.faults.check(dir, DiskOperation::Keeps)?;
-        self.under.sync_dir(dir)
+        self.inner.sync_dir(dir)
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         let is_filled = self.faults.0.faults.lock().iter().any(|fault| fault.breakage == DiskFaultKind::Filled);
-        self.under.volume(dir).map(|volume| VolumeSpace { usable: if is_filled { 0 } else { volume.usable }, ..volume })
+        self.inner.volume(dir).map(|volume| VolumeSpace { usable: if is_filled { 0 } else { volume.usable }, ..volume })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        let under = self.under.lock(path)?;
-        Ok(Box::new(FaultyFileLock { under, path: path.into(), faults: self.faults.clone() }))
+        let inner = self.inner.lock(path)?;
+        Ok(Box::new(FaultyFileLock { inner, path: path.into(), faults: self.faults.clone() }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
-        self.under.lock_holder(path)
+        self.inner.lock_holder(path)
     }
 }
 
 #[derive(Debug)]
 struct FaultyFile {
-    under: Arc<dyn File>,
+    inner: Arc<dyn File>,
     path: Arc<Path>,
     faults: DiskFaults,
     is_bulk: bool,
@@ -297,7 +299,7 @@ impl FaultyFile {
             left -= taken;
         }
         // Ignore the result, because the caller returns an error anyway.
-        let _ = self.under.write_at(position, &mut torn);
+        let _ = self.inner.write_at(position, &mut torn);
     }
 }
 
@@ -308,48 +310,48 @@ impl File for FaultyFile {
             self.tear(position, parts);
             return Err(error);
         }
-        self.under.write_at(position, parts)
+        self.inner.write_at(position, parts)
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.faults.check(&self.path, DiskOperation::Reads)?;
-        self.under.read_at(position, buffer)
+        self.inner.read_at(position, buffer)
     }
 
     fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
-        self.under.prefetch(bytes)
+        self.inner.prefetch(bytes)
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.under.len()
+        self.inner.len()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        if self.faults.0.any.load(Ordering::Relaxed) {
-            let operation = if len > self.under.len()? { DiskOperation::Grows } else { DiskOperation::Keeps };
+        if self.faults.0.has_faults.load(Ordering::Relaxed) {
+            let operation = if len > self.inner.len()? { DiskOperation::Grows } else { DiskOperation::Keeps };
             self.faults.check(&self.path, operation)?;
         }
-        self.under.set_len(len)
+        self.inner.set_len(len)
     }
 
     fn reserve(&self, len: u64) {
-        self.under.reserve(len);
+        self.inner.reserve(len);
     }
 
     fn sync(&self) -> io::Result<()> {
         self.faults.check(&self.path, DiskOperation::Keeps)?;
-        self.under.sync()
+        self.inner.sync()
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        let under = self.under.map(len)?;
-        Ok(Arc::new(FaultyMappedFile { under, path: self.path.clone(), faults: self.faults.clone() }))
+        let inner = self.inner.map(len)?;
+        Ok(Arc::new(FaultyMappedFile { inner, path: self.path.clone(), faults: self.faults.clone() }))
     }
 }
 
 #[derive(Debug)]
 struct FaultyMappedFile {
-    under: Arc<dyn MappedFile>,
+    inner: Arc<dyn MappedFile>,
     path: Arc<Path>,
     faults: DiskFaults,
 }
@@ -357,33 +359,33 @@ struct FaultyMappedFile {
 #[allow(unsafe_code)]
 impl MappedFile for FaultyMappedFile {
     fn len(&self) -> u64 {
-        self.under.len()
+        self.inner.len()
     }
 
     fn is_cached(&self, position: u64) -> bool {
-        self.under.is_cached(position)
+        self.inner.is_cached(position)
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.faults.check(&self.path, DiskOperation::Reads)?;
-        unsafe { self.under.slice(start, len) }
+        unsafe { self.inner.slice(start, len) }
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.faults.check(&self.path, DiskOperation::Reads)?;
-        unsafe { self.under.sparse_slice(start, len) }
+        unsafe { self.inner.sparse_slice(start, len) }
     }
 
     fn weak_ref(&self) -> Option<WeakMmapRef> {
-        self.under.weak_ref()
+        self.inner.weak_ref()
     }
 }
 
 #[derive(Debug)]
 struct FaultyFileLock {
-    under: Box<dyn FileLock>,
+    inner: Box<dyn FileLock>,
     path: Box<Path>,
     faults: DiskFaults,
 }
@@ -391,12 +393,12 @@ struct FaultyFileLock {
 impl FileLock for FaultyFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         self.faults.check(&self.path, DiskOperation::Grows)?;
-        self.under.set_holder(text)
+        self.inner.set_holder(text)
     }
 
     fn sync_volume(&self) -> io::Result<()> {
         self.faults.check(&self.path, DiskOperation::Keeps)?;
-        self.under.sync_volume()
+        self.inner.sync_volume()
     }
 }
 

@@ -46,11 +46,11 @@ struct FileCacheInner {
     limit: usize,
     /// Whether this cache is registered in [`PROCESS_CACHES`].
     shares_process_limit: bool,
-    open: AtomicUsize,
+    open_files: AtomicUsize,
     tick: AtomicU64,
     /// All open files, without duplicates. Closed and dropped files stay listed until the next eviction.
-    known: Mutex<Vec<Weak<CachedFile>>>,
-    removed: Mutex<Vec<UnlinkedFile>>,
+    tracked_files: Mutex<Vec<Weak<CachedFile>>>,
+    unlinked_files: Mutex<Vec<UnlinkedFile>>,
     budget: Mutex<PageCacheBudget>,
     prefetcher: Arc<Prefetcher>,
     integrity: LogIntegrityMonitor,
@@ -87,19 +87,19 @@ impl FileCache {
     }
 
     fn create(fs: SharedFs, limit: usize, shares_process_limit: bool) -> FileCache {
-        let known = Mutex::new(Vec::new());
-        let removed = Mutex::new(Vec::new());
-        let open = AtomicUsize::new(0);
+        let tracked_files = Mutex::new(Vec::new());
+        let unlinked_files = Mutex::new(Vec::new());
+        let open_files = AtomicUsize::new(0);
         let tick = AtomicU64::new(0);
         FileCache {
             pool: Arc::new(FileCacheInner {
                 fs,
                 limit,
                 shares_process_limit,
-                open,
+                open_files,
                 tick,
-                known,
-                removed,
+                tracked_files,
+                unlinked_files,
                 budget: Mutex::default(),
                 prefetcher: Arc::default(),
                 integrity: LogIntegrityMonitor::default(),
@@ -134,33 +134,33 @@ impl FileCache {
 
     /// Returns how many files are open.
     pub fn open_count(&self) -> usize {
-        self.pool.open.load(Ordering::Relaxed)
+        self.pool.open_files.load(Ordering::Relaxed)
     }
 
     /// Returns the total size of the files that were unlinked (see [`CachedFile::close_removed`]) while slices of them are
     /// still in use. The disk space is freed when the last slice is dropped.
     pub fn held_bytes(&self) -> u64 {
-        let mut removed = self.pool.removed.lock();
+        let mut removed = self.pool.unlinked_files.lock();
         removed.retain(UnlinkedFile::is_held);
         removed.iter().map(|file| file.len).sum()
     }
 
     /// Returns a handle for the file at `path`, without opening it.
     pub fn handle(&self, path: PathBuf) -> Arc<CachedFile> {
-        let state = DiskMutex::new(CachedFileState { path, open: None, maps: Vec::new(), is_listed: false });
-        Arc::new(CachedFile { pool: Arc::clone(&self.pool), used: AtomicU64::new(0), state })
+        let state = DiskMutex::new(CachedFileState { path, handle: None, maps: Vec::new(), is_listed: false });
+        Arc::new(CachedFile { pool: Arc::clone(&self.pool), last_used_tick: AtomicU64::new(0), state })
     }
 }
 
 impl FileCacheInner {
     /// Records that `handle` was opened. If the limit is exceeded, closes the least recently used quarter of the files.
-    fn opened(&self, handle: &Arc<CachedFile>, is_listed: bool) {
-        let mut known = self.known.lock();
+    fn record_open(&self, handle: &Arc<CachedFile>, is_listed: bool) {
+        let mut known = self.tracked_files.lock();
         if !is_listed {
             known.push(Arc::downgrade(handle));
         }
 
-        let open = self.open.fetch_add(1, Ordering::Relaxed) + 1;
+        let open = self.open_files.fetch_add(1, Ordering::Relaxed) + 1;
         if open > self.limit {
             self.evict(&mut known, self.limit - self.limit / 4);
         } else if known.len() > 2 * open + MAX_STALE_ENTRIES {
@@ -180,29 +180,29 @@ impl FileCacheInner {
         drop(registered);
 
         let limit = open_files_limit().map_or(PROCESS_LIMIT, |limit| PROCESS_LIMIT.min(limit / 2));
-        let open = |cache: &Arc<FileCacheInner>| cache.open.load(Ordering::Relaxed);
+        let open = |cache: &Arc<FileCacheInner>| cache.open_files.load(Ordering::Relaxed);
         if caches.iter().map(open).sum::<usize>() > limit
             && let Some(fullest) = caches.iter().max_by_key(|cache| open(cache))
             // Skip eviction if the lock is contended, because its holder runs the same check afterwards.
-            && let Some(mut known) = fullest.known.try_lock()
+            && let Some(mut known) = fullest.tracked_files.try_lock()
         {
             fullest.evict(&mut known, open(fullest) * 3 / 4);
         }
     }
 
-    /// Closes the least recently used files until `target` are open, and removes closed files from `known`.
+    /// Closes the least recently used files until `target` are open, and removes closed files from `tracked_files`.
     fn evict(&self, known: &mut Vec<Weak<CachedFile>>, target: usize) {
         let mut files: Vec<Arc<CachedFile>> = known.drain(..).filter_map(|file| file.upgrade()).collect();
         // Other threads keep using the files, and a sort panics if its keys change, so each key is read only once.
-        files.sort_by_cached_key(|file| file.used.load(Ordering::Relaxed));
+        files.sort_by_cached_key(|file| file.last_used_tick.load(Ordering::Relaxed));
 
         for file in files {
             // Files that are in use stay open, including the new one.
             if let Some(mut state) = file.state.try_lock() {
-                if self.open.load(Ordering::Relaxed) > target {
+                if self.open_files.load(Ordering::Relaxed) > target {
                     file.close_locked(&mut state);
                 }
-                if state.open.is_none() {
+                if state.handle.is_none() {
                     state.is_listed = false;
                     continue;
                 }
@@ -216,15 +216,15 @@ impl FileCacheInner {
 #[derive(Debug)]
 pub struct CachedFile {
     pool: Arc<FileCacheInner>,
-    used: AtomicU64,
+    last_used_tick: AtomicU64,
     state: DiskMutex<CachedFileState>,
 }
 
 #[derive(Debug)]
 struct CachedFileState {
     path: PathBuf,
-    open: Option<CachedFileHandle>,
-    /// Whether the file is in [`FileCacheInner::known`].
+    handle: Option<CachedFileHandle>,
+    /// Whether the file is in [`FileCacheInner::tracked_files`].
     is_listed: bool,
     /// Weak references to the file's maps, kept as long as the maps or slices of them exist.
     maps: Vec<WeakMmapRef>,
@@ -233,7 +233,7 @@ struct CachedFileState {
 #[derive(Debug)]
 struct CachedFileHandle {
     file: Arc<dyn File>,
-    writable: bool,
+    is_writable: bool,
     map: Option<Arc<dyn MappedFile>>,
 }
 
@@ -268,7 +268,7 @@ impl CachedFile {
     }
 
     fn touch(&self) {
-        self.used.store(self.pool.tick.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
+        self.last_used_tick.store(self.pool.tick.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
 
     fn with_open<T>(
@@ -278,27 +278,27 @@ impl CachedFile {
     ) -> io::Result<T> {
         self.touch();
         let mut state = self.state.lock();
-        let CachedFileState { path, open, maps, is_listed } = &mut *state;
+        let CachedFileState { path, handle, maps, is_listed } = &mut *state;
 
-        if let Some(open) = open
-            && (open.writable || !write)
+        if let Some(handle) = handle
+            && (handle.is_writable || !write)
         {
-            return f(open, maps);
+            return f(handle, maps);
         }
 
         // Only a writer creates a file. A late reader must not recreate a removed file, nor require a writable disk.
         let mode = if write { OpenMode::Create } else { OpenMode::Read };
         let file = self.pool.fs.open(path, mode)?;
-        if let Some(open) = open {
+        if let Some(handle) = handle {
             // On overlayfs, opening for writing copies the file to the upper layer. The old map still refers to the
             // lower file, where reading appended bytes would raise SIGBUS.
-            *open = CachedFileHandle { file, writable: true, map: None };
-            return f(open, maps);
+            *handle = CachedFileHandle { file, is_writable: true, map: None };
+            return f(handle, maps);
         }
 
-        let result = f(open.insert(CachedFileHandle { file, writable: write, map: None }), maps);
-        // The state is still locked, so `opened` does not close this file.
-        self.pool.opened(self, std::mem::replace(is_listed, true));
+        let result = f(handle.insert(CachedFileHandle { file, is_writable: write, map: None }), maps);
+        // The state is still locked, so `record_open` does not close this file.
+        self.pool.record_open(self, std::mem::replace(is_listed, true));
         result
     }
 
@@ -316,7 +316,7 @@ impl CachedFile {
     }
 
     /// Updates the path after the file's directory was renamed.
-    pub fn moved(&self, to: PathBuf) {
+    pub fn update_path(&self, to: PathBuf) {
         self.state.lock().path = to;
     }
 
@@ -333,23 +333,23 @@ impl CachedFile {
         self.close_locked(&mut state);
         let removed = UnlinkedFile { maps: std::mem::take(&mut state.maps), len };
         if removed.is_held() {
-            let mut all = self.pool.removed.lock();
+            let mut all = self.pool.unlinked_files.lock();
             all.retain(UnlinkedFile::is_held);
             all.push(removed);
         }
     }
 
     fn close_locked(&self, state: &mut CachedFileState) {
-        if state.open.take().is_some() {
-            self.pool.open.fetch_sub(1, Ordering::Relaxed);
+        if state.handle.take().is_some() {
+            self.pool.open_files.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
 impl Drop for CachedFile {
     fn drop(&mut self) {
-        if self.state.get_mut().open.take().is_some() {
-            self.pool.open.fetch_sub(1, Ordering::Relaxed);
+        if self.state.get_mut().handle.take().is_some() {
+            self.pool.open_files.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -448,6 +448,6 @@ mod tests {
             reopened.close();
         }
         assert_eq!(cache.open_count(), 1);
-        assert_eq!(cache.pool.known.lock().len(), 2);
+        assert_eq!(cache.pool.tracked_files.lock().len(), 2);
     }
 }

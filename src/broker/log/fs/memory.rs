@@ -109,9 +109,9 @@ pub struct MemoryFsFault {
     /// The kind of error to return.
     pub kind: io::ErrorKind,
     /// Whether all later operations fail too, as on a full or read-only disk.
-    pub stays: bool,
+    pub is_permanent: bool,
     /// How many bytes of a failed write are written anyway.
-    pub written: usize,
+    pub partial_write_bytes: usize,
 }
 
 impl MemoryFs {
@@ -298,11 +298,11 @@ impl MemoryFsState {
     /// Adds `op` to the journal and applies it, unless it is set to fail.
     fn perform(&mut self, op: MemoryFsJournalOp) -> io::Result<()> {
         let index = self.journal.len();
-        let fault = self.fault.filter(|fault| index == fault.at || (fault.stays && index > fault.at));
+        let fault = self.fault.filter(|fault| index == fault.at || (fault.is_permanent && index > fault.at));
         let op = match (fault, op) {
             (None, op) => op,
-            (Some(fault), MemoryFsJournalOp::Write { inode, position, mut data }) if fault.written > 0 => {
-                data.truncate(fault.written);
+            (Some(fault), MemoryFsJournalOp::Write { inode, position, mut data }) if fault.partial_write_bytes > 0 => {
+                data.truncate(fault.partial_write_bytes);
                 MemoryFsJournalOp::Write { inode, position, data }
             }
             (Some(fault), _) => {

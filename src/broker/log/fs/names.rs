@@ -21,7 +21,7 @@ pub struct FileNameRules {
 
 impl FileNameRules {
     /// Detects the rules of the directory that contains `existing`, whose name must contain a letter. Writes nothing.
-    pub fn beside(fs: &dyn FileSystem, existing: &Path) -> io::Result<FileNameRules> {
+    pub fn detect_beside(fs: &dyn FileSystem, existing: &Path) -> io::Result<FileNameRules> {
         let (dir, name) = split(existing);
         let other = with_other_case(name);
         let ignores_case =
@@ -31,7 +31,7 @@ impl FileNameRules {
 
     /// Returns an error message if the directories of `topic` would have a reserved name or collide with a topic in
     /// `others`.
-    pub fn refusal<'a>(self, topic: &str, mut others: impl Iterator<Item = &'a str>) -> Option<String> {
+    pub fn name_error<'a>(self, topic: &str, mut others: impl Iterator<Item = &'a str>) -> Option<String> {
         if self.reserves_devices && is_device(topic) {
             return Some(format!("topic '{topic}' {DEVICE}: choose another name"));
         }
@@ -114,8 +114,8 @@ pub fn check_topics<'a>(fs: &dyn FileSystem, root: &Path, topics: impl Iterator<
 
     let probe = root.join(".strandline-case");
     fs.create_dir_all(&probe)?;
-    let rules = FileNameRules::beside(fs, &probe);
+    let rules = FileNameRules::detect_beside(fs, &probe);
     fs.remove_dir_all(&probe)?;
-    let refusal = rules?.refusal(topic, [other].into_iter());
+    let refusal = rules?.name_error(topic, [other].into_iter());
     refusal.map_or(Ok(()), |message| Err(io::Error::new(io::ErrorKind::InvalidFilename, message)))
 }

@@ -49,7 +49,7 @@ struct DirectoryIdentity {
 /// A file system that is tied to one directory. Paths outside that directory are not checked.
 #[derive(Debug)]
 pub struct PinnedDirFs {
-    under: SharedFs,
+    inner: SharedFs,
     root: PathBuf,
     lock_file: PathBuf,
     identity: OnceLock<DirectoryIdentity>,
@@ -62,17 +62,17 @@ pub struct PinnedDirFs {
 /// A wrapper for the directory's lock that sets `is_released` when dropped.
 #[derive(Debug)]
 struct PinnedDirLock {
-    under: Box<dyn FileLock>,
+    inner: Box<dyn FileLock>,
     is_released: Arc<AtomicBool>,
 }
 
 impl FileLock for PinnedDirLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
-        self.under.set_holder(text)
+        self.inner.set_holder(text)
     }
 
     fn sync_volume(&self) -> io::Result<()> {
-        self.under.sync_volume()
+        self.inner.sync_volume()
     }
 }
 
@@ -83,11 +83,11 @@ impl Drop for PinnedDirLock {
 }
 
 impl PinnedDirFs {
-    /// Wraps `under`. Checking starts when the file `lock_name` in `root` is locked, or when [`PinnedDirFs::pin`] is
+    /// Wraps `inner`. Checking starts when the file `lock_name` in `root` is locked, or when [`PinnedDirFs::pin`] is
     /// called.
-    pub fn new(under: SharedFs, root: &Path, lock_name: &str) -> Arc<PinnedDirFs> {
+    pub fn new(inner: SharedFs, root: &Path, lock_name: &str) -> Arc<PinnedDirFs> {
         Arc::new(PinnedDirFs {
-            under,
+            inner,
             root: root.to_owned(),
             lock_file: root.join(lock_name),
             identity: OnceLock::new(),
@@ -102,7 +102,7 @@ impl PinnedDirFs {
     /// # Errors
     /// File system errors.
     pub fn pin(&self) -> io::Result<(u64, u64)> {
-        let id_of = |path: &Path| io::Result::Ok(self.under.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id);
+        let id_of = |path: &Path| io::Result::Ok(self.inner.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id);
         let identity = DirectoryIdentity { root: id_of(&self.root)?, lock_file: id_of(&self.lock_file)? };
         Ok(self.identity.get_or_init(|| identity).lock_file)
     }
@@ -133,7 +133,7 @@ impl PinnedDirFs {
     /// has been written to the lock file. Has no effect if that file is unreadable, as for a directory in an object
     /// store.
     pub fn watch_for_overwrite(&self) {
-        if let Ok(Some(stat)) = self.under.stat(&self.lock_file)
+        if let Ok(Some(stat)) = self.inner.stat(&self.lock_file)
             && let Ok(Some(content)) = self.read_lock_file()
         {
             self.lock_stamp.get_or_init(|| (stat.modified, content));
@@ -142,11 +142,11 @@ impl PinnedDirFs {
 
     fn find_loss(&self, identity: &DirectoryIdentity) -> io::Result<Option<DirectoryLost>> {
         let moved = || Ok(Some(DirectoryLost::Moved(self.root.clone())));
-        let Some(lock) = self.under.stat(&self.lock_file)?.filter(|lock| lock.id == identity.lock_file) else {
+        let Some(lock) = self.inner.stat(&self.lock_file)?.filter(|lock| lock.id == identity.lock_file) else {
             return moved();
         };
         // A copy made with hard links shares the lock file's inode, so check the directory's inode too.
-        if lock.is_linked && self.under.stat(&self.root)?.is_none_or(|root| root.id != identity.root) {
+        if lock.is_linked && self.inner.stat(&self.root)?.is_none_or(|root| root.id != identity.root) {
             return moved();
         }
 
@@ -162,7 +162,7 @@ impl PinnedDirFs {
     }
 
     fn read_lock_file(&self) -> io::Result<Option<Vec<u8>>> {
-        read_file(&*self.under, &self.lock_file, 4096)
+        read_file(&*self.inner, &self.lock_file, 4096)
     }
 
     fn check_path(&self, path: &Path) -> io::Result<()> {
@@ -196,92 +196,92 @@ fn proves_loss(error: &io::Error) -> bool {
 impl FileSystem for PinnedDirFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         match mode {
-            OpenMode::Read => self.checked_read(path, self.under.open(path, mode)),
-            OpenMode::Create | OpenMode::Fresh => self.checked_change(path, || self.under.open(path, mode)),
+            OpenMode::Read => self.checked_read(path, self.inner.open(path, mode)),
+            OpenMode::Create | OpenMode::Fresh => self.checked_change(path, || self.inner.open(path, mode)),
         }
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        self.checked_read(dir, self.under.list(dir))
+        self.checked_read(dir, self.inner.list(dir))
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
-        self.checked_read(path, self.under.stat(path))
+        self.checked_read(path, self.inner.stat(path))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.checked_change(dir, || self.under.create_dir_all(dir))
+        self.checked_change(dir, || self.inner.create_dir_all(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.checked_change(from, || self.under.rename(from, to))
+        self.checked_change(from, || self.inner.rename(from, to))
     }
 
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.checked_change(file, || self.under.reflink(file, name))
+        self.checked_change(file, || self.inner.reflink(file, name))
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.checked_change(file, || self.under.link(file, name))
+        self.checked_change(file, || self.inner.link(file, name))
     }
 
     fn reserve(&self, path: &Path, len: u64) {
         if self.check_path(path).is_ok() {
-            self.under.reserve(path, len);
+            self.inner.reserve(path, len);
         }
     }
 
     fn uncached_ranges(&self, path: &Path, bytes: Range<u64>) -> Vec<Range<u64>> {
-        self.under.uncached_ranges(path, bytes)
+        self.inner.uncached_ranges(path, bytes)
     }
 
     fn drop_pages(&self, path: PathBuf, bytes: Range<u64>) {
-        self.under.drop_pages(path, bytes);
+        self.inner.drop_pages(path, bytes);
     }
 
     fn progress(&self) -> u64 {
-        self.under.progress()
+        self.inner.progress()
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.checked_change(path, || self.under.remove_file(path))
+        self.checked_change(path, || self.inner.remove_file(path))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.checked_change(dir, || self.under.remove_dir_all(dir))
+        self.checked_change(dir, || self.inner.remove_dir_all(dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.checked_read(dir, self.under.sync_dir(dir))
+        self.checked_read(dir, self.inner.sync_dir(dir))
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
-        self.checked_read(dir, self.under.volume(dir))
+        self.checked_read(dir, self.inner.volume(dir))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        let lock = self.checked_change(path, || self.under.lock(path))?;
+        let lock = self.checked_change(path, || self.inner.lock(path))?;
         if path == self.lock_file && self.identity.get().is_none() {
             self.pin()?;
-            return Ok(Box::new(PinnedDirLock { under: lock, is_released: self.is_released.clone() }));
+            return Ok(Box::new(PinnedDirLock { inner: lock, is_released: self.is_released.clone() }));
         }
         Ok(lock)
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
-        self.checked_read(path, self.under.lock_holder(path))
+        self.checked_read(path, self.inner.lock_holder(path))
     }
 
     fn read_link(&self, path: &Path) -> io::Result<Option<PathBuf>> {
-        self.checked_read(path, self.under.read_link(path))
+        self.checked_read(path, self.inner.read_link(path))
     }
 
     fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {
-        self.checked_change(path, || self.under.set_access(path, like))
+        self.checked_change(path, || self.inner.set_access(path, like))
     }
 
     fn remote(&self) -> Option<&dyn RemoteFs> {
-        self.under.remote()
+        self.inner.remote()
     }
 }
 

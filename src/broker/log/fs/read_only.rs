@@ -34,8 +34,8 @@ impl FileSystem for ReadOnlyFs {
             return read_only_error("writing to", path);
         }
         let name = path.as_os_str().as_encoded_bytes();
-        let mapped = name.ends_with(b".log") || name.ends_with(b".log.swap");
-        Ok(Arc::new(ReadOnlyFile { file: self.0.open(path, mode)?, path: path.to_owned(), mapped }))
+        let is_mapped = name.ends_with(b".log") || name.ends_with(b".log.swap");
+        Ok(Arc::new(ReadOnlyFile { file: self.0.open(path, mode)?, path: path.to_owned(), is_mapped }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -95,7 +95,7 @@ impl FileSystem for ReadOnlyFs {
 struct ReadOnlyFile {
     file: Arc<dyn File>,
     path: PathBuf,
-    mapped: bool,
+    is_mapped: bool,
 }
 
 impl File for ReadOnlyFile {
@@ -124,7 +124,7 @@ impl File for ReadOnlyFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        if self.mapped {
+        if self.is_mapped {
             return self.file.map(len);
         }
         let len = usize::try_from(len.min(self.file.len()?)).map_err(|_| io::ErrorKind::OutOfMemory)?;

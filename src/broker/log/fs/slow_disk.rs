@@ -21,9 +21,9 @@ const MAX_FAULTED_SLICE_BYTES: usize = 4 << 20;
 pub(crate) struct PageCache {
     pages: BTreeSet<(Arc<Path>, u64)>,
     /// The bytes that readers loaded, and so had to wait for.
-    pub(crate) faulted: u64,
+    pub(crate) faulted_bytes: u64,
     /// The total size of the prefetch requests, whether or not their pages were cached.
-    pub(crate) prefetched: u64,
+    pub(crate) prefetched_bytes: u64,
     pub(crate) requests_started: usize,
 }
 
@@ -42,7 +42,7 @@ impl PageCache {
 /// A file system whose segment files are read through a [`PageCache`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SlowDisk {
-    under: MemoryFs,
+    inner: MemoryFs,
     pub(crate) cache: Arc<Mutex<PageCache>>,
     /// Prefetch requests hang while this is locked for writing.
     pub(crate) stall: Arc<RwLock<()>>,
@@ -50,17 +50,17 @@ pub(crate) struct SlowDisk {
 
 macro_rules! forward {
     ($($name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {
-        $(fn $name(&self, $($argument: $kind),*) -> io::Result<$result> { self.under.$name($($argument),*) })*
+        $(fn $name(&self, $($argument: $kind),*) -> io::Result<$result> { self.inner.$name($($argument),*) })*
     };
 }
 
 impl FileSystem for SlowDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let under = self.under.open(path, mode)?;
+        let inner = self.inner.open(path, mode)?;
         if path.extension().is_none_or(|extension| extension != "log") {
-            return Ok(under);
+            return Ok(inner);
         }
-        Ok(Arc::new(SlowFile { under, path: path.into(), disk: self.clone() }))
+        Ok(Arc::new(SlowFile { inner, path: path.into(), disk: self.clone() }))
     }
 
     forward! {
@@ -81,7 +81,7 @@ impl FileSystem for SlowDisk {
 
 #[derive(Debug, Clone)]
 struct SlowFile {
-    under: Arc<dyn File>,
+    inner: Arc<dyn File>,
     path: Arc<Path>,
     disk: SlowDisk,
 }
@@ -89,13 +89,13 @@ struct SlowFile {
 impl SlowFile {
     fn fault_in(&self, start: u64, len: usize) {
         let mut cache = self.disk.cache.lock();
-        cache.faulted += cache.load(&self.path, start..start + len as u64);
+        cache.faulted_bytes += cache.load(&self.path, start..start + len as u64);
     }
 }
 
 impl File for SlowFile {
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = self.under.read_at(position, buffer)?;
+        let len = self.inner.read_at(position, buffer)?;
         self.fault_in(position, len);
         Ok(len)
     }
@@ -105,13 +105,13 @@ impl File for SlowFile {
         drop(self.disk.stall.read());
 
         let mut cache = self.disk.cache.lock();
-        cache.prefetched += bytes.end - bytes.start;
+        cache.prefetched_bytes += bytes.end - bytes.start;
         cache.load(&self.path, bytes);
         Ok(())
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        Ok(Arc::new(SlowMap { under: self.under.map(len)?, file: self.clone() }))
+        Ok(Arc::new(SlowMap { inner: self.inner.map(len)?, file: self.clone() }))
     }
 
     forward! {
@@ -124,14 +124,14 @@ impl File for SlowFile {
 
 #[derive(Debug)]
 struct SlowMap {
-    under: Arc<dyn MappedFile>,
+    inner: Arc<dyn MappedFile>,
     file: SlowFile,
 }
 
 #[allow(unsafe_code)]
 impl MappedFile for SlowMap {
     fn len(&self) -> u64 {
-        self.under.len()
+        self.inner.len()
     }
 
     fn is_cached(&self, position: u64) -> bool {
@@ -145,12 +145,12 @@ impl MappedFile for SlowMap {
         }
 
         // SAFETY: the caller's guarantee covers the same range of the underlying map.
-        unsafe { self.under.slice(start, len) }
+        unsafe { self.inner.slice(start, len) }
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         self.file.fault_in(start, len.min(PAGE_BYTES as usize));
-        unsafe { self.under.slice(start, len) }
+        unsafe { self.inner.slice(start, len) }
     }
 }

@@ -24,7 +24,7 @@ use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode
 /// A wrapper that applies Windows restrictions to an in-memory disk. Clones share the set of open files.
 #[derive(Debug, Clone)]
 pub struct SimulatedWindowsFs {
-    under: SharedFs,
+    inner: SharedFs,
     state: Arc<Mutex<SimulatedWindowsFsState>>,
 }
 
@@ -41,29 +41,29 @@ enum FileAccessKind {
 #[derive(Debug, Default)]
 struct SimulatedWindowsFsState {
     next_number: u64,
-    uses: BTreeMap<u64, (FileId, FileAccessKind)>,
+    open_handles: BTreeMap<u64, (FileId, FileAccessKind)>,
     /// Pending deletions, which take effect when the file is closed.
-    deleted: BTreeMap<PathBuf, FileId>,
+    pending_deletions: BTreeMap<PathBuf, FileId>,
     /// The number of upcoming renames and removals to reject, to simulate a virus scanner.
-    scanned: usize,
+    scanner_rejections: usize,
 }
 
 impl SimulatedWindowsFsState {
     fn is_open(&self, id: FileId) -> bool {
-        self.uses.values().any(|(used, _)| *used == id)
+        self.open_handles.values().any(|(used, _)| *used == id)
     }
 
     fn has(&self, id: FileId, usage: FileAccessKind) -> bool {
-        self.uses.values().any(|used| *used == (id, usage))
+        self.open_handles.values().any(|used| *used == (id, usage))
     }
 
     fn check_name(&self, path: &Path) -> io::Result<()> {
-        deny_if(self.deleted.contains_key(path), path, "is deleted, and still open")
+        deny_if(self.pending_deletions.contains_key(path), path, "is deleted, and still open")
     }
 
     fn check_scanner(&mut self, path: &Path) -> io::Result<()> {
-        let is_scanned = self.scanned > 0;
-        self.scanned = self.scanned.saturating_sub(1);
+        let is_scanned = self.scanner_rejections > 0;
+        self.scanner_rejections = self.scanner_rejections.saturating_sub(1);
         deny_if(is_scanned, path, "is open in a virus scanner")
     }
 }
@@ -77,8 +77,8 @@ fn deny_if(is_denied: bool, path: &Path, reason: &str) -> io::Result<()> {
 
 impl SimulatedWindowsFs {
     /// Wraps a disk. Only files opened through the wrapper count as open, as after a reboot.
-    pub fn new(under: SharedFs) -> SimulatedWindowsFs {
-        SimulatedWindowsFs { under, state: Arc::default() }
+    pub fn new(inner: SharedFs) -> SimulatedWindowsFs {
+        SimulatedWindowsFs { inner, state: Arc::default() }
     }
 
     /// Wraps a disk as a broker on Windows sees it: with Windows restrictions, inside a [`WindowsFs`] that retries
@@ -89,7 +89,7 @@ impl SimulatedWindowsFs {
 
     /// Rejects the next `count` renames and removals, as if a virus scanner had the file open.
     pub fn scan(&self, count: usize) {
-        self.state.lock().scanned = count;
+        self.state.lock().scanner_rejections = count;
     }
 
     /// Resolves a path case-insensitively to its spelling on disk.
@@ -100,23 +100,23 @@ impl SimulatedWindowsFs {
         if is_device(name) || name.contains(':') {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name} cannot be the name of a file")));
         }
-        if self.under.stat(path)?.is_some() {
+        if self.inner.stat(path)?.is_some() {
             return Ok(path.to_owned());
         }
 
         let parent = self.resolve(parent)?;
-        let entries = self.under.list(&parent).unwrap_or_default();
+        let entries = self.inner.list(&parent).unwrap_or_default();
         let found = entries.iter().find(|entry| entry.name.eq_ignore_ascii_case(name));
         Ok(parent.join(found.map_or(name, |entry| &entry.name)))
     }
 
     fn id(&self, path: &Path) -> io::Result<FileId> {
-        Ok(self.under.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id)
+        Ok(self.inner.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id)
     }
 
     /// Fails if any file under `dir` is open.
     fn check_closed(&self, state: &SimulatedWindowsFsState, dir: &Path) -> io::Result<()> {
-        for entry in self.under.list(dir).unwrap_or_default() {
+        for entry in self.inner.list(dir).unwrap_or_default() {
             let path = dir.join(entry.name);
             if entry.is_dir {
                 self.check_closed(state, &path)?;
@@ -129,7 +129,7 @@ impl SimulatedWindowsFs {
 
     fn track_access(&self, state: &mut SimulatedWindowsFsState, id: FileId, usage: FileAccessKind) -> FileAccessGuard {
         state.next_number += 1;
-        state.uses.insert(state.next_number, (id, usage));
+        state.open_handles.insert(state.next_number, (id, usage));
         FileAccessGuard { fs: self.clone(), number: state.next_number, id }
     }
 }
@@ -143,22 +143,22 @@ impl FileSystem for SimulatedWindowsFs {
             mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
         deny_if(truncates_mapped_file, &path, "is mapped, and so cannot shrink")?;
 
-        let under = self.under.open(&path, mode)?;
-        let used = self.track_access(&mut state, self.id(&path)?, FileAccessKind::Open);
-        Ok(Arc::new(SimulatedWindowsFile { under, path, mode, used }))
+        let inner = self.inner.open(&path, mode)?;
+        let access_guard = self.track_access(&mut state, self.id(&path)?, FileAccessKind::Open);
+        Ok(Arc::new(SimulatedWindowsFile { inner, path, mode, access_guard }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        self.under.list(&self.resolve(dir)?)
+        self.inner.list(&self.resolve(dir)?)
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
-        self.under.stat(path)?.map_or_else(|| self.under.stat(&self.resolve(path)?), |stat| Ok(Some(stat)))
+        self.inner.stat(path)?.map_or_else(|| self.inner.stat(&self.resolve(path)?), |stat| Ok(Some(stat)))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let _state = self.state.lock();
-        self.under.create_dir_all(&self.resolve(dir)?)
+        self.inner.create_dir_all(&self.resolve(dir)?)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -169,11 +169,11 @@ impl FileSystem for SimulatedWindowsFs {
         state.check_scanner(&from)?;
         state.check_name(&from)?;
         self.check_closed(&state, &from)?;
-        if let Some(old) = self.under.stat(&to)? {
-            deny_if(self.under.list(&to).is_ok(), &to, "is a folder, and so cannot be replaced")?;
+        if let Some(old) = self.inner.stat(&to)? {
+            deny_if(self.inner.list(&to).is_ok(), &to, "is a folder, and so cannot be replaced")?;
             deny_if(state.is_open(old.id), &to, "is open, and so cannot be replaced")?;
         }
-        self.under.rename(&from, &to)
+        self.inner.rename(&from, &to)
     }
 
     fn reflink(&self, _: &Path, _: &Path) -> io::Result<()> {
@@ -184,7 +184,7 @@ impl FileSystem for SimulatedWindowsFs {
         let state = self.state.lock();
         let file = self.resolve(file)?;
         state.check_name(&file)?;
-        self.under.link(&file, &self.resolve(name)?)
+        self.inner.link(&file, &self.resolve(name)?)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -195,9 +195,9 @@ impl FileSystem for SimulatedWindowsFs {
 
         let id = self.id(&path)?;
         if !state.is_open(id) {
-            return self.under.remove_file(&path);
+            return self.inner.remove_file(&path);
         }
-        state.deleted.insert(path, id);
+        state.pending_deletions.insert(path, id);
         Ok(())
     }
 
@@ -206,30 +206,30 @@ impl FileSystem for SimulatedWindowsFs {
         let dir = self.resolve(dir)?;
         state.check_scanner(&dir)?;
         self.check_closed(&state, &dir)?;
-        self.under.remove_dir_all(&dir)
+        self.inner.remove_dir_all(&dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.under.sync_dir(&self.resolve(dir)?)
+        self.inner.sync_dir(&self.resolve(dir)?)
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
-        self.under.volume(&self.resolve(dir)?)
+        self.inner.volume(&self.resolve(dir)?)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let mut state = self.state.lock();
         let path = self.resolve(path)?;
         state.check_name(&path)?;
-        let under = self.under.lock(&path)?;
+        let inner = self.inner.lock(&path)?;
         Ok(Box::new(SimulatedWindowsFileLock {
-            under,
-            _used: self.track_access(&mut state, self.id(&path)?, FileAccessKind::Locked),
+            inner,
+            _access_guard: self.track_access(&mut state, self.id(&path)?, FileAccessKind::Locked),
         }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
-        self.under.lock_holder(&self.resolve(path)?)
+        self.inner.lock_holder(&self.resolve(path)?)
     }
 }
 
@@ -244,11 +244,11 @@ struct FileAccessGuard {
 impl Drop for FileAccessGuard {
     fn drop(&mut self) {
         let mut state = self.fs.state.lock();
-        state.uses.remove(&self.number);
+        state.open_handles.remove(&self.number);
         if !state.is_open(self.id) {
             // Ignore errors, because closing a file cannot fail.
-            state.deleted.extract_if(.., |_, id| *id == self.id).for_each(|(path, _)| {
-                let _ = self.fs.under.remove_file(&path);
+            state.pending_deletions.extract_if(.., |_, id| *id == self.id).for_each(|(path, _)| {
+                let _ = self.fs.inner.remove_file(&path);
             });
         }
     }
@@ -256,15 +256,15 @@ impl Drop for FileAccessGuard {
 
 #[derive(Debug)]
 struct SimulatedWindowsFile {
-    under: Arc<dyn File>,
+    inner: Arc<dyn File>,
     path: PathBuf,
     mode: OpenMode,
-    used: FileAccessGuard,
+    access_guard: FileAccessGuard,
 }
 
 impl SimulatedWindowsFile {
     fn is(&self, usage: FileAccessKind) -> bool {
-        self.used.fs.state.lock().has(self.used.id, usage)
+        self.access_guard.fs.state.lock().has(self.access_guard.id, usage)
     }
 
     fn check_writable(&self) -> io::Result<()> {
@@ -275,60 +275,63 @@ impl SimulatedWindowsFile {
 impl File for SimulatedWindowsFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.check_writable()?;
-        self.under.write_at(position, parts)
+        self.inner.write_at(position, parts)
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
         deny_if(self.is(FileAccessKind::Locked), &self.path, "is locked")?;
-        self.under.read_at(position, buffer)
+        self.inner.read_at(position, buffer)
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.under.len()
+        self.inner.len()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
         deny_if(len < self.len()? && self.is(FileAccessKind::Mapped), &self.path, "is mapped, and so cannot shrink")?;
-        self.under.set_len(len)
+        self.inner.set_len(len)
     }
 
     fn sync(&self) -> io::Result<()> {
         self.check_writable()?;
-        self.under.sync()
+        self.inner.sync()
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         deny_if(len > self.len()?, &self.path, "is shorter than the map")?;
-        let under = self.under.map(len)?;
-        let fs = &self.used.fs;
-        let used = fs.track_access(&mut fs.state.lock(), self.used.id, FileAccessKind::Mapped);
-        Ok(Arc::new(SimulatedWindowsMappedFile { under, used: Arc::new(used) }))
+        let inner = self.inner.map(len)?;
+        let fs = &self.access_guard.fs;
+        let used = fs.track_access(&mut fs.state.lock(), self.access_guard.id, FileAccessKind::Mapped);
+        Ok(Arc::new(SimulatedWindowsMappedFile { inner, access_guard: Arc::new(used) }))
     }
 }
 
 #[derive(Debug)]
 struct SimulatedWindowsMappedFile {
-    under: Arc<dyn MappedFile>,
-    used: Arc<FileAccessGuard>,
+    inner: Arc<dyn MappedFile>,
+    access_guard: Arc<FileAccessGuard>,
 }
 
 #[allow(unsafe_code)]
 impl MappedFile for SimulatedWindowsMappedFile {
     fn len(&self) -> u64 {
-        self.under.len()
+        self.inner.len()
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        Ok(Bytes::from_owner(MappedSlice { bytes: unsafe { self.under.slice(start, len) }?, _used: self.used.clone() }))
+        Ok(Bytes::from_owner(MappedSlice {
+            bytes: unsafe { self.inner.slice(start, len) }?,
+            _access_guard: self.access_guard.clone(),
+        }))
     }
 }
 
 /// Bytes that keep their file mapped.
 struct MappedSlice {
     bytes: Bytes,
-    _used: Arc<FileAccessGuard>,
+    _access_guard: Arc<FileAccessGuard>,
 }
 
 impl AsRef<[u8]> for MappedSlice {
@@ -339,16 +342,16 @@ impl AsRef<[u8]> for MappedSlice {
 
 #[derive(Debug)]
 struct SimulatedWindowsFileLock {
-    under: Box<dyn FileLock>,
-    _used: FileAccessGuard,
+    inner: Box<dyn FileLock>,
+    _access_guard: FileAccessGuard,
 }
 
 impl FileLock for SimulatedWindowsFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
-        self.under.set_holder(text)
+        self.inner.set_holder(text)
     }
 
     fn sync_volume(&self) -> io::Result<()> {
-        self.under.sync_volume()
+        self.inner.sync_volume()
     }
 }

@@ -26,24 +26,24 @@ type IoFailureCallback = dyn Fn(&Path, &io::Error) + Send + Sync;
 
 /// A file system whose failures are reported.
 pub struct ErrorReportingFs {
-    under: SharedFs,
+    inner: SharedFs,
     on_failure: Arc<IoFailureCallback>,
     disk_space: Option<Arc<DiskSpace>>,
 }
 
 impl ErrorReportingFs {
-    /// Calls `on_failure` for each error from `under` that indicates a disk failure.
-    pub fn wrap(under: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
-        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), disk_space: None })
+    /// Calls `on_failure` for each error from `inner` that indicates a disk failure.
+    pub fn wrap(inner: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
+        Arc::new(ErrorReportingFs { inner, on_failure: Arc::new(on_failure), disk_space: None })
     }
 
     /// Like [`ErrorReportingFs::wrap`], but also enforces the reserve of `disk_space`.
     pub fn with_disk_space(
-        under: SharedFs,
+        inner: SharedFs,
         disk_space: Arc<DiskSpace>,
         on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,
     ) -> SharedFs {
-        Arc::new(ErrorReportingFs { under, on_failure: Arc::new(on_failure), disk_space: Some(disk_space) })
+        Arc::new(ErrorReportingFs { inner, on_failure: Arc::new(on_failure), disk_space: Some(disk_space) })
     }
 
     /// Runs an operation that may need space for a directory entry.
@@ -58,7 +58,7 @@ impl ErrorReportingFs {
 
 impl fmt::Debug for ErrorReportingFs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ErrorReportingFs").field(&self.under).finish()
+        f.debug_tuple("ErrorReportingFs").field(&self.inner).finish()
     }
 }
 
@@ -84,7 +84,7 @@ fn grow<T>(
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     let Some(disk_space) = disk_space else { return work().inspect_err(|error| report(on_failure, path, error)) };
-    disk_space.provide(may_use_reserve, work).inspect_err(|error| {
+    disk_space.run_with_space(may_use_reserve, work).inspect_err(|error| {
         if !is_out_of_space(error) {
             report(on_failure, path, error);
         }
@@ -93,90 +93,90 @@ fn grow<T>(
 
 impl FileSystem for ErrorReportingFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let under = self.grow(path, || self.under.open(path, mode))?;
+        let inner = self.grow(path, || self.inner.open(path, mode))?;
         let on_failure = self.on_failure.clone();
         let disk_space = self.disk_space.clone();
-        Ok(Arc::new(ErrorReportingFile { under, path: path.into(), on_failure, disk_space, is_bulk: is_bulk(path) }))
+        Ok(Arc::new(ErrorReportingFile { inner, path: path.into(), on_failure, disk_space, is_bulk: is_bulk(path) }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        self.watch(dir, self.under.list(dir))
+        self.watch(dir, self.inner.list(dir))
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
-        self.watch(path, self.under.stat(path))
+        self.watch(path, self.inner.stat(path))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.grow(dir, || self.under.create_dir_all(dir))
+        self.grow(dir, || self.inner.create_dir_all(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.grow(from, || self.under.rename(from, to))
+        self.grow(from, || self.inner.rename(from, to))
     }
 
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.grow(name, || self.under.reflink(file, name))
+        self.grow(name, || self.inner.reflink(file, name))
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.grow(name, || self.under.link(file, name))
+        self.grow(name, || self.inner.link(file, name))
     }
 
     fn reserve(&self, path: &Path, len: u64) {
-        self.under.reserve(path, len);
+        self.inner.reserve(path, len);
     }
 
     fn progress(&self) -> u64 {
-        self.under.progress()
+        self.inner.progress()
     }
 
     fn uncached_ranges(&self, path: &Path, bytes: Range<u64>) -> Vec<Range<u64>> {
-        self.under.uncached_ranges(path, bytes)
+        self.inner.uncached_ranges(path, bytes)
     }
 
     fn drop_pages(&self, path: std::path::PathBuf, bytes: Range<u64>) {
-        self.under.drop_pages(path, bytes);
+        self.inner.drop_pages(path, bytes);
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.watch(path, self.under.remove_file(path))
+        self.watch(path, self.inner.remove_file(path))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.watch(dir, self.under.remove_dir_all(dir))
+        self.watch(dir, self.inner.remove_dir_all(dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.watch(dir, self.under.sync_dir(dir))
+        self.watch(dir, self.inner.sync_dir(dir))
     }
 
     fn read_link(&self, path: &Path) -> io::Result<Option<std::path::PathBuf>> {
-        self.under.read_link(path)
+        self.inner.read_link(path)
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
-        self.under.volume(dir)
+        self.inner.volume(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        let under = self.grow(path, || self.under.lock(path))?;
+        let inner = self.grow(path, || self.inner.lock(path))?;
         let on_failure = self.on_failure.clone();
         let disk_space = self.disk_space.clone();
-        Ok(Box::new(ErrorReportingFileLock { under, path: path.into(), on_failure, disk_space }))
+        Ok(Box::new(ErrorReportingFileLock { inner, path: path.into(), on_failure, disk_space }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
-        self.under.lock_holder(path)
+        self.inner.lock_holder(path)
     }
 
     fn remote(&self) -> Option<&dyn RemoteFs> {
-        self.under.remote()
+        self.inner.remote()
     }
 }
 
 struct ErrorReportingFile {
-    under: Arc<dyn File>,
+    inner: Arc<dyn File>,
     path: Arc<Path>,
     on_failure: Arc<IoFailureCallback>,
     disk_space: Option<Arc<DiskSpace>>,
@@ -192,7 +192,7 @@ impl ErrorReportingFile {
 
 impl fmt::Debug for ErrorReportingFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ErrorReportingFile").field(&self.under).finish()
+        f.debug_tuple("ErrorReportingFile").field(&self.inner).finish()
     }
 }
 
@@ -203,85 +203,85 @@ impl File for ErrorReportingFile {
         if !self.is_bulk {
             // Copy `parts`, because a write consumes the slices and may be retried.
             return grow(disk_space, true, on_failure, &self.path, || {
-                self.under.write_at(position, &mut parts.to_vec())
+                self.inner.write_at(position, &mut parts.to_vec())
             });
         }
 
         if let Some(disk_space) = disk_space {
-            disk_space.admit(parts.iter().map(|part| part.len() as u64).sum())?;
+            disk_space.account_for_write(parts.iter().map(|part| part.len() as u64).sum())?;
         }
-        grow(disk_space, false, on_failure, &self.path, || self.under.write_at(position, parts))
+        grow(disk_space, false, on_failure, &self.path, || self.inner.write_at(position, parts))
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.watch(self.under.read_at(position, buffer))
+        self.watch(self.inner.read_at(position, buffer))
     }
 
     fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
-        self.under.prefetch(bytes)
+        self.inner.prefetch(bytes)
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.watch(self.under.len())
+        self.watch(self.inner.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        grow(self.disk_space.as_deref(), true, &*self.on_failure, &self.path, || self.under.set_len(len))
+        grow(self.disk_space.as_deref(), true, &*self.on_failure, &self.path, || self.inner.set_len(len))
     }
 
     fn reserve(&self, len: u64) {
-        self.under.reserve(len);
+        self.inner.reserve(len);
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.watch(self.under.sync())
+        self.watch(self.inner.sync())
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        let under = self.watch(self.under.map(len))?;
-        Ok(Arc::new(ErrorReportingMappedFile { under, path: self.path.clone(), on_failure: self.on_failure.clone() }))
+        let inner = self.watch(self.inner.map(len))?;
+        Ok(Arc::new(ErrorReportingMappedFile { inner, path: self.path.clone(), on_failure: self.on_failure.clone() }))
     }
 }
 
 struct ErrorReportingMappedFile {
-    under: Arc<dyn MappedFile>,
+    inner: Arc<dyn MappedFile>,
     path: Arc<Path>,
     on_failure: Arc<IoFailureCallback>,
 }
 
 impl fmt::Debug for ErrorReportingMappedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ErrorReportingMappedFile").field(&self.under).finish()
+        f.debug_tuple("ErrorReportingMappedFile").field(&self.inner).finish()
     }
 }
 
 #[allow(unsafe_code)]
 impl MappedFile for ErrorReportingMappedFile {
     fn len(&self) -> u64 {
-        self.under.len()
+        self.inner.len()
     }
 
     fn is_cached(&self, position: u64) -> bool {
-        self.under.is_cached(position)
+        self.inner.is_cached(position)
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        unsafe { self.under.slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
+        unsafe { self.inner.slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        unsafe { self.under.sparse_slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
+        unsafe { self.inner.sparse_slice(start, len) }.inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 
     fn weak_ref(&self) -> Option<WeakMmapRef> {
-        self.under.weak_ref()
+        self.inner.weak_ref()
     }
 }
 
 struct ErrorReportingFileLock {
-    under: Box<dyn FileLock>,
+    inner: Box<dyn FileLock>,
     path: Box<Path>,
     on_failure: Arc<IoFailureCallback>,
     disk_space: Option<Arc<DiskSpace>>,
@@ -289,19 +289,19 @@ struct ErrorReportingFileLock {
 
 impl fmt::Debug for ErrorReportingFileLock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ErrorReportingFileLock").field(&self.under).finish()
+        f.debug_tuple("ErrorReportingFileLock").field(&self.inner).finish()
     }
 }
 
 impl FileLock for ErrorReportingFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         match &self.disk_space {
-            Some(disk_space) => disk_space.provide(true, || self.under.set_holder(text)),
-            None => self.under.set_holder(text),
+            Some(disk_space) => disk_space.run_with_space(true, || self.inner.set_holder(text)),
+            None => self.inner.set_holder(text),
         }
     }
 
     fn sync_volume(&self) -> io::Result<()> {
-        self.under.sync_volume().inspect_err(|error| report(&*self.on_failure, &self.path, error))
+        self.inner.sync_volume().inspect_err(|error| report(&*self.on_failure, &self.path, error))
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn local_fs() -> SharedFs {
 /// A file system wrapper that works around Windows restrictions. Clones share the set of open files.
 #[derive(Debug, Clone)]
 pub struct WindowsFs {
-    under: SharedFs,
+    inner: SharedFs,
     first_pause: Duration,
     /// Held while opening, closing, renaming or removing a file. Lock order: this lock first, then any
     /// [`ClosableFileHandle`].
@@ -78,7 +78,7 @@ impl WindowsFsState {
     }
 
     /// Updates the paths of open files after a file or directory is renamed.
-    fn moved(&mut self, from: &Path, to: &Path) {
+    fn update_paths(&mut self, from: &Path, to: &Path) {
         for file in self.files.values_mut() {
             if let Ok(rest) = file.path.strip_prefix(from) {
                 file.path = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
@@ -118,9 +118,9 @@ fn may_be_in_use(error: &io::Error) -> bool {
 }
 
 impl WindowsFs {
-    /// Wraps `under`. `first_pause` is the delay before the first retry.
-    pub fn over(under: SharedFs, first_pause: Duration) -> SharedFs {
-        Arc::new(WindowsFs { under, first_pause, state: Arc::default() })
+    /// Wraps `inner`. `first_pause` is the delay before the first retry.
+    pub fn over(inner: SharedFs, first_pause: Duration) -> SharedFs {
+        Arc::new(WindowsFs { inner, first_pause, state: Arc::default() })
     }
 
     /// Runs `attempt`, retrying transient errors with exponential backoff. The state is unlocked between attempts.
@@ -150,11 +150,11 @@ impl WindowsFs {
 
     /// Adds the ids of the files at or below `path` that have multiple hard links.
     fn find_linked(&self, path: &Path, linked: &mut BTreeSet<(u64, u64)>) -> io::Result<()> {
-        match self.under.stat(path)? {
+        match self.inner.stat(path)? {
             Some(FileStat { is_linked: true, id, .. }) => _ = linked.insert(id),
             // Listing fails for a regular file, which then has no entries to visit.
-            Some(_) if self.under.read_link(path)?.is_none() => {
-                for entry in self.under.list(path).unwrap_or_default() {
+            Some(_) if self.inner.read_link(path)?.is_none() => {
+                for entry in self.inner.list(path).unwrap_or_default() {
                     self.find_linked(&path.join(entry.name), linked)?;
                 }
             }
@@ -167,16 +167,16 @@ impl WindowsFs {
     /// `beside`.
     fn remove_name(&self, state: &mut WindowsFsState, path: &Path, beside: &Path) -> io::Result<()> {
         if !state.is_open(path) {
-            return self.under.remove_file(path);
+            return self.inner.remove_file(path);
         }
         let temp_path = temp_name_beside(beside);
         // Prefer link and unlink. An unlink is durable once its directory is synced, which is not guaranteed for a
         // cross-directory rename.
-        match self.under.link(path, &temp_path) {
-            Ok(()) => self.under.remove_file(path).inspect_err(|_| drop(self.under.remove_file(&temp_path)))?,
-            Err(_) => self.under.rename(path, &temp_path)?,
+        match self.inner.link(path, &temp_path) {
+            Ok(()) => self.inner.remove_file(path).inspect_err(|_| drop(self.inner.remove_file(&temp_path)))?,
+            Err(_) => self.inner.rename(path, &temp_path)?,
         }
-        state.moved(path, &temp_path);
+        state.update_paths(path, &temp_path);
         Ok(())
     }
 
@@ -184,11 +184,11 @@ impl WindowsFs {
     fn replace(&self, state: &mut WindowsFsState, from: &Path, to: &Path, len: u64) -> io::Result<()> {
         let temp_path = temp_name_beside(to);
         let preserved =
-            self.under.link(to, &temp_path).or_else(|_| copy_file(self.under.as_ref(), to, &temp_path, len));
+            self.inner.link(to, &temp_path).or_else(|_| copy_file(self.inner.as_ref(), to, &temp_path, len));
         preserved
-            .and_then(|()| self.under.rename(from, to))
-            .inspect_err(|_| drop(self.under.remove_file(&temp_path)))?;
-        state.moved(to, &temp_path);
+            .and_then(|()| self.inner.rename(from, to))
+            .inspect_err(|_| drop(self.inner.remove_file(&temp_path)))?;
+        state.update_paths(to, &temp_path);
         Ok(())
     }
 }
@@ -198,8 +198,8 @@ impl FileSystem for WindowsFs {
         let path = absolute(path)?;
         let is_writable = mode != OpenMode::Read;
         self.with_retries(is_in_use, |state| {
-            let slot = Arc::new(RwLock::new(Some(self.under.open(&path, mode)?)));
-            let id = self.under.stat(&path)?.ok_or(io::ErrorKind::NotFound)?.id;
+            let slot = Arc::new(RwLock::new(Some(self.inner.open(&path, mode)?)));
+            let id = self.inner.stat(&path)?.ok_or(io::ErrorKind::NotFound)?.id;
 
             let number = state.next_number;
             state.next_number += 1;
@@ -210,12 +210,12 @@ impl FileSystem for WindowsFs {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        let mut entries = self.under.list(dir)?;
+        let mut entries = self.inner.list(dir)?;
         if entries.iter().any(|entry| is_temp_name(&entry.name)) {
             let dir = absolute(dir)?;
             let state = self.state.lock();
             // List again under the lock, because a temporary name may have been removed since the first listing.
-            entries = self.under.list(&dir)?;
+            entries = self.inner.list(&dir)?;
             entries.retain(|entry| !(is_temp_name(&entry.name) && state.is_open(&dir.join(&entry.name))));
         }
         Ok(entries)
@@ -224,11 +224,11 @@ impl FileSystem for WindowsFs {
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         // Hold the lock, because `stat` opens the file, which would make a concurrent rename or removal fail.
         let _state = self.state.lock();
-        self.under.stat(path)
+        self.inner.stat(path)
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.under.create_dir_all(dir)
+        self.inner.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -238,22 +238,22 @@ impl FileSystem for WindowsFs {
             self.close(state, &from)?;
             self.close(state, &to)?;
 
-            let replaced = if from != to && state.is_open(&to) { self.under.stat(&to)? } else { None };
+            let replaced = if from != to && state.is_open(&to) { self.inner.stat(&to)? } else { None };
             match replaced {
                 Some(old) => self.replace(state, &from, &to, old.len)?,
-                None => self.under.rename(&from, &to)?,
+                None => self.inner.rename(&from, &to)?,
             }
-            state.moved(&from, &to);
+            state.update_paths(&from, &to);
             Ok(())
         })
     }
 
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.under.reflink(file, name)
+        self.inner.reflink(file, name)
     }
 
     fn link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        self.with_retries(is_in_use, |_| self.under.link(file, name))
+        self.with_retries(is_in_use, |_| self.inner.link(file, name))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -279,21 +279,21 @@ impl FileSystem for WindowsFs {
 
             let locks = state.locks.iter().filter(|(path, _)| path.starts_with(&dir));
             locks.filter_map(|(_, lock)| lock.upgrade()).for_each(|lock| *lock.write() = None);
-            self.under.remove_dir_all(&dir)
+            self.inner.remove_dir_all(&dir)
         })
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.under.sync_dir(dir)
+        self.inner.sync_dir(dir)
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
-        self.under.volume(dir)
+        self.inner.volume(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let path = absolute(path)?;
-        let lock = Arc::new(RwLock::new(Some(self.under.lock(&path)?)));
+        let lock = Arc::new(RwLock::new(Some(self.inner.lock(&path)?)));
 
         let dir = path.parent().unwrap_or(&path);
         for entry in self.list(dir).unwrap_or_default().iter().filter(|entry| is_temp_name(&entry.name)) {
@@ -308,15 +308,15 @@ impl FileSystem for WindowsFs {
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
-        self.under.lock_holder(path)
+        self.inner.lock_holder(path)
     }
 
     fn read_link(&self, path: &Path) -> io::Result<Option<PathBuf>> {
-        self.under.read_link(path)
+        self.inner.read_link(path)
     }
 
     fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {
-        self.under.set_access(path, like)
+        self.inner.set_access(path, like)
     }
 }
 
@@ -348,7 +348,7 @@ impl std::fmt::Debug for FileHandle {
 
 impl FileHandle {
     /// Runs `f` on the file, reopening the file first if it was closed.
-    fn with<T>(&self, f: impl FnOnce(&dyn File) -> io::Result<T>) -> io::Result<T> {
+    fn with_file<T>(&self, f: impl FnOnce(&dyn File) -> io::Result<T>) -> io::Result<T> {
         loop {
             if let Some(file) = &*self.slot.read() {
                 return f(file.as_ref());
@@ -367,9 +367,9 @@ impl FileHandle {
             }
 
             // Check that the file exists, so that a file deleted by another process is not recreated.
-            file.id = self.fs.under.stat(&file.path)?.ok_or(io::ErrorKind::NotFound)?.id;
+            file.id = self.fs.inner.stat(&file.path)?.ok_or(io::ErrorKind::NotFound)?.id;
             let mode = if is_writable { OpenMode::Create } else { OpenMode::Read };
-            let opened = self.fs.under.open(&file.path, mode)?;
+            let opened = self.fs.inner.open(&file.path, mode)?;
             *self.slot.write() = Some(opened);
             file.is_writable = is_writable;
             Ok(())
@@ -384,7 +384,7 @@ impl Drop for FileHandle {
         let Some(WindowsOpenFile { path, .. }) = state.files.remove(&self.number) else { return };
         if path.file_name().and_then(|name| name.to_str()).is_some_and(is_temp_name) && !state.is_open(&path) {
             // On failure, the file only wastes space until the next startup.
-            let _ = self.fs.close(&state, &path).and_then(|()| self.fs.under.remove_file(&path));
+            let _ = self.fs.close(&state, &path).and_then(|()| self.fs.inner.remove_file(&path));
         }
     }
 }
@@ -397,26 +397,26 @@ struct WindowsFile {
 
 impl File for WindowsFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
-        self.handle.with(|file| file.write_at(position, parts))
+        self.handle.with_file(|file| file.write_at(position, parts))
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.handle.with(|file| file.read_at(position, buffer))
+        self.handle.with_file(|file| file.read_at(position, buffer))
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.handle.with(|file| file.len())
+        self.handle.with_file(|file| file.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.handle.with(|file| file.set_len(len))
+        self.handle.with_file(|file| file.set_len(len))
     }
 
     fn sync(&self) -> io::Result<()> {
         if !self.is_writable {
             self.handle.reopen(true)?;
         }
-        self.handle.with(|file| file.sync())
+        self.handle.with_file(|file| file.sync())
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {

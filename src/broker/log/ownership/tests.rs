@@ -84,7 +84,12 @@ fn an_interrupted_move_keeps_the_topic_id_with_the_remaining_segments() {
 
     for step in 0.. {
         let fs = directory_with(LOG_DIR, &files);
-        let fault = MemoryFsFault { at: fs.operations() + step, kind: io::ErrorKind::Other, stays: true, written: 0 };
+        let fault = MemoryFsFault {
+            at: fs.operations() + step,
+            kind: io::ErrorKind::Other,
+            is_permanent: true,
+            partial_write_bytes: 0,
+        };
         fs.fail_at(Some(fault));
         let is_complete = move_log(&fs, Path::new(LOG_DIR), Path::new("/data/moved")).is_ok();
         fs.fail_at(None);

@@ -84,11 +84,11 @@ struct Stream<F> {
     first_start: u64,
     last_start: u64,
     /// The distance of `first_start`.
-    consumed: u64,
+    consumed_distance: u64,
     /// The distance up to which the reader has asked for bytes.
-    requested: u64,
+    requested_distance: u64,
     /// The distance up to which chunks have been handed out.
-    issued: u64,
+    issued_distance: u64,
     pending: VecDeque<PrefetchChunk<F>>,
     /// Whether the stream takes a share of the budget.
     wants_window: bool,
@@ -100,9 +100,9 @@ impl<F> Stream<F> {
             file_id,
             first_start: position,
             last_start: position,
-            consumed: 0,
-            requested: 0,
-            issued: 0,
+            consumed_distance: 0,
+            requested_distance: 0,
+            issued_distance: 0,
             pending: VecDeque::new(),
             wants_window: false,
         }
@@ -110,13 +110,13 @@ impl<F> Stream<F> {
 
     /// Returns how many bytes beyond the current read are loaded or planned.
     fn window(&self) -> u64 {
-        let planned = self.pending.back().map_or(self.issued, PrefetchChunk::end_distance);
-        planned.saturating_sub(self.requested)
+        let planned = self.pending.back().map_or(self.issued_distance, PrefetchChunk::end_distance);
+        planned.saturating_sub(self.requested_distance)
     }
 
     /// Returns how far the next chunk is ahead of the current read, or `None` if no chunk is pending.
     fn lead(&self) -> Option<u64> {
-        self.pending.front().map(|chunk| chunk.distance.saturating_sub(self.requested))
+        self.pending.front().map(|chunk| chunk.distance.saturating_sub(self.requested_distance))
     }
 }
 
@@ -125,10 +125,10 @@ impl<F: Clone> Stream<F> {
     fn plan(&mut self, files: impl Iterator<Item = StreamFile<F>>, end_distance: u64) {
         self.pending.clear();
         let mut position = self.first_start;
-        let mut distance = self.consumed;
+        let mut distance = self.consumed_distance;
 
         for file in files.take(MAX_PENDING_CHUNKS) {
-            let skipped = self.issued.saturating_sub(distance).min(file.len - position);
+            let skipped = self.issued_distance.saturating_sub(distance).min(file.len - position);
             position += skipped;
             distance += skipped;
 
@@ -161,7 +161,7 @@ pub(super) struct PrefetchStreams<F> {
     /// The total size of all windows.
     window_bytes: u64,
     /// The number of streams that take a share of the budget.
-    shares: u64,
+    budget_share_count: u64,
 }
 
 impl<F> Default for PrefetchStreams<F> {
@@ -172,7 +172,7 @@ impl<F> Default for PrefetchStreams<F> {
             by_lead: BTreeSet::new(),
             latest_read: 0,
             window_bytes: 0,
-            shares: 0,
+            budget_share_count: 0,
         }
     }
 }
@@ -189,29 +189,29 @@ impl<F: Clone> PrefetchStreams<F> {
         };
 
         let len = bytes.end - bytes.start;
-        stream.consumed += bytes.start - stream.first_start;
-        stream.requested = stream.requested.max(stream.consumed + len);
+        stream.consumed_distance += bytes.start - stream.first_start;
+        stream.requested_distance = stream.requested_distance.max(stream.consumed_distance + len);
         stream.first_start = bytes.start;
         stream.last_start = bytes.end;
-        if stream.consumed == 0 && !reads_every_byte {
+        if stream.consumed_distance == 0 && !reads_every_byte {
             // A single read must not load more than it accesses.
-            stream.issued = stream.requested;
+            stream.issued_distance = stream.requested_distance;
         }
 
         let mut following = following.peekable();
         let next_file_id = following.peek().map(|next| next.id);
         let is_end_of_file = bytes.end == file.len;
         let has_more = remaining_bytes > 0 && (!is_end_of_file || next_file_id.is_some());
-        stream.wants_window = has_more && stream.consumed > 0;
+        stream.wants_window = has_more && stream.consumed_distance > 0;
 
-        let window = window_after(stream.consumed).min(remaining_bytes).min(self.available_window());
-        stream.plan(iter::once(file).chain(following), stream.requested + window);
+        let window = window_after(stream.consumed_distance).min(remaining_bytes).min(self.available_window());
+        stream.plan(iter::once(file).chain(following), stream.requested_distance + window);
 
         if is_end_of_file && let Some(next_file_id) = next_file_id {
             stream.file_id = next_file_id;
             stream.first_start = 0;
             stream.last_start = 0;
-            stream.consumed += len;
+            stream.consumed_distance += len;
         }
 
         self.latest_read += 1;
@@ -231,7 +231,7 @@ impl<F: Clone> PrefetchStreams<F> {
 
         let chunk = stream.pending.pop_front();
         if let Some(chunk) = &chunk {
-            stream.issued = chunk.end_distance();
+            stream.issued_distance = chunk.end_distance();
         }
 
         self.insert(number, stream);
@@ -244,7 +244,7 @@ impl<F: Clone> PrefetchStreams<F> {
 
     /// Returns the largest window that one more stream can have.
     fn available_window(&self) -> u64 {
-        let share = BUDGET_BYTES / (self.shares + 1);
+        let share = BUDGET_BYTES / (self.budget_share_count + 1);
         let unused = BUDGET_BYTES.saturating_sub(self.window_bytes);
         MAX_WINDOW_BYTES.min(share).min(unused)
     }
@@ -264,7 +264,7 @@ impl<F: Clone> PrefetchStreams<F> {
         }
 
         self.window_bytes += stream.window();
-        self.shares += u64::from(stream.wants_window);
+        self.budget_share_count += u64::from(stream.wants_window);
         self.streams.insert(number, stream);
     }
 
@@ -276,7 +276,7 @@ impl<F: Clone> PrefetchStreams<F> {
         }
 
         self.window_bytes -= stream.window();
-        self.shares -= u64::from(stream.wants_window);
+        self.budget_share_count -= u64::from(stream.wants_window);
         Some(stream)
     }
 }

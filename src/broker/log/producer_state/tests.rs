@@ -13,13 +13,13 @@ fn batch(epoch: ProducerEpoch, first_sequence: i32, len: i32, first_offset: Offs
         first_offset,
         last_offset,
         timestamp: 1000 + first_offset,
-        transactional: false,
+        is_transactional: false,
         leader_epoch: 0,
     }
 }
 
 fn append(states: &mut ProducerStates, batch: &ProducerBatch) {
-    let verified = batch.transactional.then_some(TxnVerificationStatus::UNCHECKED);
+    let verified = batch.is_transactional.then_some(TxnVerificationStatus::UNCHECKED);
     assert_eq!(states.check(batch, &[], verified), Ok(SequenceCheckResult::Append));
     states.update(batch);
 }
@@ -92,7 +92,7 @@ fn sequences_must_be_contiguous_within_one_append() {
 fn idle_producer_expires_unless_its_transaction_is_open() {
     let mut states = ProducerStates::new();
     append(&mut states, &batch(0, 0, 1, 0));
-    let open = ProducerBatch { producer_id: 8, transactional: true, ..batch(0, 0, 1, 1) };
+    let open = ProducerBatch { producer_id: 8, is_transactional: true, ..batch(0, 0, 1, 1) };
     append(&mut states, &open);
     assert_eq!(states.first_open_txn(), Some(1));
     states.expire(1099, 100);

@@ -112,7 +112,7 @@ impl Segment {
 
     /// Returns the offset from which to search for the first record at or after `timestamp`.
     pub(crate) fn offset_before(&self, timestamp: Timestamp) -> io::Result<Offset> {
-        self.checked(|| {
+        self.with_diagnosis(|| {
             let Some(entry) = self.last_time_entry(|indexed| indexed < timestamp)? else { return Ok(self.base_offset) };
             if self.find(entry.offset)?.is_none_or(|batch| batch.max_timestamp != entry.timestamp) {
                 return Err(self.corruption_error(0, "the time index does not match the batches"));
@@ -132,7 +132,7 @@ impl Segment {
         let base = self.base_offset;
         let is_valid = |bytes: &[u8]| {
             let index = OffsetIndex::new(base, bytes);
-            index.is_sound(self.size()) && index.last().is_none_or(|last| self.entry_matches_log(last))
+            index.is_valid(self.size()) && index.last().is_none_or(|last| self.entry_matches_log(last))
         };
         let rebuild = || Ok(self.build_indexes()?.0);
 
@@ -152,7 +152,7 @@ impl Segment {
         let base = self.base_offset;
         let is_valid = |bytes: &[u8]| {
             let index = TimeIndex::new(base, bytes);
-            index.is_sound(i64::MAX) && index.last().map_or(self.size() == 0, |last| self.is_max_timestamp(last))
+            index.is_valid(i64::MAX) && index.last().map_or(self.size() == 0, |last| self.is_max_timestamp(last))
         };
         let rebuild = || Ok(self.build_indexes()?.1);
 

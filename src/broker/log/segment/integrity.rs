@@ -26,7 +26,7 @@ pub(super) struct SegmentIntegrity {
     pub(super) state: Mutex<SegmentIntegrityState>,
     /// Held during a diagnosis, so that concurrent readers share one scan.
     diagnosis_lock: DiskMutex<()>,
-    diagnoses: AtomicU64,
+    diagnosis_count: AtomicU64,
     /// Whether the log is removing or replacing the file, in which case its path may refer to a different file or to
     /// none.
     is_detached: AtomicBool,
@@ -38,7 +38,7 @@ pub(super) struct SegmentIntegrity {
 pub(super) struct SegmentIntegrityState {
     pub(super) summary: ExpectedSegmentContents,
     pub(super) damage: Vec<CorruptSegmentRange>,
-    pub(super) trusted: VerifiedSegmentRanges,
+    pub(super) verified_ranges: VerifiedSegmentRanges,
     /// Whether the segment has offset gaps and its offsets have not been checked against the digest since startup.
     pub(super) needs_hash_check: bool,
 }
@@ -67,11 +67,16 @@ impl SegmentIntegrity {
             0 => ExpectedSegmentContents::empty(base_offset),
             _ => ExpectedSegmentContents { base_offset, end_offset: Offset::MAX, size, digest: None },
         };
-        let trusted = VerifiedSegmentRanges::default();
+        let verified_ranges = VerifiedSegmentRanges::default();
         SegmentIntegrity {
-            state: Mutex::new(SegmentIntegrityState { summary, damage: Vec::new(), trusted, needs_hash_check: false }),
+            state: Mutex::new(SegmentIntegrityState {
+                summary,
+                damage: Vec::new(),
+                verified_ranges,
+                needs_hash_check: false,
+            }),
             diagnosis_lock: DiskMutex::new(()),
-            diagnoses: AtomicU64::new(0),
+            diagnosis_count: AtomicU64::new(0),
             is_detached: AtomicBool::new(false),
             is_unowned: AtomicBool::new(false),
         }
@@ -101,7 +106,7 @@ impl Segment {
     pub(crate) fn record_append(&self, batch: &BatchInfo) {
         let mut state = self.integrity.state.lock();
         state.summary.push(batch);
-        state.trusted.record_append(batch.position.into(), self.file_cache.integrity().now());
+        state.verified_ranges.record_append(batch.position.into(), self.file_cache.integrity().now());
     }
 
     /// Returns the damage that has been found so far, in order.
@@ -138,8 +143,8 @@ impl Segment {
     }
 
     /// Runs `operation`. If the operation hits an inconsistency, diagnoses the segment and retries once.
-    pub(crate) fn checked<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        let diagnoses = self.integrity.diagnoses.load(Ordering::Acquire);
+    pub(crate) fn with_diagnosis<T>(&self, mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let diagnoses = self.integrity.diagnosis_count.load(Ordering::Acquire);
         match operation() {
             Err(error) if self.needs_diagnosis(&error) => {
                 self.diagnose_unless_newer(diagnoses)?;
@@ -186,7 +191,7 @@ impl Segment {
     fn diagnose_unless_newer(&self, known_diagnoses: u64) -> io::Result<()> {
         let _diagnosing = self.integrity.diagnosis_lock.lock();
         let is_detached = || self.integrity.is_detached.load(Ordering::SeqCst);
-        if self.integrity.diagnoses.load(Ordering::Acquire) > known_diagnoses || is_detached() {
+        if self.integrity.diagnosis_count.load(Ordering::Acquire) > known_diagnoses || is_detached() {
             return Ok(());
         }
 
@@ -215,9 +220,9 @@ impl Segment {
         let mut state = self.integrity.state.lock();
         state.damage.retain(|damage| damage.is_in_doubt);
         state.add_damage(damage);
-        state.trusted = VerifiedSegmentRanges::default();
+        state.verified_ranges = VerifiedSegmentRanges::default();
         state.needs_hash_check = false;
-        self.integrity.diagnoses.fetch_add(1, Ordering::Release);
+        self.integrity.diagnosis_count.fetch_add(1, Ordering::Release);
         Ok(())
     }
 

@@ -41,8 +41,8 @@ impl Segment {
         let wanted_offsets = u64::try_from(params.prefetch_end.saturating_sub(first.base_offset)).unwrap_or(0);
         let remaining_bytes = wanted_offsets.saturating_mul(record_bytes).saturating_sub(bytes.end - bytes.start);
 
-        let wanted_segments = params.following.partition_point(|next| next.base_offset < params.prefetch_end);
-        self.report(bytes, params.check_crcs, remaining_bytes, &params.following[..wanted_segments])
+        let wanted_segments = params.next_segments.partition_point(|next| next.base_offset < params.prefetch_end);
+        self.report(bytes, params.check_crcs, remaining_bytes, &params.next_segments[..wanted_segments])
     }
 
     fn report(
@@ -77,7 +77,7 @@ impl Segment {
 
     /// Starts prefetching for a reader that accesses every byte from `position` to the end of the segment.
     pub(crate) fn start_pass(&self, position: u64) -> SegmentPass<'_> {
-        let mut pass = SegmentPass { segment: self, position, reported: position };
+        let mut pass = SegmentPass { segment: self, position, reported_position: position };
         pass.advance(0);
         pass
     }
@@ -110,21 +110,21 @@ pub(crate) struct SegmentPass<'a> {
     segment: &'a Segment,
     position: u64,
     /// The position up to which reads have been reported.
-    reported: u64,
+    reported_position: u64,
 }
 
 impl SegmentPass<'_> {
     /// Records that the reader has consumed another `len` bytes.
     pub(crate) fn advance(&mut self, len: usize) {
         self.position += len as u64;
-        if self.position < self.reported {
+        if self.position < self.reported_position {
             return;
         }
 
         let end = self.segment.size().min(self.position + PASS_STEP_BYTES);
-        if self.reported < end {
-            self.segment.report(self.reported..end, true, u64::MAX, &[]);
-            self.reported = end;
+        if self.reported_position < end {
+            self.segment.report(self.reported_position..end, true, u64::MAX, &[]);
+            self.reported_position = end;
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct SegmentReadParams<'a> {
     /// The offset at which the reader will stop.
     pub(crate) prefetch_end: Offset,
     /// The segments that a sequential reader reads next.
-    pub(crate) following: &'a [Arc<Segment>],
+    pub(crate) next_segments: &'a [Arc<Segment>],
 }
 
 /// A range of a segment that contains no known damage.
@@ -44,7 +44,7 @@ struct IntactSegmentRange {
 impl Segment {
     /// Returns the requested batches and whether more follow, or `None` if there is no batch at or after the offset.
     pub(crate) fn read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<(Bytes, bool)>> {
-        self.checked(|| self.try_read(params))
+        self.with_diagnosis(|| self.try_read(params))
     }
 
     fn try_read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<(Bytes, bool)>> {
@@ -72,7 +72,7 @@ impl Segment {
         }
 
         let now = self.file_cache.integrity().now();
-        let needs_crc_at = |position: u64| params.check_crcs && !state.trusted.contains(position, now);
+        let needs_crc_at = |position: u64| params.check_crcs && !state.verified_ranges.contains(position, now);
         let slice_end = limit.max(first.end()).min(intact.bytes.end);
         let is_cold = self.report_read(start..slice_end, &first, &params);
 
@@ -120,7 +120,7 @@ impl Segment {
 
         let end = start + len as u64;
         if let Some(verified) = verified {
-            self.integrity.state.lock().trusted.record_verified(verified, now);
+            self.integrity.state.lock().verified_ranges.record_verified(verified, now);
         }
         bytes.truncate(len);
         Ok(Some((bytes, !is_bounded && end < size)))
@@ -128,7 +128,7 @@ impl Segment {
 
     /// Returns the batch that contains `offset`, or the next one after it. Checks only headers.
     pub(crate) fn find(&self, offset: Offset) -> io::Result<Option<BatchInfo>> {
-        self.checked(|| {
+        self.with_diagnosis(|| {
             let size = self.size();
             let state = self.integrity.state.lock().clone();
             self.locate(&state.summary, &self.intact_range(&state.damage, offset, size)?, offset, false)
@@ -213,7 +213,7 @@ impl Segment {
                 min_one: true,
                 check_crcs: true,
                 prefetch_end: Offset::MAX,
-                following: &[],
+                next_segments: &[],
             };
             let Some((bytes, _)) = self.read(params)? else { break };
 

@@ -33,7 +33,7 @@ fn records_are_readable_across_segments_and_after_reopening() {
     assert_eq!(all(&log), expected);
     log.close(NOW).unwrap();
 
-    let (log, report) = Log::open(LogOptions { clean: true, ..options.clone() }).unwrap();
+    let (log, report) = Log::open(LogOptions { was_clean: true, ..options.clone() }).unwrap();
     assert_eq!((report, log.log_end_offset()), (RecoveryReport::default(), 600));
     assert_eq!(all(&log), expected);
     assert_eq!(log.leader_epochs().end_offset_for(3, log.log_end_offset()), (3, 600));
@@ -175,14 +175,14 @@ fn duplicate_batch_returns_its_original_offset_after_restart() {
     log.append_as_leader(from(2), 0, NOW).unwrap();
     for _ in 0..2 {
         let info = log.append_as_leader(from(2), 0, NOW).unwrap();
-        assert_eq!((info.first_offset, info.duplicate, log.log_end_offset()), (2, true, 4));
+        assert_eq!((info.first_offset, info.is_duplicate, log.log_end_offset()), (2, true, 4));
         let gap = log.append_as_leader(from(5), 0, NOW);
         assert!(matches!(gap, Err(AppendError::OutOfOrderSequence { expected: 4, .. })));
         log.close(NOW).unwrap();
-        log = Log::open(LogOptions { clean: true, ..options(&fs, "/flights-0", small()) }).unwrap().0;
+        log = Log::open(LogOptions { was_clean: true, ..options(&fs, "/flights-0", small()) }).unwrap().0;
     }
     let (mut log, _) = open(&fs, small());
-    assert!(log.append_as_leader(from(2), 0, NOW).unwrap().duplicate);
+    assert!(log.append_as_leader(from(2), 0, NOW).unwrap().is_duplicate);
     assert_eq!(log.append_as_leader(from(4), 0, NOW).unwrap().first_offset, 4);
 }
 

@@ -28,7 +28,7 @@ fn append_transaction(log: &mut Log, number: i64) {
 
 fn checkpoint(log: &mut Log) {
     if let Some(job) = log.checkpoint_job().unwrap() {
-        log.flushed(job.run(), NOW).unwrap();
+        log.complete_flush(job.run(), NOW).unwrap();
     }
 }
 

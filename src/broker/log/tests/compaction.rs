@@ -131,7 +131,12 @@ fn log_compacted_to_empty_keeps_its_end_offset() {
             break;
         }
         let at = fs.operations() + operations;
-        fs.fail_at(Some(MemoryFsFault { at, kind: ErrorKind::StorageFull, stays: false, written: 0 }));
+        fs.fail_at(Some(MemoryFsFault {
+            at,
+            kind: ErrorKind::StorageFull,
+            is_permanent: false,
+            partial_write_bytes: 0,
+        }));
         assert!(log.append_as_leader(big.clone(), 0, NOW).is_err());
     }
     fs.fail_at(None);
@@ -175,7 +180,7 @@ fn replica_built_from_a_compacted_log_has_the_producer_state() {
     assert_eq!((keys["key"].0, offsets), (5, vec![5]));
     let mut copy = copy_of(&log);
     assert_eq!(copy.producers().get(7).unwrap().last_sequence(), 4);
-    assert!(copy.append_as_leader(batch(7, 4, "key"), 0, NOW).unwrap().duplicate);
+    assert!(copy.append_as_leader(batch(7, 4, "key"), 0, NOW).unwrap().is_duplicate);
     // Once the producer has expired, its empty batch is removed too.
     log.expire_producers(i64::MAX);
     log.append_as_leader(batch(8, 1, "other"), 0, NOW).unwrap();

@@ -126,7 +126,7 @@ fn truncating_a_copy_never_modifies_the_original() {
         };
         let before = files();
         copy_log(fs.as_ref(), Path::new("/origin"), Path::new("/copy")).unwrap();
-        let reopen = || Log::open(LogOptions { clean: true, ..options(&fs, "/copy", config.clone()) }).unwrap().0;
+        let reopen = || Log::open(LogOptions { was_clean: true, ..options(&fs, "/copy", config.clone()) }).unwrap().0;
         let mut copy = reopen();
         copy.truncate_to(offset, NOW).unwrap();
         copy.close(NOW).unwrap();

@@ -46,7 +46,7 @@ impl CrashFixture {
 
     fn flush_closed(&mut self) {
         if let Some(job) = self.log.flush_closed_job() {
-            self.log.flushed(job.run(), NOW).unwrap();
+            self.log.complete_flush(job.run(), NOW).unwrap();
         }
         self.safe.push((self.fs.operations(), self.log.recovery_point()));
     }
@@ -142,7 +142,7 @@ fn records_truncated_during_a_sync_do_not_count_as_synced() {
     for n in 100..170 {
         fixture.append(n);
     }
-    fixture.log.flushed(ran, NOW).unwrap();
+    fixture.log.complete_flush(ran, NOW).unwrap();
     assert!(fixture.log.recovery_point() <= 20);
 }
 
@@ -182,7 +182,7 @@ fn a_cleanly_closed_log_needs_no_scan_after_a_later_crash() {
     fixture.log.close(NOW).unwrap();
     for seed in 0..50 {
         let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
-        let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
+        let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) };
         let (log, report) = Log::open(options).unwrap();
         assert_eq!((all(&log), report.segments_scanned), (fixture.expected.clone(), 0));
         assert_usable(log, &format!("seed {seed}"));
@@ -203,7 +203,7 @@ fn expired_segments_stay_deleted_after_clean_close_and_crash() {
     log.close(NOW + 10_000).unwrap();
     for seed in 0..50 {
         let image: SharedFs = Arc::new(fs.crash(fs.operations(), &mut choices(seed)));
-        let options = LogOptions { clean: true, ..options(&image, "/flights-0", config.clone()) };
+        let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", config.clone()) };
         let log = Log::open(options).unwrap().0;
         assert_eq!((log.log_start_offset(), log.log_end_offset(), all(&log)), (1, 1, Vec::new()), "seed {seed}");
     }
@@ -216,7 +216,12 @@ fn segments_removed_before_a_kill_stay_removed_after_clean_close() {
         let mut fixture = CrashFixture::new();
         fixture.append(1);
         let at = fixture.fs.operations() + step;
-        fixture.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+        fixture.fs.fail_at(Some(MemoryFsFault {
+            at,
+            kind: io::ErrorKind::StorageFull,
+            is_permanent: true,
+            partial_write_bytes: 0,
+        }));
         let _ = fixture.log.truncate_fully_and_start_at(0, NOW);
         fixture.fs.fail_at(None);
         let shared: SharedFs = Arc::new(fixture.fs.clone());
@@ -226,7 +231,7 @@ fn segments_removed_before_a_kill_stay_removed_after_clean_close() {
         log.close(NOW).unwrap();
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
-            let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
+            let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) };
             assert_eq!(all(&Log::open(options).unwrap().0), left, "step {step}, seed {seed}");
         }
     }
@@ -249,7 +254,12 @@ fn records_truncated_before_a_kill_stay_gone_after_clean_close() {
         last.sync().unwrap();
         let opening = || LogOptions { recovery_point: base, ..options(&shared, "/flights-0", small()) };
         let at = fixture.fs.operations() + step;
-        fixture.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+        fixture.fs.fail_at(Some(MemoryFsFault {
+            at,
+            kind: io::ErrorKind::StorageFull,
+            is_permanent: true,
+            partial_write_bytes: 0,
+        }));
         let failed = Log::open(opening()).is_err();
         fixture.fs.fail_at(None);
         let (mut log, report) = Log::open(opening()).unwrap();
@@ -259,7 +269,7 @@ fn records_truncated_before_a_kill_stay_gone_after_clean_close() {
         log.close(NOW).unwrap();
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
-            let log = Log::open(LogOptions { clean: true, ..options(&image, "/flights-0", small()) }).unwrap().0;
+            let log = Log::open(LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) }).unwrap().0;
             assert_eq!((log.log_end_offset(), all(&log)), (base, left.clone()), "step {step}, seed {seed}");
         }
     }
@@ -287,7 +297,7 @@ fn epochs_and_producers_of_a_closed_log_survive_a_later_crash() {
         assert_eq!((before.0.len(), before.1), (4, Some(139)));
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
-            let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
+            let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) };
             let (log, _) = Log::open(options).unwrap();
             assert_eq!(content(&log), before, "killed before: {killed_before}, seed {seed}");
         }
@@ -311,7 +321,7 @@ fn aborted_transactions_of_a_closed_log_survive_a_later_crash() {
         fixture.log.close(NOW).unwrap();
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
-            let options = LogOptions { clean: true, ..options(&image, "/flights-0", small()) };
+            let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) };
             let (log, _) = Log::open(options).unwrap();
             let aborted = log.reader().aborted_transactions(0, Offset::MAX);
             assert_eq!(aborted.len(), 1, "killed before: {killed_before}, seed {seed}");
@@ -328,7 +338,12 @@ fn truncated_epochs_stay_removed_if_the_checkpoint_write_fails() {
     fixture.log.truncate_to(4, NOW).unwrap();
     // The disk fills up right after the new leader's batch is written.
     let at = fixture.fs.operations() + 1;
-    fixture.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::StorageFull, stays: true, written: 0 }));
+    fixture.fs.fail_at(Some(MemoryFsFault {
+        at,
+        kind: io::ErrorKind::StorageFull,
+        is_permanent: true,
+        partial_write_bytes: 0,
+    }));
     fixture.log.append_as_leader(batch(&["c", "d"]), 0, NOW).unwrap();
     fixture.fs.fail_at(None);
     let fs: SharedFs = Arc::new(fixture.fs.clone());
@@ -358,12 +373,17 @@ fn torn_tail_does_not_reappear_after_clean_close_and_crash() {
         fixture.append(0);
         fixture.flush();
         let kind = io::ErrorKind::StorageFull;
-        fixture.fs.fail_at(Some(MemoryFsFault { at: fixture.fs.operations(), kind, stays: false, written }));
+        fixture.fs.fail_at(Some(MemoryFsFault {
+            at: fixture.fs.operations(),
+            kind,
+            is_permanent: false,
+            partial_write_bytes: written,
+        }));
         assert!(fixture.log.append_as_leader(batch(&["a", "b"]), 0, NOW).is_err());
         fixture.log.close(NOW).unwrap();
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
-            let log = Log::open(LogOptions { clean: true, ..options(&image, "/flights-0", small()) }).unwrap().0;
+            let log = Log::open(LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) }).unwrap().0;
             assert_eq!(
                 (log.log_end_offset(), all(&log)),
                 (2, fixture.expected.clone()),
@@ -375,11 +395,16 @@ fn torn_tail_does_not_reappear_after_clean_close_and_crash() {
 
 #[test]
 fn partial_write_is_rolled_back_and_the_log_stays_writable() {
-    for written in [0, 1, 60, 100] {
+    for partial_write_bytes in [0, 1, 60, 100] {
         let mut fixture = CrashFixture::new();
         fixture.append(0);
         let kind = io::ErrorKind::StorageFull;
-        fixture.fs.fail_at(Some(MemoryFsFault { at: fixture.fs.operations(), kind, stays: false, written }));
+        fixture.fs.fail_at(Some(MemoryFsFault {
+            at: fixture.fs.operations(),
+            kind,
+            is_permanent: false,
+            partial_write_bytes,
+        }));
         let error = fixture.log.append_as_leader(batch(&["lost"]), 0, NOW).unwrap_err();
         assert!(matches!(error, AppendError::Storage(_)), "{error}");
         assert_eq!(all(&fixture.log), fixture.expected);
@@ -395,7 +420,12 @@ fn log_on_a_failed_disk_rejects_writes_but_serves_reads() {
         fixture.append(n);
     }
     let kind = io::ErrorKind::ReadOnlyFilesystem;
-    fixture.fs.fail_at(Some(MemoryFsFault { at: fixture.fs.operations(), kind, stays: true, written: 0 }));
+    fixture.fs.fail_at(Some(MemoryFsFault {
+        at: fixture.fs.operations(),
+        kind,
+        is_permanent: true,
+        partial_write_bytes: 0,
+    }));
     for _ in 0..3 {
         assert!(matches!(fixture.log.append_as_leader(batch(&["lost"]), 0, NOW), Err(AppendError::Storage(_))));
         assert_eq!(all(&fixture.log), fixture.expected);
@@ -414,7 +444,12 @@ fn failed_sync_blocks_writes_and_keeps_the_recovery_point() {
     fixture.flush();
     fixture.append(1);
     let kind = io::ErrorKind::Other;
-    fixture.fs.fail_at(Some(MemoryFsFault { at: fixture.fs.operations(), kind, stays: false, written: 0 }));
+    fixture.fs.fail_at(Some(MemoryFsFault {
+        at: fixture.fs.operations(),
+        kind,
+        is_permanent: false,
+        partial_write_bytes: 0,
+    }));
     let error = fixture.log.flush(NOW).unwrap_err();
     assert!(error.to_string().contains("may be lost"), "{error}");
     assert_eq!((fixture.log.recovery_point(), fixture.log.has_failed()), (2, true));
@@ -434,7 +469,12 @@ fn acknowledged_records_survive_the_failure_of_any_operation() {
     };
     for at in 2..count {
         let mut fixture = CrashFixture::new();
-        fixture.fs.fail_at(Some(MemoryFsFault { at, kind: io::ErrorKind::Other, stays: false, written: at % 50 }));
+        fixture.fs.fail_at(Some(MemoryFsFault {
+            at,
+            kind: io::ErrorKind::Other,
+            is_permanent: false,
+            partial_write_bytes: at % 50,
+        }));
         run(&mut fixture);
         assert_eq!(all(&fixture.log), fixture.expected, "operation {at} failed");
         fixture.fs.fail_at(None);
@@ -477,7 +517,7 @@ fn a_damaged_or_missing_index_is_rebuilt() {
             }
         }
     }
-    let options = LogOptions { clean: true, ..options(&shared, "/flights-0", small()) };
+    let options = LogOptions { was_clean: true, ..options(&shared, "/flights-0", small()) };
     let (log, _) = Log::open(options).unwrap();
     assert_eq!(all(&log), fixture.expected);
     assert_usable(log, "indexes gone");

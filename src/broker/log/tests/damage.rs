@@ -49,9 +49,9 @@ fn inject(fs: &SharedFs, path: &Path, fault: Fault) {
     file.set_len(bytes.len() as u64).unwrap();
 }
 
-fn reopen(fs: &SharedFs, clean: bool) -> Log {
+fn reopen(fs: &SharedFs, was_clean: bool) -> Log {
     let config = LogConfig { segment_bytes: 1024, ..small() };
-    let (mut log, _) = Log::open(LogOptions { clean, ..options(fs, DIR, config) }).unwrap();
+    let (mut log, _) = Log::open(LogOptions { was_clean, ..options(fs, DIR, config) }).unwrap();
     log.enable_manifest(TOPIC_ID);
     log
 }
@@ -403,7 +403,7 @@ proptest! {
             file.write_at(0, &mut [IoSlice::new(&builder.build().unwrap())]).unwrap();
         }
 
-        let (log, _) = Log::open(LogOptions { clean: true, recovery_point: end, ..options(&fs, DIR, small()) }).unwrap();
+        let (log, _) = Log::open(LogOptions { was_clean: true, recovery_point: end, ..options(&fs, DIR, small()) }).unwrap();
         prop_assert_eq!(readable(&log.reader()), expected);
         prop_assert_eq!(log.log_end_offset(), end);
         prop_assert_eq!(files(&fs, |name| name.ends_with(".set-aside")).is_empty(), is_empty);

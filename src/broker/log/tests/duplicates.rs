@@ -35,17 +35,18 @@ impl ProducerFixture {
             let producer = BatchProducerFields { id: 7, epoch: 0, base_sequence: 2 * number };
             let batch = build(self.timestamp, &["ebb", "flow"], Compression::NONE, producer);
             let appended = self.log.append_as_leader(batch, self.leader_epoch, NOW).unwrap();
-            assert_eq!((appended.first_offset, appended.duplicate), (2 * Offset::from(number), are_duplicates));
+            assert_eq!((appended.first_offset, appended.is_duplicate), (2 * Offset::from(number), are_duplicates));
         }
     }
 
-    fn restart(&mut self, clean: bool) {
-        if clean {
+    fn restart(&mut self, was_clean: bool) {
+        if was_clean {
             self.log.close(NOW).unwrap();
         }
         let log_start_offset = self.log.log_start_offset();
-        self.log =
-            Log::open(LogOptions { clean, log_start_offset, ..options(&self.fs, "/flights-0", small()) }).unwrap().0;
+        self.log = Log::open(LogOptions { was_clean, log_start_offset, ..options(&self.fs, "/flights-0", small()) })
+            .unwrap()
+            .0;
     }
 
     /// Rolls the log and deletes all of its records.
@@ -110,7 +111,8 @@ fn missing_producer_history_is_rebuilt_from_the_log() {
         if let Some(bytes) = damage {
             crate::fs::replace_file(fixture.fs.as_ref(), &path, bytes, crate::fs::FsyncMode::Lazy).unwrap();
         }
-        fixture.log = Log::open(LogOptions { clean: true, ..options(&fixture.fs, "/flights-0", small()) }).unwrap().0;
+        fixture.log =
+            Log::open(LogOptions { was_clean: true, ..options(&fixture.fs, "/flights-0", small()) }).unwrap().0;
         fixture.send(5..10, true);
     }
 }

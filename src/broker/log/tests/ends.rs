@@ -36,7 +36,7 @@ fn retention_by_size_deletes_whole_segments_and_readers_can_finish() {
     assert!(none.is_empty(), "nothing before the high watermark");
     let removed = log.enforce_retention(NOW, log.log_end_offset()).unwrap();
     assert!(log.size() >= size / 2 && log.size() < size / 2 + 4096);
-    assert_eq!((removed.len() + log.segment_count(), removed.expired()), (segments, 0));
+    assert_eq!((removed.len() + log.segment_count(), removed.expired_count()), (segments, 0));
     removed.delete().unwrap();
     assert_eq!(records(&held), before);
     let files = std::fs::read_dir(&path).unwrap().filter(|file| {
@@ -53,7 +53,7 @@ fn retention_by_time_can_delete_all_records() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let mut log = filled(&fs, 100, LogConfig { retention_ms: Some(1000), ..small() });
     let removed = log.enforce_retention(NOW + 1500, 200).unwrap();
-    assert!(!removed.is_empty() && removed.expired() == removed.len());
+    assert!(!removed.is_empty() && removed.expired_count() == removed.len());
     assert!(log.log_start_offset() > 50 && log.log_start_offset() < 150);
     let _ = log.enforce_retention(NOW + 10_000, 200).unwrap();
     assert_eq!((log.log_start_offset(), log.log_end_offset(), log.size()), (200, 200, 0));
@@ -104,7 +104,7 @@ fn time_index_survives_a_crash_when_rolled_after_a_flush() {
     assert_eq!(log.segment_count(), 2);
     log.close(NOW).unwrap();
     let image: SharedFs = Arc::new(memory.crash(memory.operations(), &mut |_| 0));
-    let (mut log, _) = Log::open(LogOptions { clean: true, ..options(&image, "/flights-0", small()) }).unwrap();
+    let (mut log, _) = Log::open(LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) }).unwrap();
     // Without time index entries, retention would use the file's modification time, which is not set in this test.
     assert!(log.enforce_retention(NOW, 2).unwrap().is_empty());
 }

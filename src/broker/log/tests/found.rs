@@ -41,7 +41,7 @@ fn closed_log_rejects_writes_and_reopens_unchanged() {
     assert!(log.truncate_to(1, NOW).is_err() && log.close(NOW).is_err());
     assert_eq!(all(&log).len(), 2);
     drop(log);
-    let (log, report) = Log::open(LogOptions { clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
+    let (log, report) = Log::open(LogOptions { was_clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
     assert!(report.is_clean(), "{report:?}");
     assert_eq!(log.log_end_offset(), 2);
 }
@@ -73,7 +73,7 @@ fn batch_past_the_log_end_does_not_change_producer_state() {
     assert_eq!(log.log_end_offset(), 2);
     log.close(NOW).unwrap();
     drop(log);
-    let (_, report) = Log::open(LogOptions { clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
+    let (_, report) = Log::open(LogOptions { was_clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
     assert!(report.notes.is_empty(), "{report:?}");
 }
 
@@ -118,7 +118,7 @@ fn records_appended_after_a_partial_index_entry_are_found() {
     for name in ["00000000000000000000.log", "00000000000000000000.index", "00000000000000000000.timeindex"] {
         edit(&fs, name, |bytes| bytes.extend(name.ends_with("index").then_some(7)));
     }
-    let (mut log, _) = Log::open(LogOptions { clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
+    let (mut log, _) = Log::open(LogOptions { was_clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
     log.append_as_leader(batch(&["ebb", "flow"]), 0, NOW).unwrap();
     assert_eq!(all(&log), [(0, "ebb".to_owned()), (1, "flow".to_owned())]);
     assert_eq!(log.reader().offset_for_timestamp(NOW + 1).unwrap().unwrap().offset, 1);
@@ -141,7 +141,7 @@ fn read_fails_on_a_batch_whose_offset_goes_backwards() {
         let second = 12 + i32::from_be_bytes(bytes[8..12].try_into().unwrap()) as usize;
         bytes[second..second + 8].copy_from_slice(&(-5i64).to_be_bytes());
     });
-    let (log, _) = Log::open(LogOptions { clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
+    let (log, _) = Log::open(LogOptions { was_clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
     let reader = log.reader();
     let first = reader.read(0, 1 << 20, Offset::MAX, true).unwrap();
     assert_eq!(records(&first.records), [(0, "ebb".to_owned())]);

@@ -54,7 +54,7 @@ pub(super) fn options(fs: &SharedFs, dir: &str, config: LogConfig) -> LogOptions
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
-        clean: false,
+        was_clean: false,
         now: NOW,
     }
 }

@@ -87,10 +87,10 @@ impl Model {
         Model { fs, log, records: Vec::new(), start: 0, checkpointed: 0, end: 0, safe: 0 }
     }
 
-    fn reopen(&mut self, clean: bool) {
+    fn reopen(&mut self, was_clean: bool) {
         let fs: SharedFs = Arc::new(self.fs.clone());
         let options = LogOptions {
-            clean,
+            was_clean,
             recovery_point: self.safe,
             log_start_offset: self.checkpointed,
             ..options(&fs, "/flights-0", small())
@@ -145,7 +145,7 @@ impl Model {
                         self.apply(Step::Truncate { part });
                         self.apply(Step::Append { records: 3, size: 300 });
                     }
-                    self.log.flushed(ran, NOW).unwrap();
+                    self.log.complete_flush(ran, NOW).unwrap();
                     // After a truncation, the recovery point may be lower.
                     assert!(cut.is_some() || self.log.recovery_point() >= self.safe);
                     self.safe = self.log.recovery_point();

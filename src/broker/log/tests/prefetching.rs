@@ -85,14 +85,14 @@ fn replay_loads_each_byte_once_and_ahead_of_the_reader() {
     assert!(reader.segment_count() >= 4);
 
     cold.fetch(&reader, 0..RECORD_COUNT / 2);
-    let faulted_in_first_half = cold.disk.cache.lock().faulted;
+    let faulted_in_first_half = cold.disk.cache.lock().faulted_bytes;
     cold.fetch(&reader, RECORD_COUNT / 2..RECORD_COUNT);
 
     let cache = cold.take_cache();
     // Opening a segment's index checks its last entries against the file.
-    let faulted_in_second_half = cache.faulted - faulted_in_first_half;
+    let faulted_in_second_half = cache.faulted_bytes - faulted_in_first_half;
     assert!(faulted_in_second_half < RECORD_BYTES as u64, "the reader waits for no record, even in a new segment");
-    assert!(cache.prefetched <= reader.size(), "{} of {} bytes", cache.prefetched, reader.size());
+    assert!(cache.prefetched_bytes <= reader.size(), "{} of {} bytes", cache.prefetched_bytes, reader.size());
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn small_segments_are_prefetched_although_their_ends_are_cached() {
 
     cold.fetch(&reader, 0..RECORD_COUNT / 4);
 
-    assert_eq!(cold.take_cache().prefetched, reader.size());
+    assert_eq!(cold.take_cache().prefetched_bytes, reader.size());
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn time_lookup_prefetches_nothing() {
     let found = cold.log.reader().offset_for_timestamp(NOW + RECORD_COUNT / 2).unwrap().unwrap();
 
     assert_eq!(found.offset, RECORD_COUNT / 2);
-    assert_eq!(cold.take_cache().prefetched, 0);
+    assert_eq!(cold.take_cache().prefetched_bytes, 0);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn bounded_reader_prefetches_only_its_range() {
     // The last read may extend past the range.
     let range_bytes = cold.log.reader().size() * 3 / 4;
     let cache = cold.take_cache();
-    assert!(cache.prefetched > range_bytes / 2);
+    assert!(cache.prefetched_bytes > range_bytes / 2);
     assert!(cache.loaded() <= range_bytes + MIB, "{} bytes for {range_bytes}", cache.loaded());
 }
 
@@ -167,7 +167,7 @@ fn large_records_are_not_prefetched_without_crc_checks() {
 
     cold.fetch(&cold.log.reader().without_crc_checks(), 0..20);
 
-    assert_eq!(cold.take_cache().prefetched, 0);
+    assert_eq!(cold.take_cache().prefetched_bytes, 0);
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn stalled_disk_neither_blocks_the_reader_nor_queues_more_requests() {
 
     assert!(cold.disk.cache.lock().requests_started <= THREADS);
     drop(stall);
-    assert!(cold.take_cache().prefetched > 0);
+    assert!(cold.take_cache().prefetched_bytes > 0);
 }
 
 #[test]
@@ -194,8 +194,8 @@ fn scrub_prefetches_nothing() {
     while scrubber.step(MIB).unwrap().is_some() {}
 
     let cache = cold.take_cache();
-    assert_eq!(cache.prefetched, 0);
-    assert!(cache.faulted >= cold.log.reader().size());
+    assert_eq!(cache.prefetched_bytes, 0);
+    assert!(cache.faulted_bytes >= cold.log.reader().size());
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn snapshot_verification_prefetches() {
 
     cold.log.take_cut().verify().unwrap();
 
-    assert!(cold.take_cache().prefetched > 0);
+    assert!(cold.take_cache().prefetched_bytes > 0);
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn compaction_prefetches() {
 
     let _replaced_segments = cold.log.compact(NOW + RECORD_COUNT, MIB as usize).unwrap().unwrap();
 
-    assert!(cold.take_cache().prefetched > 0);
+    assert!(cold.take_cache().prefetched_bytes > 0);
 }
 
 #[test]
@@ -225,5 +225,5 @@ fn recovery_prefetches() {
     let recovered = ColdLog::open(disk, config());
 
     assert_eq!(recovered.log.log_end_offset(), RECORD_COUNT);
-    assert!(recovered.take_cache().prefetched > 0);
+    assert!(recovered.take_cache().prefetched_bytes > 0);
 }

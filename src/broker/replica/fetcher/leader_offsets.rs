@@ -15,8 +15,8 @@ pub(super) const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Asks a leader for offsets.
 pub(super) struct LeaderOffsetClient<'a> {
-    pub(super) link: &'a dyn LeaderClient,
-    pub(super) local: NodeId,
+    pub(super) leader_client: &'a dyn LeaderClient,
+    pub(super) local_id: NodeId,
 }
 
 impl LeaderOffsetClient<'_> {
@@ -29,12 +29,12 @@ impl LeaderOffsetClient<'_> {
         let id = partition.id();
         let partition = ListOffsetsPartition { partition_index: id.partition, current_leader_epoch, timestamp };
         let request = ListOffsetsRequest {
-            replica_id: self.local,
+            replica_id: self.local_id,
             topics: vec![ListOffsetsTopic { name: Str::from(&*id.topic), partitions: vec![partition] }],
             ..Default::default()
         };
 
-        let response = self.link.list_offsets(request).await.map_err(|error| error.to_string())?;
+        let response = self.leader_client.list_offsets(request).await.map_err(|error| error.to_string())?;
         let found = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
         match found {
             Some(found) if found.error_code == ErrorCode::NONE && found.offset >= 0 => Ok(found.offset),

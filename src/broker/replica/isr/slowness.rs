@@ -23,17 +23,17 @@ const SLOW_LEADER_CHECKS: u32 = 8;
 /// Counts the checks for which a follower has failed to reach an offset.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct LagCounter {
-    target: Option<Offset>,
-    checks: u32,
+    target_offset: Option<Offset>,
+    check_count: u32,
 }
 
 impl LagCounter {
     /// Counts a check. Once the follower has reached its target, `next_target` replaces it.
     fn count(&mut self, log_end: Offset, next_target: Offset) {
-        if self.target.is_some_and(|target| log_end < target) {
-            self.checks = self.checks.saturating_add(1);
+        if self.target_offset.is_some_and(|target| log_end < target) {
+            self.check_count = self.check_count.saturating_add(1);
         } else {
-            *self = LagCounter { target: Some(next_target), checks: 0 };
+            *self = LagCounter { target_offset: Some(next_target), check_count: 0 };
         }
     }
 }
@@ -79,9 +79,10 @@ impl LeaderState {
 
     /// Returns the slow followers, if the partition can do without them.
     pub(crate) fn slow_followers(&self) -> Vec<NodeId> {
-        let is_slow = |follower: &FollowerState| follower.lag.behind_floor.checks >= SLOW_FOLLOWER_CHECKS;
-        let is_caught_up =
-            |follower: &&FollowerState| !is_slow(follower) && follower.lag.behind_leader.checks < SLOW_FOLLOWER_CHECKS;
+        let is_slow = |follower: &FollowerState| follower.lag.behind_floor.check_count >= SLOW_FOLLOWER_CHECKS;
+        let is_caught_up = |follower: &&FollowerState| {
+            !is_slow(follower) && follower.lag.behind_leader.check_count < SLOW_FOLLOWER_CHECKS
+        };
         if 1 + self.in_sync_followers().filter(is_caught_up).count() < self.isr_floor() {
             return Vec::new();
         }
@@ -106,8 +107,9 @@ impl LeaderState {
     /// Returns whether there are two or more in-sync followers and all of them lag, so that the leader is the likely
     /// cause. A follower that has not fetched in this epoch may still be opening its log, and proves nothing.
     pub(crate) fn is_slow_leader(&self) -> bool {
-        let lags =
-            |follower: &FollowerState| follower.log_end >= 0 && follower.lag.behind_leader.checks >= SLOW_LEADER_CHECKS;
+        let lags = |follower: &FollowerState| {
+            follower.log_end >= 0 && follower.lag.behind_leader.check_count >= SLOW_LEADER_CHECKS
+        };
         self.in_sync_followers().count() >= 2 && self.in_sync_followers().all(lags)
     }
 

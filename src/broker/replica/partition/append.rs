@@ -93,7 +93,7 @@ impl Partition {
             return Err(PartitionAppendError::NotEnoughReplicas { in_sync, needed });
         }
 
-        inner.log.replicated(leadership.high_watermark());
+        inner.log.release_replicated_txns(leadership.high_watermark());
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
         let replication =
             PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
@@ -104,7 +104,7 @@ impl Partition {
             let is_committed = leadership.high_watermark() >= replication.offset;
             (!is_committed).then_some(replication)
         };
-        if appended.duplicate {
+        if appended.is_duplicate {
             // The log is unchanged, but a retry must not be acknowledged before the original batch is committed.
             return Ok((appended, pending_replication(leadership)));
         }

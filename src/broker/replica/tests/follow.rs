@@ -68,7 +68,7 @@ async fn follower_reports_a_recently_unreachable_leader() {
     let trio = Trio::start();
     trio.append("a");
     trio.all_until_committed(1).await;
-    let has_lost = |node| trio.brokers[&node].manager.has_lost(1, trio.clock.monotonic());
+    let has_lost = |node| trio.brokers[&node].manager.is_leader_unreachable(1, trio.clock.monotonic());
     trio.net.cut.lock().insert(2);
     trio.append("b");
     until(|| has_lost(2), || "2 lost 1 and does not know".to_owned()).await;
@@ -283,7 +283,12 @@ async fn a_failed_disk_stops_only_its_own_replica() {
     trio.append("a");
     trio.all_until_committed(1).await;
     let fs = trio.brokers[&3].fs.clone();
-    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind: ErrorKind::StorageFull, stays: true, written: 0 }));
+    fs.fail_at(Some(MemoryFsFault {
+        at: fs.operations(),
+        kind: ErrorKind::StorageFull,
+        is_permanent: true,
+        partial_write_bytes: 0,
+    }));
     trio.append("b");
     until(|| trio.partition(2).log_end_offset() == 2, || "2 does not follow".to_owned()).await;
     trio.clock.advance(Duration::from_secs(31));

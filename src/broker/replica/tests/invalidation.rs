@@ -20,7 +20,7 @@ fn leading() -> PartitionSpec {
     PartitionSpec {
         id: TopicPartition::new(TOPIC, 0),
         topic_id: TOPIC_ID,
-        local: 1,
+        local_id: 1,
         leader: 1,
         leader_epoch: 0,
         partition_epoch: 0,
@@ -212,7 +212,7 @@ fn an_isr_response_for_a_deleted_topic_is_ignored() {
     let partition = manager.open_blocking(leading()).unwrap();
 
     let state = IsrState { leader_epoch: 0, partition_epoch: 7, isr: vec![1, 2] };
-    manager.isr_answered(partition.id(), Uuid([6; 16]), Ok(state));
+    manager.handle_isr_response(partition.id(), Uuid([6; 16]), Ok(state));
 
     assert_eq!(partition.isr(), [1]);
 }

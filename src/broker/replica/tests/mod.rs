@@ -216,18 +216,23 @@ impl Trio {
         self.brokers.insert(node, Broker { manager, fs, shutdown, isr_requests });
     }
 
-    fn rules(&self, node: NodeId, manager: &ReplicaManager, leaders: Arc<dyn LeaderConnector>) -> FetcherConfig {
+    fn rules(
+        &self,
+        node: NodeId,
+        manager: &ReplicaManager,
+        leader_connector: Arc<dyn LeaderConnector>,
+    ) -> FetcherConfig {
         FetcherConfig {
             manager: std::sync::Weak::new(),
-            old_records: None,
-            local: node,
-            local_epoch: Arc::new(|| 0),
-            leaders,
+            remote_log_source: None,
+            local_id: node,
+            broker_epoch: Arc::new(|| 0),
+            leader_connector,
             clock: self.clock.clone(),
-            waits: self.clock.clone(),
+            socket_clock: self.clock.clone(),
             throttles: manager.shared_state.throttles.clone(),
             shutdown: Shutdown::new(),
-            fetchers: 1,
+            fetcher_count: 1,
             limits: FetchLimits::default(),
         }
     }
@@ -241,11 +246,11 @@ impl Trio {
         broker.fs
     }
 
-    fn spec(&self, local: NodeId) -> PartitionSpec {
+    fn spec(&self, local_id: NodeId) -> PartitionSpec {
         PartitionSpec {
             id: TopicPartition::new(TOPIC, 0),
             topic_id: TOPIC_ID,
-            local,
+            local_id,
             leader: self.leader,
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
@@ -304,7 +309,7 @@ impl Trio {
         let leader_epoch = self.leader_epoch;
         let partition_epoch = self.partition_epoch;
         let state = IsrState { leader_epoch, partition_epoch, isr: self.isr.clone() };
-        broker.manager.isr_answered(&request.id, request.topic_id, Ok(state));
+        broker.manager.handle_isr_response(&request.id, request.topic_id, Ok(state));
         self.isr.clone()
     }
 

@@ -53,14 +53,14 @@ fn session_sends_all_partitions_first_and_then_only_changes() {
     // The three partitions are grouped into two topics.
     assert_eq!(first.topics.len(), 2);
 
-    plan.answered(ErrorCode::NONE, 77).unwrap();
-    plan.moved(B, at(5));
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
+    plan.update_position(B, at(5));
     // A change to only the high watermark is not sent back to the leader.
-    plan.moved(A, FetchPosition { high_watermark: 9, ..at(0) });
+    plan.update_position(A, FetchPosition { high_watermark: 9, ..at(0) });
     let second = next_request(&mut plan, START).unwrap();
     assert_eq!((second.session_id, second.session_epoch, named(&second)), (77, 1, vec![(B, 5)]));
 
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     let third = next_request(&mut plan, START).unwrap();
     assert_eq!((third.session_epoch, named(&third)), (2, vec![]));
 }
@@ -70,7 +70,7 @@ fn without_a_session_every_request_lists_all_partitions() {
     let mut plan = plan(&[A, B]);
     for _ in 0..3 {
         assert_eq!(named(&next_request(&mut plan, START).unwrap()).len(), 2);
-        plan.answered(ErrorCode::NONE, 0).unwrap();
+        plan.handle_response(ErrorCode::NONE, 0).unwrap();
     }
 }
 
@@ -78,21 +78,21 @@ fn without_a_session_every_request_lists_all_partitions() {
 fn a_session_that_the_leader_lost_is_restarted() {
     let mut plan = plan(&[A, B]);
     let _ = next_request(&mut plan, START);
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     let _ = next_request(&mut plan, START);
-    plan.answered(ErrorCode::FETCH_SESSION_ID_NOT_FOUND, 0).unwrap();
+    plan.handle_response(ErrorCode::FETCH_SESSION_ID_NOT_FOUND, 0).unwrap();
     let again = next_request(&mut plan, START).unwrap();
     assert_eq!((again.session_id, again.session_epoch, named(&again).len()), (0, 0, 2));
-    assert_eq!(plan.answered(ErrorCode::UNKNOWN_SERVER_ERROR, 0), Err(ErrorCode::UNKNOWN_SERVER_ERROR));
+    assert_eq!(plan.handle_response(ErrorCode::UNKNOWN_SERVER_ERROR, 0), Err(ErrorCode::UNKNOWN_SERVER_ERROR));
 }
 
 #[test]
 fn a_removed_partition_is_forgotten_unless_it_is_added_again() {
     let mut plan = plan(&[A, B, C]);
     let _ = next_request(&mut plan, START);
-    plan.answered(ErrorCode::NONE, 77).unwrap();
-    plan.leave(A);
-    plan.leave(C);
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
+    plan.unfollow(A);
+    plan.unfollow(C);
     plan.follow(C, at(3), false);
     let next = next_request(&mut plan, START).unwrap();
     assert_eq!((left(&next), named(&next)), (vec![A], vec![(C, 3)]));
@@ -102,12 +102,12 @@ fn a_removed_partition_is_forgotten_unless_it_is_added_again() {
 fn failed_partition_leaves_the_session_during_its_backoff() {
     let mut plan = plan(&[A, B]);
     let _ = next_request(&mut plan, START);
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     plan.back_off(A, START);
     assert_eq!(plan.requested_position(A, 9), None);
     let next = next_request(&mut plan, START).unwrap();
     assert_eq!((left(&next), named(&next)), (vec![A], vec![]));
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     assert_eq!(plan.next_resume_time(), Some(START + Duration::from_millis(5)));
     let back = next_request(&mut plan, START + Duration::from_secs(1)).unwrap();
     assert_eq!((left(&back), named(&back)), (vec![], vec![(A, 0)]));
@@ -117,7 +117,7 @@ fn failed_partition_leaves_the_session_during_its_backoff() {
 fn a_resumed_partition_is_not_also_removed_from_the_session() {
     let mut plan = plan(&[A]);
     next_request(&mut plan, START).unwrap();
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     // The partition backs off, but no request removes it from the session, because there is nothing else to fetch.
     plan.back_off(A, START);
     assert!(next_request(&mut plan, START).is_none());
@@ -158,7 +158,7 @@ fn a_new_partition_is_requested_during_a_long_poll() {
     assert_eq!(next_request(&mut plan, START).unwrap().max_wait_ms, 0);
     plan.follow(B, at(0), false);
     assert!(!plan.has_more(START));
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     let waits = next_request(&mut plan, START).unwrap();
     assert_eq!((waits.max_wait_ms, named(&waits)), (500, vec![(B, 0)]));
     assert!(!plan.has_more(START));
@@ -167,13 +167,13 @@ fn a_new_partition_is_requested_during_a_long_poll() {
     let behind = next_request(&mut plan, START).unwrap();
     assert_eq!((behind.session_epoch, named(&behind)), (2, vec![(C, 0)]));
     // The first response contains records for A. The second repeats them, because its request was already in flight.
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     assert_eq!(plan.requested_position(A, 2), Some(at(0)));
-    plan.moved(A, at(5));
+    plan.update_position(A, at(5));
     assert_eq!(plan.requested_position(A, 3), None);
     let third = next_request(&mut plan, START).unwrap();
     assert_eq!((third.session_epoch, named(&third)), (3, vec![(A, 5)]));
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     assert_eq!((plan.requested_position(A, 3), plan.requested_position(A, 4)), (None, Some(at(5))));
 }
 
@@ -181,7 +181,7 @@ fn a_new_partition_is_requested_during_a_long_poll() {
 fn without_a_session_only_the_first_request_skips_the_long_poll() {
     let mut plan = plan(&[A]);
     assert_eq!(next_request(&mut plan, START).unwrap().max_wait_ms, 0);
-    plan.answered(ErrorCode::NONE, 0).unwrap();
+    plan.handle_response(ErrorCode::NONE, 0).unwrap();
     assert_eq!(next_request(&mut plan, START).unwrap().max_wait_ms, 500);
 }
 
@@ -193,7 +193,7 @@ fn next_request_with_quota(plan: &mut FollowerFetchPlan, is_exceeded: bool) -> O
 /// Establishes a session with all of the plan's partitions, using a response without records.
 fn in_session(plan: &mut FollowerFetchPlan) {
     next_request(plan, START).unwrap();
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
 }
 
 #[test]
@@ -204,12 +204,12 @@ fn lagging_throttled_partitions_are_omitted_above_the_quota() {
     in_session(&mut plan);
     plan.record_lag(A, 0, 1);
     plan.record_lag(C, 9, 1);
-    plan.moved(C, at(5));
+    plan.update_position(C, at(5));
     let without = next_request_with_quota(&mut plan, true).unwrap();
     assert_eq!((named(&without), left(&without)), (vec![], vec![C]));
     assert!(plan.holds_back());
     // While C is held back, its position changes are not sent.
-    plan.moved(C, at(6));
+    plan.update_position(C, at(6));
     assert!(!plan.has_more(START));
     let again = next_request_with_quota(&mut plan, true).unwrap();
     assert_eq!((named(&again), left(&again)), (vec![], vec![]));
@@ -238,7 +238,7 @@ fn response_applies_to_a_partition_throttled_after_the_request() {
     assert_eq!(plan.requested_position(A, number), Some(at(0)));
     // The response brings the partition up to the high watermark.
     plan.record_lag(A, -1, 1);
-    plan.moved(A, at(4));
+    plan.update_position(A, at(4));
     plan.hold_back(|| true);
     assert!(!plan.holds_back());
     assert_eq!(named(&next_request(&mut plan, START).unwrap()), [(A, 4)]);
@@ -267,7 +267,7 @@ fn a_partition_continues_when_its_throttle_ends() {
     assert!(next_request_with_quota(&mut plan, true).is_none());
     plan.set_throttled([B].into());
     assert_eq!(named(&next_request_with_quota(&mut plan, true).unwrap()), [(A, 0)]);
-    plan.leave(B);
+    plan.unfollow(B);
     assert!(!plan.holds_back());
 }
 
@@ -278,15 +278,15 @@ fn lagging_partitions_pause_while_others_are_fetched() {
     assert!(!plan.catches_up());
     plan.record_lag(A, 90, 10);
     plan.record_lag(B, 0, 10);
-    plan.moved(A, at(10));
-    plan.moved(B, at(10));
+    plan.update_position(A, at(10));
+    plan.update_position(B, at(10));
     assert!(plan.catches_up());
 
     let rested = START + Duration::from_millis(4);
     plan.pause_lagging(rested);
     let without = next_request(&mut plan, START).unwrap();
     assert_eq!((named(&without), left(&without), plan.catches_up()), (vec![(B, 10)], vec![A], false));
-    plan.answered(ErrorCode::NONE, 77).unwrap();
+    plan.handle_response(ErrorCode::NONE, 77).unwrap();
     // A's pause ends during the long poll for B.
     assert_eq!((plan.has_more(START), plan.next_resume_time()), (false, Some(rested)));
     assert!(plan.has_more(rested) && !plan.catches_up());
@@ -320,7 +320,7 @@ fn removing_or_refollowing_a_partition_clears_its_lag() {
     for key in [A, B, C] {
         plan.record_lag(key, 9, 1);
     }
-    plan.leave(A);
+    plan.unfollow(A);
     plan.follow(B, at(0), false);
-    assert_eq!(plan.lagging(), 1);
+    assert_eq!(plan.lagging_count(), 1);
 }

@@ -68,7 +68,7 @@ fn explain_failure(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> 
         ConnectivityFailure::Silent(ConnectStage::Connecting) => {
             ("it does not respond".to_owned(), "; check the address and firewalls")
         }
-        ConnectivityFailure::Silent(stage) => (stage.silence().to_owned(), ""),
+        ConnectivityFailure::Silent(stage) => (stage.describe_silence().to_owned(), ""),
         ConnectivityFailure::Tls(cause) | ConnectivityFailure::Other(cause) => (cause.to_string(), ""),
         ConnectivityFailure::Login(error) => (error.clone(), ""),
     }

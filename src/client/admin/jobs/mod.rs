@@ -50,7 +50,7 @@ impl Admin {
         tokio::select! {
             result = work => result,
             () = self.network.connector().clock.sleep(within) => {
-                Err(ClientError::timeout(what, within).because(self.network.trouble()))
+                Err(ClientError::timeout(what, within).with_cause(self.network.trouble()))
             }
         }
     }

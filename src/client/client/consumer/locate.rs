@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
-use strandline_connection::lost;
+use strandline_connection::describe_lost_offsets;
 use strandline_network::MetadataRequestScope;
 use strandline_network::config::OffsetResetStrategy;
 use strandline_network::offsets;
@@ -301,7 +301,7 @@ impl Fetcher {
                     tracing::warn!(
                         "{name} lost records that this consumer has read, {}: its leader was elected from outside the \
                          in-sync replicas; resuming from the new leader's log",
-                        lost(end, position)
+                        describe_lost_offsets(end, position)
                     );
                     if end < 0 {
                         return partition.reset(self.config.offset_reset, now);

@@ -154,7 +154,7 @@ impl Consumer {
                 let remaining = deadline.saturating_sub(self.now());
                 if remaining.is_zero() {
                     let error = ClientError::timeout(format!("the position in {partition}"), timeout);
-                    return Err(error.because(self.network.trouble()));
+                    return Err(error.with_cause(self.network.trouble()));
                 }
                 tokio::select! {
                     () = self.arrived.notified() => {}

@@ -299,7 +299,7 @@ impl Producer {
         self.accumulator.wake.notify_one();
         // The sender completes every call, even when it shuts down.
         let result = result.await.unwrap_or_else(|_| Err(self.accumulator.closed_error()));
-        result.map_err(|error| error.because(self.network.trouble()))
+        result.map_err(|error| error.with_cause(self.network.trouble()))
     }
 
     /// Begins a transaction. The first call fences earlier producers with the same `transactional.id`, and aborts any

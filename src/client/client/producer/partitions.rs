@@ -202,7 +202,7 @@ impl ProduceBatchScheduler {
 
             let what = format!("delivery to {}", partition.name());
             let cause = cause(&partition.queue, partition.trouble.as_ref());
-            let error = ClientError::timeout(what, self.config.delivery_timeout).because(cause);
+            let error = ClientError::timeout(what, self.config.delivery_timeout).with_cause(cause);
             self.fail_older(slot, oldest, &error, false);
         }
     }

@@ -117,7 +117,9 @@ impl Simulation {
                 sequence: batch.base_sequence(),
                 raises_epoch: joining == TxnVerificationMode::Added,
             };
-            guard = self.guard(transactional_id, joining, at, first).map_err(|code| joining.produce_refusal(code))?;
+            guard = self
+                .guard(transactional_id, joining, at, first)
+                .map_err(|code| joining.produce_verification_error(code))?;
         }
 
         let partition = self.cluster.brokers[at].partition().unwrap();

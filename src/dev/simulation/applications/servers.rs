@@ -507,7 +507,7 @@ impl Simulation {
             let verified = self.cluster.look_at_transactions(|shard| shard.verify(&request));
             verified.map_or(ErrorCode::NOT_COORDINATOR, |verified| verified.map_or_else(|code| code, |all| all[0].1))
         };
-        if code == ErrorCode::NONE { Ok(guard) } else { Err(joining.refusal(code)) }
+        if code == ErrorCode::NONE { Ok(guard) } else { Err(joining.verification_error(code)) }
     }
 
     fn commit_in_transaction(

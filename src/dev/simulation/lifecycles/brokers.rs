@@ -94,7 +94,7 @@ impl World {
         let registration =
             NewBrokerRegistration { previous_epoch, ..NewBrokerRegistration::new(id, "localhost", 9092, log_dir) };
         self.commit(plan::register_broker(&self.image, &registration, false).unwrap());
-        manager.registered(self.broker_epoch(id));
+        manager.set_broker_epoch(self.broker_epoch(id));
         manager.end_deferring();
 
         let isr_requests = manager.isr_requests().unwrap();
@@ -227,7 +227,7 @@ impl World {
                     isr: partition.isr.clone(),
                 }
             });
-            self.manager(leader).unwrap().isr_answered(&request.id, request.topic_id, response);
+            self.manager(leader).unwrap().handle_isr_response(&request.id, request.topic_id, response);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use strandline_broker::{BrokerSnapshot, SnapshotRecoveryInput, settle};
+use strandline_broker::{BrokerSnapshot, SnapshotRecoveryInput, finalize};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
@@ -44,9 +44,14 @@ impl Simulation {
         let image = image(&self.cluster.brokers, 2).copy(|_| true, None, epoch).unwrap();
         let now = self.cluster.now();
         let values = ConfigValues::broker(std::iter::empty::<(&str, &str)>()).unwrap().0;
-        let unsettled =
-            SnapshotRecoveryInput { root: Path::new(COPY), image: &image, ends: &ends, unchecked: &open, as_of: None };
-        settle(copy.clone(), &unsettled, &values, now).unwrap();
+        let unsettled = SnapshotRecoveryInput {
+            root: Path::new(COPY),
+            image: &image,
+            end_offsets: &ends,
+            unchecked_partitions: &open,
+            as_of: None,
+        };
+        finalize(copy.clone(), &unsettled, &values, now).unwrap();
 
         let seen = DATA.map(|broker| transactions(&copy, self.cluster.brokers[broker].id(), now));
         for (number, written) in self.written.iter().enumerate() {
@@ -80,7 +85,7 @@ fn transactions(fs: &SharedFs, partition: &TopicPartition, now: i64) -> Vec<usiz
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
-        clean: true,
+        was_clean: true,
         now,
     };
 

@@ -100,16 +100,16 @@ pub struct Decoder {
     frame: Bytes,
     position: usize,
     end: usize,
-    memory: usize,
-    place: &'static FieldPath,
+    memory_budget: usize,
+    field_path: &'static FieldPath,
 }
 
 impl Decoder {
     /// Creates a decoder at the start of `frame`.
     pub fn new(frame: Bytes) -> Decoder {
         let end = frame.len();
-        let memory = MEMORY_BASE.saturating_add(end.saturating_mul(MEMORY_PER_BYTE));
-        Decoder { frame, position: 0, end, memory, place: FieldPath::START }
+        let memory_budget = MEMORY_BASE.saturating_add(end.saturating_mul(MEMORY_PER_BYTE));
+        Decoder { frame, position: 0, end, memory_budget, field_path: FieldPath::START }
     }
 
     /// Returns the position in bytes from the start of the frame.
@@ -125,13 +125,13 @@ impl Decoder {
     /// Sets the name of the next field, for errors.
     #[inline(always)]
     pub fn at(&mut self, place: &'static FieldPath) {
-        self.place = place;
+        self.field_path = place;
     }
 
     /// Creates an error of kind `problem` at the current position.
     #[cold]
     pub fn error(&self, problem: DecodeErrorKind) -> DecodeError {
-        DecodeError { place: self.place, position: self.position, problem }
+        DecodeError { place: self.field_path, position: self.position, problem }
     }
 
     /// Fails if any bytes are left.
@@ -286,8 +286,8 @@ impl Decoder {
             return Err(self.error(DecodeErrorKind::CountTooHigh { count, remaining, most }));
         }
 
-        match self.memory.checked_sub(count.saturating_mul(item_size)) {
-            Some(memory) => self.memory = memory,
+        match self.memory_budget.checked_sub(count.saturating_mul(item_size)) {
+            Some(memory) => self.memory_budget = memory,
             None => return Err(self.error(DecodeErrorKind::TooMuchMemory { count, frame: self.frame.len() })),
         }
 

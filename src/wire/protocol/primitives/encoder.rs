@@ -60,15 +60,21 @@ pub enum EncodeErrorKind {
 #[derive(Debug)]
 pub struct Encoder {
     first: Vec<u8>,
-    done: VecDeque<Bytes>,
-    done_len: usize,
-    head: Vec<u8>,
-    place: &'static FieldPath,
+    finished_chunks: VecDeque<Bytes>,
+    finished_len: usize,
+    current_chunk: Vec<u8>,
+    field_path: &'static FieldPath,
 }
 
 impl Default for Encoder {
     fn default() -> Encoder {
-        Encoder { first: Vec::new(), done: VecDeque::new(), done_len: 0, head: Vec::new(), place: FieldPath::START }
+        Encoder {
+            first: Vec::new(),
+            finished_chunks: VecDeque::new(),
+            finished_len: 0,
+            current_chunk: Vec::new(),
+            field_path: FieldPath::START,
+        }
     }
 }
 
@@ -80,23 +86,23 @@ impl Encoder {
 
     /// Starts a frame, reserving four bytes for its size prefix. Complete it with [`Encoder::finish_frame`].
     pub(crate) fn begin_frame(capacity: usize) -> Encoder {
-        let mut head = Vec::with_capacity(capacity);
-        head.extend_from_slice(&[0; 4]);
-        Encoder { head, ..Encoder::default() }
+        let mut current_chunk = Vec::with_capacity(capacity);
+        current_chunk.extend_from_slice(&[0; 4]);
+        Encoder { current_chunk, ..Encoder::default() }
     }
 
     /// Completes a frame started with [`Encoder::begin_frame`] by filling in its size prefix.
     pub(crate) fn finish_frame(mut self) -> Result<Frame, EncodeError> {
         let len = self.len() - 4;
         let Ok(size) = i32::try_from(len) else { return Err(self.error(EncodeErrorKind::TooLong(len))) };
-        let start = if self.first.is_empty() { &mut self.head } else { &mut self.first };
+        let start = if self.first.is_empty() { &mut self.current_chunk } else { &mut self.first };
         start[..4].copy_from_slice(&size.to_be_bytes());
         Ok(self.finish())
     }
 
     /// Returns the number of written bytes.
     pub fn len(&self) -> usize {
-        self.first.len() + self.done_len + self.head.len()
+        self.first.len() + self.finished_len + self.current_chunk.len()
     }
 
     /// Returns whether nothing was written.
@@ -107,29 +113,29 @@ impl Encoder {
     /// Sets the name of the next field, for errors.
     #[inline(always)]
     pub fn at(&mut self, place: &'static FieldPath) {
-        self.place = place;
+        self.field_path = place;
     }
 
     /// Creates an error of kind `problem` at the current field.
     #[cold]
     pub fn error(&self, problem: EncodeErrorKind) -> EncodeError {
-        EncodeError { place: self.place, problem }
+        EncodeError { place: self.field_path, problem }
     }
 
     /// Returns the written bytes.
     pub fn finish(mut self) -> Frame {
         let len = self.len();
         if !self.first.is_empty() {
-            self.done.push_front(Bytes::from(self.first));
+            self.finished_chunks.push_front(Bytes::from(self.first));
         }
-        if !self.head.is_empty() {
-            self.done.push_back(Bytes::from(self.head));
+        if !self.current_chunk.is_empty() {
+            self.finished_chunks.push_back(Bytes::from(self.current_chunk));
         }
-        Frame { chunks: self.done, len }
+        Frame { chunks: self.finished_chunks, len }
     }
 
     fn put(&mut self, bytes: &[u8]) {
-        self.head.extend_from_slice(bytes);
+        self.current_chunk.extend_from_slice(bytes);
     }
 
     /// Writes `bytes` without a length prefix. Short buffers are copied, and long buffers are spliced in by reference.
@@ -138,31 +144,31 @@ impl Encoder {
             return self.put(bytes);
         }
 
-        if !self.head.is_empty() {
-            let head = std::mem::replace(&mut self.head, Vec::with_capacity(CAPACITY_AFTER_SPLICE));
+        if !self.current_chunk.is_empty() {
+            let head = std::mem::replace(&mut self.current_chunk, Vec::with_capacity(CAPACITY_AFTER_SPLICE));
             if self.is_empty() {
                 self.first = head;
             } else {
-                self.done_len += head.len();
-                self.done.push_back(Bytes::from(head));
+                self.finished_len += head.len();
+                self.finished_chunks.push_back(Bytes::from(head));
             }
         }
 
-        self.done_len += bytes.len();
-        self.done.push_back(bytes.clone());
+        self.finished_len += bytes.len();
+        self.finished_chunks.push_back(bytes.clone());
     }
 
     fn append(&mut self, other: Encoder) {
         self.put(&other.first);
-        for chunk in &other.done {
+        for chunk in &other.finished_chunks {
             self.splice(chunk);
         }
-        self.put(&other.head);
+        self.put(&other.current_chunk);
     }
 
     /// Writes one byte, 1 or 0.
     pub fn bool(&mut self, value: bool) {
-        self.head.push(u8::from(value));
+        self.current_chunk.push(u8::from(value));
     }
 
     /// Writes one byte.
@@ -208,10 +214,10 @@ impl Encoder {
     /// Writes an unsigned varint.
     pub fn uvarint(&mut self, mut value: u32) {
         while value >= 0x80 {
-            self.head.push(value as u8 | 0x80);
+            self.current_chunk.push(value as u8 | 0x80);
             value >>= 7;
         }
-        self.head.push(value as u8);
+        self.current_chunk.push(value as u8);
     }
 
     /// Writes a length; `None` is null.

@@ -80,11 +80,11 @@ async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>) -> Arc<Broker> {
         transport: TcpTransport::shared(),
         metrics: Metrics::default(),
         file_system: Arc::new(fs.clone()),
-        durable: false,
+        sync_metadata: false,
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),
-        tables: Some(strandline_iceberg_sink::PROVIDER),
+        iceberg_sink_factory: Some(strandline_iceberg_sink::PROVIDER),
         object_store: None,
     };
     let broker = Broker::open(options).await.expect("what a broker left, a broker opens");

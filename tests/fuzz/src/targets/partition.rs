@@ -30,7 +30,7 @@ pub fn run(bytes: &[u8]) {
         let fs = MemoryFs::new();
         fs.create_dir_all(Path::new(DIR)).expect("memory does not fail");
         write_files(&fs, files);
-        let open = |clean, recovery_point, log_start_offset| {
+        let open = |was_clean, recovery_point, log_start_offset| {
             Log::open(LogOptions {
                 partition: TopicPartition::new("t", 0),
                 dir: DIR.into(),
@@ -39,7 +39,7 @@ pub fn run(bytes: &[u8]) {
                 recovery_point,
                 log_start_offset,
                 cleaned_to: 0,
-                clean,
+                was_clean,
                 now: NOW,
             })
         };

@@ -47,12 +47,12 @@ impl ClusterSnapshotRecovery<'_> {
 
     /// Returns a partition's log end offset, including any markers that finalization appended.
     fn end(&self, copy: &SnapshotRecoveryInput<'_>, id: &TopicPartition) -> Offset {
-        let known = copy.ends.get(id).copied().unwrap_or(0);
+        let known = copy.end_offsets.get(id).copied().unwrap_or(0);
         self.logs.get(id).map_or(known, |log| log.log_end_offset().max(known))
     }
 
     /// Replays a partition's records before `end` into a new coordinator. Returns `None` if the partition has no log.
-    fn replayed<C: Coordinator>(
+    fn replay_partition<C: Coordinator>(
         &mut self,
         partition: &TopicPartition,
         end: Offset,
@@ -89,7 +89,7 @@ impl ClusterSnapshotRecovery<'_> {
         let partition_count = self.count(&OFFSETS);
         for index in 0..partition_count {
             let partition = TopicPartition::new(OFFSETS.name, index);
-            let Some(groups) = self.replayed::<GroupCoordinatorShard>(&partition, Offset::MAX, values)? else {
+            let Some(groups) = self.replay_partition::<GroupCoordinatorShard>(&partition, Offset::MAX, values)? else {
                 continue;
             };
 
@@ -97,11 +97,11 @@ impl ClusterSnapshotRecovery<'_> {
             let is_new = |key: &(String, TopicPartition)| {
                 !committed_offsets.contains_key(key)
                     && partition_for(&key.0, partition_count) == index
-                    && copy.ends.contains_key(&key.1)
+                    && copy.end_offsets.contains_key(&key.1)
             };
-            let later = copy.as_of.into_iter().flat_map(|as_of| &as_of.later).filter(|(key, _)| is_new(key));
+            let later = copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_new(key));
 
-            let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy.contains(&partition));
+            let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy_partitions.contains(&partition));
             let mut lost: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             for ((group, id), _) in later.clone().filter(|_| is_lossy) {
                 lost.entry(group).or_default().push(id.to_string());
@@ -131,7 +131,7 @@ impl ClusterSnapshotRecovery<'_> {
             }
 
             self.append_all::<GroupCoordinatorShard>(&partition, &records)?;
-            self.notes.extend(lost.into_iter().map(|(group, ids)| {
+            self.warnings.extend(lost.into_iter().map(|(group, ids)| {
                 format!(
                     "group {group} may skip records of {}, because compaction of {} may have removed its offsets of that \
                      time: set them before it starts",
@@ -152,14 +152,14 @@ impl ClusterSnapshotRecovery<'_> {
     ) -> Result<(), SnapshotRecoveryError> {
         for index in 0..self.count(&SHARE_STATE) {
             let partition = TopicPartition::new(SHARE_STATE.name, index);
-            let Some(latest) = self.replayed::<ShareCoordinatorShard>(&partition, Offset::MAX, values)? else {
+            let Some(latest) = self.replay_partition::<ShareCoordinatorShard>(&partition, Offset::MAX, values)? else {
                 continue;
             };
 
-            let cut = copy.as_of.and_then(|as_of| as_of.cuts.get(&partition));
+            let cut = copy.as_of.and_then(|as_of| as_of.truncation_offsets.get(&partition));
             let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
             let earlier = match cut.filter(|_| has_history) {
-                Some(cut) => self.replayed::<ShareCoordinatorShard>(&partition, *cut, values)?,
+                Some(cut) => self.replay_partition::<ShareCoordinatorShard>(&partition, *cut, values)?,
                 None => None,
             };
 
@@ -169,7 +169,7 @@ impl ClusterSnapshotRecovery<'_> {
                 let id = TopicPartition::new(topic.name.as_str(), key.partition);
                 if cut.is_some() && !has_history {
                     let group = &key.group_id;
-                    self.notes.push(format!(
+                    self.warnings.push(format!(
                         "share group {group} keeps its later progress in {id}: its state at that time was deleted"
                     ));
                 }
@@ -306,7 +306,7 @@ pub fn expiring_groups(
 
     for index in 0..recovery.count(&OFFSETS) {
         let partition = TopicPartition::new(OFFSETS.name, index);
-        let shard = recovery.replayed::<GroupCoordinatorShard>(&partition, Offset::MAX, values)?;
+        let shard = recovery.replay_partition::<GroupCoordinatorShard>(&partition, Offset::MAX, values)?;
         groups.extend(shard.into_iter().flat_map(|shard| shard.expiring(now)));
     }
 
@@ -351,5 +351,5 @@ pub fn write_positions(
         recovery.add_share_group(group, starts)?;
     }
 
-    Ok(recovery.close()?.ends)
+    Ok(recovery.close()?.end_offsets)
 }

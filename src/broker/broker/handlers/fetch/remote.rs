@@ -7,19 +7,19 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use strandline_protocol::{ErrorCode, Records};
 
-use super::{ConsumerFetch, aborted, refuse};
+use super::{ConsumerFetch, aborted_transactions, refuse};
 use crate::fetching::long_poll;
 use crate::tiered::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 
 /// Adds records from the object store to a fetch.
 pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
     let partitions = fetch.read_params.partitions;
-    let remote = std::mem::take(&mut fetch.read.remote);
+    let remote = std::mem::take(&mut fetch.results.remote_fetches);
     // Release the bytes that the local pass reserved for each remote read.
-    fetch.read.bytes -= remote.iter().map(|(_, remote_fetch)| remote_fetch.max_bytes).sum::<usize>();
+    fetch.results.bytes -= remote.iter().map(|(_, remote_fetch)| remote_fetch.max_bytes).sum::<usize>();
 
     let read_one = |(index, remote_fetch): (usize, RemoteFetch)| {
-        let partition = fetch.found[index].clone();
+        let partition = fetch.partitions[index].clone();
         let read = async move {
             // Other brokers of the cluster may have an object store although this one has none.
             let remote_segments = partitions.remote_segments.as_ref().ok_or(ErrorCode::KAFKA_STORAGE_ERROR)?;
@@ -41,14 +41,14 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
         }
     }
 
-    if fetch.read.bytes > 0 || fetch.read.partitions.iter().any(|data| !data.error_code.is_none()) {
+    if fetch.results.bytes > 0 || fetch.results.partitions.iter().any(|data| !data.error_code.is_none()) {
         return;
     }
 
     // The response is still empty, so local partitions may use its whole size limit. Each remote read times out after
     // `remote.fetch.max.wait.ms`.
     fetch.read_params.skips_remote = true;
-    fetch.read.due = false;
+    fetch.results.is_due = false;
     let found = tokio::select! {
         biased;
         found = reads.next() => found,
@@ -60,11 +60,11 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
 }
 
 fn add(fetch: &mut ConsumerFetch<'_>, index: usize, found: Result<RemoteRecords, ErrorCode>) {
-    let data = &mut fetch.read.partitions[index];
+    let data = &mut fetch.results.partitions[index];
     match found {
         Ok(found) => {
-            fetch.read.bytes += found.records.len();
-            data.aborted_transactions = fetch.read_params.read_committed.then(|| aborted(&found.aborted));
+            fetch.results.bytes += found.records.len();
+            data.aborted_transactions = fetch.read_params.read_committed.then(|| aborted_transactions(&found.aborted));
             data.records = Some(Records(found.records));
         }
         Err(code) => *data = refuse(&fetch.fetch_context.targets[index], code),

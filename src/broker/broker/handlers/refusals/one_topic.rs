@@ -30,21 +30,21 @@ pub fn can_be_refused_for_a_topic(api: ApiKey) -> bool {
 }
 
 /// Returns the response to a client's request if a fault applies to one of its topics.
-pub(super) fn refused(
+pub(super) fn fault_response(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
     header: &RequestHeader,
     frame: &Bytes,
 ) -> Option<ResponseActionFuture> {
     let client_id = header.client_id.as_deref().unwrap_or_default();
-    let faults = broker.request_faults().topics(header.api_key, client_id);
+    let faults = broker.request_faults().due_topic_errors(header.api_key, client_id);
     if faults.is_empty() {
         return None;
     }
 
-    let faults = faults.into_iter().map(|(fault, name, code)| {
+    let faults = faults.into_iter().map(|(fault_id, name, code)| {
         let id = broker.controller().read(|image| image.topic(&name).map(|topic| topic.id));
-        InjectedTopicFault { fault, code, topic: TopicNameAndId { name, id } }
+        InjectedTopicFault { fault_id, code, topic: TopicNameAndId { name, id } }
     });
     let faults: Vec<InjectedTopicFault> = faults.collect();
 
@@ -53,14 +53,20 @@ pub(super) fn refused(
         if decode_any(header, body).is_ok_and(|mut request| is_from_replica(&mut *request, header.api_version)) {
             return None;
         }
-        return Some(Box::pin(altered(broker.clone(), connection.clone(), header.clone(), frame.clone(), faults)));
+        return Some(Box::pin(handle_then_inject_errors(
+            broker.clone(),
+            connection.clone(),
+            header.clone(),
+            frame.clone(),
+            faults,
+        )));
     }
-    faults.into_iter().find_map(|fault| handle_split(broker, connection, frame, &fault))
+    faults.into_iter().find_map(|fault_id| handle_split(broker, connection, frame, &fault_id))
 }
 
 /// A fault that applies to a topic.
 struct InjectedTopicFault {
-    fault: u64,
+    fault_id: u64,
     code: ErrorCode,
     topic: TopicNameAndId,
 }
@@ -83,7 +89,7 @@ fn handle_split(
         None => None,
     };
 
-    if !broker.request_faults().take_one(fault.fault) {
+    if !broker.request_faults().take_one(fault.fault_id) {
         return None;
     }
 
@@ -98,7 +104,7 @@ fn handle_split(
 }
 
 /// Handles a request normally, and then replaces the faulty topics' results with errors.
-async fn altered(
+async fn handle_then_inject_errors(
     broker: Arc<Broker>,
     connection: Arc<Connection>,
     header: RequestHeader,
@@ -108,8 +114,8 @@ async fn altered(
     let mut reply = route(&broker, &connection, frame).await;
     for due in due {
         let ResponseAction::Send(answer) = &reply else { return reply };
-        if let Some(altered) = alter(&header, answer.clone(), &due)
-            && broker.request_faults().take_one(due.fault)
+        if let Some(altered) = inject_errors(&header, answer.clone(), &due)
+            && broker.request_faults().take_one(due.fault_id)
         {
             reply = altered;
         }
@@ -118,7 +124,7 @@ async fn altered(
 }
 
 /// Sets the topic's error in a response. Returns `None` if the response does not contain the topic.
-fn alter(header: &RequestHeader, answer: Frame, due: &InjectedTopicFault) -> Option<ResponseAction> {
+fn inject_errors(header: &RequestHeader, answer: Frame, due: &InjectedTopicFault) -> Option<ResponseAction> {
     let (_, mut answer) = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?;
     let is_refused = error_response::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
     is_refused.then(|| encode_reply(header, &*answer))

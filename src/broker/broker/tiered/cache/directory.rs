@@ -22,19 +22,19 @@ const MAX_READ_BYTES: u64 = 8 << 20;
 /// Limits the memory used by records read from a directory-backed store.
 #[derive(Debug)]
 pub(super) struct RemoteReadMemoryBudget {
-    free: Arc<Semaphore>,
+    available_bytes: Arc<Semaphore>,
 }
 
 impl Default for RemoteReadMemoryBudget {
     fn default() -> RemoteReadMemoryBudget {
-        RemoteReadMemoryBudget { free: Arc::new(Semaphore::new(MAX_MEMORY_BYTES)) }
+        RemoteReadMemoryBudget { available_bytes: Arc::new(Semaphore::new(MAX_MEMORY_BYTES)) }
     }
 }
 
 impl RemoteReadMemoryBudget {
     /// Reserves `len` bytes, or returns `None` if the budget is exhausted.
-    fn take(&self, len: u64) -> Option<OwnedSemaphorePermit> {
-        self.free.clone().try_acquire_many_owned(u32::try_from(len).ok()?).ok()
+    fn try_reserve(&self, len: u64) -> Option<OwnedSemaphorePermit> {
+        self.available_bytes.clone().try_acquire_many_owned(u32::try_from(len).ok()?).ok()
     }
 }
 
@@ -76,7 +76,7 @@ impl RemoteSegmentCache {
         let len = MAX_READ_BYTES.min(range.end - range.start);
         let mut guard = ResumableRemoteRead { cache: self, segment, position: range.start, is_done: false };
 
-        let prefetched = match self.shared.ahead.take(&segment.object, range.start) {
+        let prefetched = match self.shared.prefetcher.claim(&segment.object, range.start) {
             // If the prefetch failed, the read is retried below.
             Some(result) => result.await.ok(),
             None => None,
@@ -103,7 +103,7 @@ impl RemoteSegmentCache {
             return;
         }
 
-        let Some(sender) = self.shared.ahead.begin(&segment.object, position, len) else { return };
+        let Some(sender) = self.shared.prefetcher.register(&segment.object, position, len) else { return };
         let shared = self.shared.clone();
         let object = segment.object.clone();
         self.shared.shutdown.spawn(async move {
@@ -122,7 +122,7 @@ impl RemoteSegmentCache {
 impl RemoteSegmentCacheInner {
     /// Reads part of an object into memory. Returns `None` if the memory budget is exhausted.
     async fn read_to_memory(&self, object: &str, position: u64, len: u64) -> Result<Option<Bytes>, RemoteStorageError> {
-        let Some(permit) = self.memory.take(len) else { return Ok(None) };
+        let Some(permit) = self.memory_budget.try_reserve(len) else { return Ok(None) };
         let bytes = self.request(object, position..position + len).await?;
         Ok(Some(Bytes::from_owner(BytesWithMemoryPermit { bytes, _permit: permit })))
     }
@@ -136,25 +136,27 @@ mod tests {
     fn budget_is_released_when_last_slice_is_dropped() {
         let memory = RemoteReadMemoryBudget::default();
         let bytes = Bytes::from_static(b"records");
-        let held =
-            Bytes::from_owner(BytesWithMemoryPermit { bytes, _permit: memory.take(MAX_MEMORY_BYTES as u64).unwrap() });
+        let held = Bytes::from_owner(BytesWithMemoryPermit {
+            bytes,
+            _permit: memory.try_reserve(MAX_MEMORY_BYTES as u64).unwrap(),
+        });
         let slice = held.slice(3..);
         drop(held);
-        assert!(memory.take(1).is_none());
+        assert!(memory.try_reserve(1).is_none());
         drop(slice);
-        assert!(memory.take(1).is_some());
+        assert!(memory.try_reserve(1).is_some());
     }
 
     #[test]
     fn concurrent_readers_cannot_exceed_the_memory_budget() {
         let memory = RemoteReadMemoryBudget::default();
         let permits = std::thread::scope(|scope| {
-            let readers = [(); 4].map(|()| scope.spawn(|| memory.take(MAX_MEMORY_BYTES as u64 / 2)));
+            let readers = [(); 4].map(|()| scope.spawn(|| memory.try_reserve(MAX_MEMORY_BYTES as u64 / 2)));
             readers.map(|reader| reader.join().unwrap())
         });
         assert_eq!(permits.iter().flatten().count(), 2);
 
         drop(permits);
-        assert_eq!(memory.free.available_permits(), MAX_MEMORY_BYTES);
+        assert_eq!(memory.available_bytes.available_permits(), MAX_MEMORY_BYTES);
     }
 }

@@ -15,7 +15,7 @@ const MAX_POSITIONS: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct RemoteReadPositionCache {
     /// Ordered from oldest to newest.
-    known: Mutex<VecDeque<RemoteSegmentPosition>>,
+    positions: Mutex<VecDeque<RemoteSegmentPosition>>,
 }
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ struct RemoteSegmentPosition {
 impl RemoteReadPositionCache {
     /// Records that the batch containing `offset` starts at `position` in an object.
     pub(super) fn add(&self, object: &str, offset: Offset, position: u64) {
-        let mut known = self.known.lock();
+        let mut known = self.positions.lock();
         if known.len() == MAX_POSITIONS {
             known.pop_front();
         }
@@ -38,7 +38,7 @@ impl RemoteReadPositionCache {
 
     /// Returns the position of the batch containing `offset`, if an earlier read ended there.
     pub(super) fn find(&self, object: &str, offset: Offset) -> Option<u64> {
-        let known = self.known.lock();
+        let known = self.positions.lock();
         let found = known.iter().rev().find(|known| known.offset == offset && known.object == object);
         found.map(|found| found.position)
     }
@@ -71,6 +71,6 @@ mod tests {
             }
         });
 
-        assert_eq!(positions.known.lock().len(), MAX_POSITIONS);
+        assert_eq!(positions.positions.lock().len(), MAX_POSITIONS);
     }
 }

@@ -34,7 +34,7 @@ struct PendingSegmentPrefetch {
 
 impl RemoteSegmentPrefetcher {
     /// Registers a prefetch. Returns the sender for its result, or `None` if the same prefetch is already registered.
-    pub(super) fn begin(&self, object: &str, position: u64, len: u64) -> Option<oneshot::Sender<Bytes>> {
+    pub(super) fn register(&self, object: &str, position: u64, len: u64) -> Option<oneshot::Sender<Bytes>> {
         let mut queue = self.queue.lock();
         if queue.reads.iter().any(|read| read.position == position && read.object == object) {
             return None;
@@ -54,7 +54,7 @@ impl RemoteSegmentPrefetcher {
 
     /// Claims the prefetch at a position, and returns the receiver for its result. The receiver fails if the read
     /// failed.
-    pub(super) fn take(&self, object: &str, position: u64) -> Option<oneshot::Receiver<Bytes>> {
+    pub(super) fn claim(&self, object: &str, position: u64) -> Option<oneshot::Receiver<Bytes>> {
         let mut queue = self.queue.lock();
         let index = queue.reads.iter().position(|read| read.position == position && read.object == object)?;
         let read = queue.reads.remove(index)?;
@@ -70,21 +70,21 @@ mod tests {
     #[test]
     fn prefetch_can_be_claimed_only_once() {
         let ahead = RemoteSegmentPrefetcher::default();
-        let sender = ahead.begin("a", 8, 4).unwrap();
-        assert!(ahead.begin("a", 8, 4).is_none());
-        assert!(ahead.take("b", 8).is_none() && ahead.take("a", 0).is_none());
+        let sender = ahead.register("a", 8, 4).unwrap();
+        assert!(ahead.register("a", 8, 4).is_none());
+        assert!(ahead.claim("b", 8).is_none() && ahead.claim("a", 0).is_none());
         sender.send(Bytes::from_static(b"read")).unwrap();
-        assert_eq!(ahead.take("a", 8).unwrap().try_recv().unwrap(), "read");
-        assert!(ahead.take("a", 8).is_none());
+        assert_eq!(ahead.claim("a", 8).unwrap().try_recv().unwrap(), "read");
+        assert!(ahead.claim("a", 8).is_none());
     }
 
     #[test]
     fn oldest_prefetches_are_evicted_beyond_the_limit() {
         let ahead = RemoteSegmentPrefetcher::default();
         let senders: Vec<_> =
-            (0..5).map(|n| ahead.begin("a", n * MAX_PREFETCH_BYTES / 4, MAX_PREFETCH_BYTES / 4).unwrap()).collect();
+            (0..5).map(|n| ahead.register("a", n * MAX_PREFETCH_BYTES / 4, MAX_PREFETCH_BYTES / 4).unwrap()).collect();
         assert!(senders[0].is_closed() && !senders[1].is_closed());
-        assert!(ahead.take("a", 0).is_none() && ahead.take("a", MAX_PREFETCH_BYTES).is_some());
+        assert!(ahead.claim("a", 0).is_none() && ahead.claim("a", MAX_PREFETCH_BYTES).is_some());
     }
 
     #[test]
@@ -95,9 +95,9 @@ mod tests {
                 scope.spawn(move || {
                     let object = reader.to_string();
                     for position in 0..100 {
-                        drop(ahead.begin(&object, position, MAX_PREFETCH_BYTES / 4).unwrap());
+                        drop(ahead.register(&object, position, MAX_PREFETCH_BYTES / 4).unwrap());
                         if position < 50 {
-                            drop(ahead.take(&object, position));
+                            drop(ahead.claim(&object, position));
                         }
                     }
                 });

@@ -78,10 +78,10 @@ fn fail_at_fails_the_scheduled_operation() {
     let fs = MemoryFs::new();
     let file = write(&fs, "/a", b"1");
     let kind = io::ErrorKind::StorageFull;
-    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: false, written: 2 }));
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, is_permanent: false, partial_write_bytes: 2 }));
     assert_eq!(file.write_at(1, &mut [IoSlice::new(b"2345")]).unwrap_err().kind(), kind);
     assert_eq!(read_file(&fs, Path::new("/a"), 9).unwrap().unwrap(), b"123");
     file.set_len(1).unwrap();
-    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written: 0 }));
+    fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, is_permanent: true, partial_write_bytes: 0 }));
     assert!(file.set_len(0).is_err() && file.set_len(0).is_err());
 }
