@@ -67,7 +67,8 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
     let mut count = 0;
     let mut rest = text;
     while count < parts.len() && rest.starts_with(|letter: char| letter.is_ascii_digit() || letter == ':') {
-        let (part, after) = rest.strip_prefix(':').filter(|_| count > 0).unwrap_or(rest).split_at_checked(2)?;
+        let unseparated = if count > 0 { rest.strip_prefix(':').unwrap_or(rest) } else { rest };
+        let (part, after) = unseparated.split_at_checked(2)?;
         let limit = if count == 0 { 24 } else { 60 };
         parts[count] = digits(part, 2).filter(|part| *part < limit)?;
         count += 1;
@@ -147,7 +148,10 @@ pub fn parse_duration_nanos(text: &str) -> Option<i128> {
 /// Java, accepts `PT1.S`.
 pub fn parse_duration_millis(text: &str) -> Option<i64> {
     let nanos = parse_duration_nanos(&text.to_ascii_uppercase().replace(".S", "S").replace("T.", "T0."))?;
-    i64::try_from(nanos / 1_000_000).ok().filter(|_| !text.starts_with('-'))
+    if text.starts_with('-') {
+        return None;
+    }
+    i64::try_from(nanos / 1_000_000).ok()
 }
 
 /// Parses a decimal number and multiplies it by one billion.
@@ -162,7 +166,8 @@ fn parse_billionths(text: &str) -> Option<i128> {
 }
 
 fn digits(text: &str, len: usize) -> Option<i64> {
-    (text.len() == len && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
+    let is_valid = text.len() == len && text.bytes().all(|byte| byte.is_ascii_digit());
+    if is_valid { text.parse().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub fn in_unit_of(key: &str, millis: f64) -> Option<String> {
 /// Converts a config value to Kafka's format: "7d" and "2GiB" become plain numbers, and other text is unchanged.
 pub fn config_text(key: &str, text: &str) -> String {
     let is_size = key.split(['.', '_']).any(|word| SIZE_KEYS.contains(&word));
-    let size = || bytes(text).filter(|_| is_size).map(|bytes| bytes.to_string());
+    let size = || if is_size { bytes(text).map(|bytes| bytes.to_string()) } else { None };
     millis(text).and_then(|millis| in_unit_of(key, millis)).or_else(size).unwrap_or_else(|| text.to_owned())
 }
 

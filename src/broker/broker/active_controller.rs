@@ -167,7 +167,7 @@ impl ActiveController {
             Ok((records.len(), records))
         };
 
-        match self.metadata.change(decide, false).await {
+        match self.metadata.change(decide).await {
             Ok(0) => false,
             Ok(count) => {
                 tracing::warn!(
@@ -205,7 +205,7 @@ impl ActiveController {
             let records = elect(image);
             Ok((records.len(), records))
         };
-        match self.metadata.change(decide, false).await {
+        match self.metadata.change(decide).await {
             Ok(0) => {}
             Ok(partitions) => {
                 tracing::warn!(partitions, "no replica shut down cleanly: elected the replicas with the longest logs")
@@ -229,7 +229,7 @@ impl ActiveController {
         }
 
         let decide = move |image: &MetadataImage| Ok(damage.lock().plan(image, id, &reports));
-        self.metadata.change(decide, false).await.unwrap_or_else(|refusal| {
+        self.metadata.change(decide).await.unwrap_or_else(|refusal| {
             // The next heartbeat tries again.
             tracing::debug!(broker = id, %refusal, "could not take damaged replicas out of service");
             Vec::new()
@@ -244,7 +244,7 @@ impl ActiveController {
                 return;
             }
             let decide = move |image: &MetadataImage| Ok(((), plan::report_room(image, id, is_full)));
-            if let Err(refusal) = self.metadata.change(decide, false).await {
+            if let Err(refusal) = self.metadata.change(decide).await {
                 // The next heartbeat tries again.
                 return tracing::debug!(broker = id, %refusal, "could not record the state of a broker's disk");
             }
@@ -273,7 +273,7 @@ impl ActiveController {
             let records = plan::prefer_leaders(image, MAX_ELECTIONS_PER_BATCH);
             Ok((records.len(), records))
         };
-        match self.metadata.change(decide, false).await {
+        match self.metadata.change(decide).await {
             Ok(0) => false,
             Ok(count) => {
                 tracing::info!(partitions = count, "elected preferred leaders");
@@ -394,7 +394,8 @@ impl ActiveController {
         let id = connection.heartbeat_broker_id.load(std::sync::atomic::Ordering::Relaxed);
         if id >= 0 && id != self.node.id && self.metadata.is_active_controller() && !self.node.shutdown.has_begun() {
             self.sessions.lock().broke(id);
-            self.probe_soon(id, false);
+            let is_predecessor = false;
+            self.probe_soon(id, is_predecessor);
         }
     }
 
@@ -448,7 +449,7 @@ impl ActiveController {
     async fn fence(&self, id: NodeId) {
         let fence = move |image: &MetadataImage| Ok(((), plan::fence_broker(image, id)));
         let mut is_logged = false;
-        while let Err(refusal) = self.metadata.change(fence, false).await {
+        while let Err(refusal) = self.metadata.change(fence).await {
             if !std::mem::replace(&mut is_logged, true) {
                 tracing::warn!(broker = id, %refusal, "could not fence a broker: retrying");
             }

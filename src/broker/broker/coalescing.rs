@@ -23,16 +23,23 @@ const MAX_BATCHES: usize = 64;
 /// A batch's response, and the replication to await before sending it.
 pub(super) type AppendOutcome = (PartitionProduceResponse, Option<(Arc<Partition>, PendingProduceAck)>);
 
+/// The settings that all requests in a burst must share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ProduceSettings {
+    pub(super) version: i16,
+    pub(super) acks: i16,
+}
+
 /// A produce request's batches, version and `acks`.
 pub(super) struct CoalescibleProduceRequest {
-    pub(super) version_and_acks: (i16, i16),
+    pub(super) settings: ProduceSettings,
     pub(super) batches: Vec<(ProducePartitionKey, Bytes)>,
 }
 
 /// Consecutive produce requests with the same version and `acks`.
 #[derive(Debug, Default)]
 pub(super) struct ProduceCoalescer {
-    version_and_acks: Option<(i16, i16)>,
+    settings: Option<ProduceSettings>,
     partitions: HashMap<ProducePartitionKey, PartitionBatchQueue>,
 }
 
@@ -78,8 +85,8 @@ impl ProduceCoalescer {
     }
 
     /// Registers a request's batches. Returns `false` if its version or `acks` differs from the burst's.
-    fn try_add(&mut self, CoalescibleProduceRequest { version_and_acks, batches }: CoalescibleProduceRequest) -> bool {
-        if *self.version_and_acks.get_or_insert(version_and_acks) != version_and_acks {
+    fn try_add(&mut self, CoalescibleProduceRequest { settings, batches }: CoalescibleProduceRequest) -> bool {
+        if *self.settings.get_or_insert(settings) != settings {
             return false;
         }
 
@@ -159,7 +166,10 @@ mod tests {
         let mut coalescer = ProduceCoalescer::default();
         for batch in &sent {
             let batches = vec![(partition.clone(), batch.clone())];
-            assert!(coalescer.try_add(CoalescibleProduceRequest { version_and_acks: (9, 1), batches }));
+            assert!(
+                coalescer
+                    .try_add(CoalescibleProduceRequest { settings: ProduceSettings { version: 9, acks: 1 }, batches })
+            );
         }
 
         let CoalescedAppendAction::AppendCoalesced(batches) = coalescer.next_step(&partition) else {

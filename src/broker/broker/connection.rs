@@ -40,6 +40,13 @@ pub enum ResponseAction {
 /// A future that resolves to a request's [`ResponseAction`].
 pub type ResponseActionFuture = Pin<Box<dyn Future<Output = ResponseAction> + Send>>;
 
+/// The client library, as reported in ApiVersions.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ClientSoftware {
+    pub(super) name: Str,
+    pub(super) version: Str,
+}
+
 /// The broker's view of one client connection.
 #[derive(Debug)]
 pub struct Connection {
@@ -63,7 +70,7 @@ pub struct Connection {
     /// Whether this is the broker's internal connection to itself.
     pub(super) is_from_self: bool,
     /// The name and version of the client library, if the client has sent them.
-    pub(super) client_software: OnceLock<(Str, Str)>,
+    pub(super) client_software: OnceLock<ClientSoftware>,
     /// The id of the broker that sends heartbeats on this connection, or -1.
     pub(super) heartbeat_broker_id: AtomicI32,
     /// How long the next request has been queued behind earlier requests, in microseconds. Used only for metrics.

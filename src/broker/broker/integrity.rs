@@ -85,7 +85,7 @@ impl LocalPartitions {
     fn scrub_step(&self, pass: Option<LogScrubProgress>, budget: u64) -> Option<LogScrubProgress> {
         let mut pass = pass.unwrap_or_else(|| {
             let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
-            self.replicas.open_stored(|id| spec(id).filter(|_| !self.node.shutdown.has_begun()));
+            self.replicas.open_stored(|id| if self.node.shutdown.has_begun() { None } else { spec(id) });
             LogScrubProgress::new(&self.replicas, u128::from_be_bytes(Uuid::random().0) as usize)
         });
 

@@ -162,10 +162,16 @@ pub struct Broker {
     is_drained: AtomicBool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ConnectionSource {
+    Peer,
+    ThisBroker,
+}
+
 impl Broker {
     /// Registers a new connection.
     pub fn connect(&self, peer: SocketAddr, listener: Listener, listener_name: Str) -> Arc<Connection> {
-        self.open_connection(peer, listener, listener_name, None, false)
+        self.open_connection(peer, listener, listener_name, None, ConnectionSource::Peer)
     }
 
     /// Registers a new connection from a client that has a certificate or must log in.
@@ -177,9 +183,11 @@ impl Broker {
         listener_name: Str,
     ) -> Arc<Connection> {
         let login = identity.sasl_settings.map(SaslSession::new);
-        let connection = self.open_connection(peer, listener, listener_name, login, false);
+        let connection = self.open_connection(peer, listener, listener_name, login, ConnectionSource::Peer);
         // A SASL login takes precedence over the certificate's identity.
-        if let Some(user) = identity.user.filter(|_| connection.sasl_session.is_none()) {
+        if connection.sasl_session.is_none()
+            && let Some(user) = identity.user
+        {
             connection.authenticate(Principal::user(user));
         }
         connection
@@ -191,12 +199,12 @@ impl Broker {
         listener: Listener,
         listener_name: Str,
         sasl_session: Option<SaslSession>,
-        is_from_self: bool,
+        source: ConnectionSource,
     ) -> Arc<Connection> {
         let id = self.next_connection_id.fetch_add(1, Ordering::Relaxed);
         let opened_at = self.node.socket_clock.monotonic();
         // Forwarded requests have no listener, so they are not counted.
-        let counters = self.node.metrics.counters().filter(|_| !listener_name.is_empty());
+        let counters = if listener_name.is_empty() { None } else { self.node.metrics.counters() };
         let counted = counters.map(|counters| counters.connections.open(&listener_name));
         Arc::new(Connection {
             id,
@@ -207,7 +215,7 @@ impl Broker {
             opened_at,
             principal: RwLock::default(),
             is_delegated: AtomicBool::new(false),
-            is_from_self,
+            is_from_self: source == ConnectionSource::ThisBroker,
             client_software: OnceLock::new(),
             heartbeat_broker_id: AtomicI32::new(-1),
             queue_time_micros: AtomicU64::new(0),
@@ -225,7 +233,7 @@ impl Broker {
     /// Returns a connection for requests that this broker sends to itself.
     fn connect_self(&self) -> Arc<Connection> {
         let peer = SocketAddr::from(([127, 0, 0, 1], 0));
-        self.open_connection(peer, Listener::Controller, Str::default(), None, true)
+        self.open_connection(peer, Listener::Controller, Str::default(), None, ConnectionSource::ThisBroker)
     }
 
     /// Handles one request.

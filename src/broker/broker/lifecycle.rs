@@ -56,6 +56,18 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a stopping broker waits for other brokers to take over its partitions.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
+#[derive(Debug, Clone, Copy)]
+struct AwaitedOffset {
+    offset: Offset,
+    outdated_at: Duration,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct AwaitedWrite {
+    number: u64,
+    first_seen_at: Duration,
+}
+
 /// The registration and heartbeat state of this broker incarnation.
 #[derive(Debug)]
 pub(super) struct BrokerLifecycle {
@@ -78,9 +90,9 @@ pub(super) struct BrokerLifecycle {
     /// Whether the last response showed a handover that this broker has not applied yet.
     is_handing_over: AtomicBool,
     /// The metadata offset that this broker must apply before it renews a lapsed lease, and when it is outdated.
-    awaited_offset: Mutex<Option<(Offset, Duration)>>,
+    awaited_offset: Mutex<Option<AwaitedOffset>>,
     /// The metadata log write that was pending at the last heartbeat, and when a heartbeat first saw it.
-    awaited_write: Mutex<Option<(u64, Duration)>>,
+    awaited_write: Mutex<Option<AwaitedWrite>>,
 }
 
 impl Broker {
@@ -397,8 +409,8 @@ impl BrokerLifecycle {
         // A starting broker applies all metadata before it serves clients.
         if self.metadata.has_joined() && !self.node.lease.is_unexpired(now) {
             // A broker may always trail a busy controller, so keep the first offset until another fencing is possible.
-            awaited.take_if(|(_, outdated_at)| now >= *outdated_at);
-            let (offset, _) = *awaited.get_or_insert((response.metadata_offset, outdated_at));
+            awaited.take_if(|awaited| now >= awaited.outdated_at);
+            let offset = awaited.get_or_insert(AwaitedOffset { offset: response.metadata_offset, outdated_at }).offset;
             if !self.metadata.has_published(offset) {
                 return false;
             }
@@ -463,11 +475,14 @@ impl BrokerLifecycle {
         let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
 
         let mut awaited = self.awaited_write.lock();
-        *awaited = write.map(|write| awaited.filter(|(known, _)| *known == write).unwrap_or((write, now)));
+        *awaited = write.map(|number| match *awaited {
+            Some(known) if known.number == number => known,
+            _ => AwaitedWrite { number, first_seen_at: now },
+        });
 
         let is_late = |since: Duration| now.saturating_sub(since) >= STALL_THRESHOLD;
         let is_metadata_stalled =
-            awaited.is_some_and(|(_, since)| is_late(since)) && !self.metadata.is_active_controller();
+            awaited.is_some_and(|write| is_late(write.first_seen_at)) && !self.metadata.is_active_controller();
         let hangs = is_metadata_stalled || (has_others && disk::has_hung_write(&self.node, &self.replicas));
 
         let has_changed = self.node.is_disk_hung.send_if_modified(|hung| std::mem::replace(hung, hangs) != hangs);

@@ -37,7 +37,8 @@ pub struct LocalNode {
     /// The file name rules of the data directory's volume.
     pub(super) name_rules: FileNameRules,
     /// The file system and path of the data directory.
-    pub(super) data_dir: (SharedFs, PathBuf),
+    pub(super) data_dir: PathBuf,
+    pub(super) data_dir_fs: SharedFs,
     /// `broker.rack`.
     pub rack: Option<Str>,
     /// The epoch of this broker's registration, or -1 before it is registered.

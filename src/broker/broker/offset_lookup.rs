@@ -211,7 +211,8 @@ impl PartitionOffsets {
 
     /// Returns the remote segments if the partition's first records exist only in the object store.
     fn remote_segments(&self) -> Option<&RemoteSegments> {
-        self.remote_segments.as_deref().filter(|_| self.partition.has_remote_records())
+        let remote_segments = self.remote_segments.as_deref()?;
+        if self.partition.has_remote_records() { Some(remote_segments) } else { None }
     }
 }
 

@@ -21,7 +21,8 @@ pub(super) type ProducePartitionKey = (Str, Uuid, i32);
 /// A batch's producer and inclusive range of sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ProducerSequenceRange {
-    producer: (ProducerId, ProducerEpoch),
+    producer_id: ProducerId,
+    producer_epoch: ProducerEpoch,
     first_sequence: i32,
     last_sequence: i32,
 }
@@ -29,9 +30,9 @@ pub(super) struct ProducerSequenceRange {
 impl ProducerSequenceRange {
     /// Returns the sequence of a batch; `None` if its producer is not idempotent.
     pub(super) fn from_batch(batch: &Batch<'_>) -> Option<ProducerSequenceRange> {
-        let producer = (batch.producer_id(), batch.producer_epoch());
-        (producer.0 >= 0).then(|| ProducerSequenceRange {
-            producer,
+        (batch.producer_id() >= 0).then(|| ProducerSequenceRange {
+            producer_id: batch.producer_id(),
+            producer_epoch: batch.producer_epoch(),
             first_sequence: batch.base_sequence(),
             last_sequence: batch.last_sequence(),
         })
@@ -57,7 +58,9 @@ impl RejectedProduceBatches {
         let (refused, code) = self.0.remove(partition)?;
         // Sequence numbers wrap from `i32::MAX` to 0.
         let next_sequence = refused.last_sequence.wrapping_add(1) & i32::MAX;
-        let is_successor = refused.producer == batch.producer && next_sequence == batch.first_sequence;
+        let is_same_producer =
+            refused.producer_id == batch.producer_id && refused.producer_epoch == batch.producer_epoch;
+        let is_successor = is_same_producer && next_sequence == batch.first_sequence;
         is_successor.then_some(code)
     }
 
@@ -95,7 +98,12 @@ mod tests {
         code: ErrorCode,
     ) -> ErrorCode {
         let partition = (Str::from("flights"), Uuid::ZERO, index);
-        let batch = ProducerSequenceRange { producer: (7, epoch), first_sequence, last_sequence: first_sequence };
+        let batch = ProducerSequenceRange {
+            producer_id: 7,
+            producer_epoch: epoch,
+            first_sequence,
+            last_sequence: first_sequence,
+        };
         let code = refused.take_inherited_error(&partition, batch).unwrap_or(code);
         refused.record_result(partition, batch, code);
         code

@@ -39,7 +39,11 @@ pub(super) fn configure(store: &Store, values: &ConfigValues) {
 /// Lets a data directory in an object store fall back to the credentials in the dynamic configs.
 pub(super) fn offer_credentials(node: &LocalNode, values: &ConfigValues) {
     let is_dynamic = values.get(key::OBJECT_STORE_OPTIONS) != node.properties.get(key::OBJECT_STORE_OPTIONS);
-    let Some(bucket) = node.bucket.as_ref().filter(|_| is_dynamic) else { return };
+    if !is_dynamic {
+        return;
+    }
+
+    let Some(bucket) = &node.bucket else { return };
     if let Err(error) = options(values).and_then(|options| bucket.offer_credentials(options)) {
         tracing::warn!(error = message(&error), "the data directory cannot use the updated credentials");
     }

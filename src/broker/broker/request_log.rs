@@ -246,7 +246,11 @@ impl RequestLog {
 
     /// Appends a request, if recording is enabled.
     pub(crate) fn add(&self, request: RequestLogEntry) -> Option<RequestLogEntryId> {
-        let mut recording = self.is_recording().then(|| self.recording.lock())?;
+        if !self.is_recording() {
+            return None;
+        }
+
+        let mut recording = self.recording.lock();
         let number = recording.requests.back().map_or(0, |last| last.number + 1);
         if recording.requests.len() == MAX_ENTRIES {
             recording.requests.pop_front();

@@ -524,7 +524,8 @@ fn local_node(
         cluster_id: Str::from(meta.cluster_id),
         directory_id: meta.directory_id,
         name_rules: dir.name_rules(),
-        data_dir: (dir.file_cache().fs().clone(), dir.root().to_owned()),
+        data_dir: dir.root().to_owned(),
+        data_dir_fs: dir.file_cache().fs().clone(),
         rack: values.get(key::BROKER_RACK).map(Str::from),
         epoch: AtomicI64::new(-1),
         is_disk_hung: watch::Sender::new(false),
@@ -590,7 +591,8 @@ fn local_partitions(
     let fs = replicas.dir().file_cache().fs().clone();
     let root = replicas.root();
 
-    let segment_store = object_store.filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
+    let is_tiering_enabled = node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE);
+    let segment_store = if is_tiering_enabled { object_store } else { None };
     if segment_store.is_none() {
         metadata.read(|image| tiered::check_topics(image, fs.as_ref(), root)).map_err(BrokerStartError::Unsupported)?;
     }

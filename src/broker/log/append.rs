@@ -338,10 +338,11 @@ impl Log {
         now: Timestamp,
     ) -> Result<SequenceCheckResult, AppendError> {
         let verified = || {
-            batch
-                .is_transactional
-                .then(|| self.verifications.verified(batch.producer_id, append_options.guard))
-                .flatten()
+            if batch.is_transactional {
+                self.verifications.verified(batch.producer_id, append_options.guard)
+            } else {
+                None
+            }
         };
 
         match (marker, append_options.origin) {

@@ -43,7 +43,7 @@ use super::producer_snapshot;
 use super::producer_state::ProducerStateEntry;
 use super::retention::RemovedSegments;
 use super::roll::SegmentRollJob;
-use super::segment::{self, LOG, Segment};
+use super::segment::{self, EncodedIndexes, LOG, Segment};
 use super::transaction_index::{self, AbortedTxn};
 use markers::SegmentCompactionOutcome;
 
@@ -53,8 +53,8 @@ pub use rewrite::SegmentRewriter;
 #[derive(Debug)]
 pub struct CompactionJob {
     segments: Vec<Arc<Segment>>,
-    /// The start and end offsets of the dirty range.
-    dirty_range: (Offset, Offset),
+
+    dirty_range: Range<Offset>,
     dirty_ratio: f64,
     config: LogConfig,
     file_cache: FileCache,
@@ -90,7 +90,7 @@ pub struct CleanedSegments {
     path: PathBuf,
     size: u64,
     /// The encoded offset index and time index of the new segment.
-    indexes: (Vec<u8>, Vec<u8>),
+    indexes: EncodedIndexes,
     summary: ExpectedSegmentContents,
     outcome: SegmentCompactionOutcome,
     /// See [`CompactionJob::truncation_count`].
@@ -167,7 +167,7 @@ impl Log {
 
         let aborted = self.aborted_txns.read().clone();
         Ok(Some(CompactionJob {
-            dirty_range: (dirty_start, self.segments[segment_count].base_offset()),
+            dirty_range: dirty_start..self.segments[segment_count].base_offset(),
             dirty_ratio,
             segments: self.segments[..segment_count].to_vec(),
             config: self.config.clone(),
@@ -258,7 +258,8 @@ impl Log {
     /// If the swap fails partway, the log rejects writes until it is reopened, which repairs it.
     pub fn install(&mut self, cleaned: CleanedSegments) -> Result<Option<RemovedSegments>, StorageError> {
         let is_installable = cleaned.truncation_count == self.truncation_count && !self.is_closed && !self.has_failed;
-        let Some(range) = self.position_of(&cleaned.source_segments).filter(|_| is_installable) else {
+        let range = if is_installable { self.position_of(&cleaned.source_segments) } else { None };
+        let Some(range) = range else {
             let path = &cleaned.path;
             remove_if_exists(self.file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
             return Ok(None);
@@ -336,8 +337,7 @@ impl Log {
 
         let base = cleaned.source_segments[0].base_offset();
         let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, cleaned.size, self.segment_config());
-        let (offset_index, time_index) = cleaned.indexes.clone();
-        segment.set_indexes(offset_index, time_index);
+        segment.set_indexes(cleaned.indexes.clone());
         segment.set_summary(ExpectedSegmentContents { end_offset, ..cleaned.summary.clone() }, true);
 
         segment.flush_indexes(FsyncMode::Synced)?;

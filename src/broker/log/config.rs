@@ -66,6 +66,13 @@ pub struct LogConfig {
     pub producer_id_expiration_ms: i64,
 }
 
+/// The size and age limits for local segments. `None` means no limit.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LocalRetention {
+    pub(crate) bytes: Option<u64>,
+    pub(crate) ms: Option<i64>,
+}
+
 /// Tiered storage settings. For a tiered log, `retention.*` applies to the local and remote segments combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TieringConfig {
@@ -138,10 +145,10 @@ impl LogConfig {
     }
 
     /// Returns the size and age limits for local segments.
-    pub(crate) fn local_retention(&self) -> (Option<u64>, Option<i64>) {
+    pub(crate) fn local_retention(&self) -> LocalRetention {
         match &self.tiered {
-            Some(tiering) => (tiering.local_bytes, tiering.local_ms),
-            None => (self.retention_bytes, self.retention_ms),
+            Some(tiering) => LocalRetention { bytes: tiering.local_bytes, ms: tiering.local_ms },
+            None => LocalRetention { bytes: self.retention_bytes, ms: self.retention_ms },
         }
     }
 

@@ -79,7 +79,10 @@ impl LogReader {
 impl Log {
     /// Returns the first damage that has been found so far.
     pub fn damage(&self) -> Option<CorruptSegmentRange> {
-        self.file_cache.integrity().has_found_damage().then(|| self.reader().damage().into_iter().next())?
+        if !self.file_cache.integrity().has_found_damage() {
+            return None;
+        }
+        self.reader().damage().into_iter().next()
     }
 
     /// Treats missing leading segments as if retention had deleted them, provided that the cleanup policy allows
@@ -88,7 +91,10 @@ impl Log {
     /// # Errors
     /// File system errors.
     pub fn accept_missing_start(&mut self) -> Result<Option<CorruptSegmentRange>, StorageError> {
-        let Some(mut damage) = self.damage().filter(|_| self.config.delete) else { return Ok(None) };
+        if !self.config.delete {
+            return Ok(None);
+        }
+        let Some(mut damage) = self.damage() else { return Ok(None) };
         let Some(start) = self.reader().missing_before() else { return Ok(None) };
 
         let mut removed = RemovedSegments::new(self, Vec::new());

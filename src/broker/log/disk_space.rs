@@ -51,6 +51,13 @@ pub struct DiskSpaceMeasurement {
     pub reserve: u64,
 }
 
+/// Whether an operation may take space from the reserve file when the disk is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReserveUse {
+    Allowed,
+    Forbidden,
+}
+
 /// The free space tracker of one log directory.
 #[derive(Debug)]
 pub struct DiskSpace {
@@ -183,18 +190,18 @@ impl DiskSpace {
         Ok(())
     }
 
-    /// Runs an operation that needs space, and marks the disk full if space runs out. With `may_use_reserve`, halves
+    /// Runs an operation that needs space, and marks the disk full if space runs out. If allowed, halves
     /// the reserve file and retries until the operation succeeds or the file is empty.
     pub(crate) fn run_with_space<T>(
         &self,
-        may_use_reserve: bool,
+        reserve_use: ReserveUse,
         mut work: impl FnMut() -> io::Result<T>,
     ) -> io::Result<T> {
         loop {
             match work() {
                 Err(error) if is_out_of_space(&error) => {
                     self.is_full.store(true, Ordering::Relaxed);
-                    if !(may_use_reserve && self.halve_file()) {
+                    if !(reserve_use == ReserveUse::Allowed && self.halve_file()) {
                         self.was_exhausted.store(true, Ordering::Relaxed);
                         return Err(error);
                     }

@@ -57,6 +57,13 @@ pub(crate) struct LogManifest {
     pub(crate) segments: Vec<ManifestEntry>,
 }
 
+/// How much of a segment recovery has read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SegmentScan {
+    Complete,
+    Partial,
+}
+
 /// The synced prefix of one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ManifestEntry {
@@ -173,8 +180,8 @@ impl LogManifest {
     }
 
     /// Sets the expected contents of a newly opened segment, and locates the damage if the segment is known not to
-    /// match. `is_scanned` indicates that recovery has read the entire segment.
-    pub(crate) fn apply(&self, segment: &Segment, next_base: Option<Offset>, is_scanned: bool) -> io::Result<()> {
+    /// match.
+    pub(crate) fn apply(&self, segment: &Segment, next_base: Option<Offset>, scan: SegmentScan) -> io::Result<()> {
         let base_offset = segment.base_offset();
         let size = segment.size();
         let entry = self.entry(base_offset);
@@ -183,7 +190,7 @@ impl LogManifest {
 
         let summary = match entry {
             Some(entry) => segment.summarize(entry.summary.clone()),
-            None if is_recent || is_scanned || size == 0 => {
+            None if is_recent || scan == SegmentScan::Complete || size == 0 => {
                 segment.summarize(ExpectedSegmentContents::empty(base_offset))
             }
             None => next_base.map_or_else(|| segment.next_offset(), Ok).map(unknown),

@@ -77,7 +77,8 @@ impl MetaProperties {
     pub fn read(fs: &dyn FileSystem, root: &Path) -> Result<Option<MetaProperties>, StorageError> {
         // The `broker-*` directories of a cluster are written together, so check their parent for the marker too.
         let is_one_of_several = root.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"broker-"));
-        for dir in [root].into_iter().chain(root.parent().filter(|_| is_one_of_several)) {
+        let cluster_dir = if is_one_of_several { root.parent() } else { None };
+        for dir in [root].into_iter().chain(cluster_dir) {
             if matches!(fs.stat(&dir.join(INCOMPLETE)), Ok(Some(_))) {
                 let text = "a restore or fork into this directory has not finished: wait for it, or run it again";
                 return Err(StorageError::Damaged { path: dir.to_owned(), damage: FileCorruption(text.to_owned()) });

@@ -36,18 +36,28 @@ const FOLLOWER_WINDOW: u64 = 8 * CHUNK_BYTES;
 /// The number of ranges waiting for a reader that are rechecked each time a chunk is added.
 const RECHECK_COUNT: usize = 16;
 
+#[derive(Debug)]
+struct PreviousPeriod {
+    /// The number of the period that followed it.
+    current_period: u64,
+    lowest_offset: Offset,
+}
+
 /// Tracks the position of a log's slowest reader.
 #[derive(Debug)]
 pub(crate) struct LogReaderPositions {
     /// The lowest offset that was read in the current period.
     lowest_offset: AtomicI64,
-    /// The current period's number, and the lowest offset read in the previous period.
-    previous_period: Mutex<(u64, Offset)>,
+
+    previous_period: Mutex<PreviousPeriod>,
 }
 
 impl Default for LogReaderPositions {
     fn default() -> LogReaderPositions {
-        LogReaderPositions { lowest_offset: AtomicI64::new(Offset::MAX), previous_period: Mutex::new((0, Offset::MAX)) }
+        LogReaderPositions {
+            lowest_offset: AtomicI64::new(Offset::MAX),
+            previous_period: Mutex::new(PreviousPeriod { current_period: 0, lowest_offset: Offset::MAX }),
+        }
     }
 }
 
@@ -59,11 +69,12 @@ impl LogReaderPositions {
 
     /// Returns the offset of the slowest reader that is still active in `period`.
     fn slowest_offset(&self, period: u64) -> Offset {
-        let mut before = self.previous_period.lock();
-        if before.0 != period {
-            *before = (period, self.lowest_offset.swap(Offset::MAX, Ordering::Relaxed));
+        let mut previous = self.previous_period.lock();
+        if previous.current_period != period {
+            previous.current_period = period;
+            previous.lowest_offset = self.lowest_offset.swap(Offset::MAX, Ordering::Relaxed);
         }
-        before.1.min(self.lowest_offset.load(Ordering::Relaxed))
+        previous.lowest_offset.min(self.lowest_offset.load(Ordering::Relaxed))
     }
 }
 

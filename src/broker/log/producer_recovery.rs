@@ -23,18 +23,27 @@ use super::{in_doubt, producer_history, producer_snapshot};
 /// together in the log.
 const READ_BACK: u64 = 16 << 20;
 
+/// What the absence of a producer snapshot means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MissingSnapshot {
+    /// The log has no producers, because a clean close would otherwise have written a snapshot.
+    NoProducers,
+    /// The producer state must be rebuilt from the start of the log.
+    ReplayLog,
+}
+
 /// Restores the producer state at `log_end`, and repairs any files that disagree with it. Corruption is reported in
-/// `notes`. Returns the state, the aborted transactions, and the snapshot's offset (-1 if there was none).
+/// `notes`.
 pub(super) fn load_producers(
     file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     log_end: Offset,
-    trust_absence: bool,
+    missing_snapshot: MissingSnapshot,
     checkpoint: Option<SegmentCheckpoint>,
     notes: &mut Vec<String>,
-) -> Result<(ProducerStates, Vec<AbortedTxn>, Offset), StorageError> {
-    let recovered = find_producers_from(file_cache, dir, segments, log_end, trust_absence, checkpoint, notes)?;
+) -> Result<RecoveredProducers, StorageError> {
+    let recovered = find_producers_from(file_cache, dir, segments, log_end, missing_snapshot, checkpoint, notes)?;
     for path in &recovered.unusable_files {
         remove_if_exists(file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
     }
@@ -43,7 +52,7 @@ pub(super) fn load_producers(
     if recovered.aborted_txns != recovered.indexed_aborted_txns {
         write_transaction_indexes(file_cache, dir, segments, &recovered.aborted_txns)?;
     }
-    Ok((recovered.states, recovered.aborted_txns, recovered.snapshot_at))
+    Ok(recovered)
 }
 
 /// Replaces the transaction indexes of all segments.
@@ -81,7 +90,8 @@ pub(super) fn repair_aborted(
 
     let Some(from) = segments.get(first).map(|segment| segment.base_offset()) else { return Ok(false) };
 
-    let mut states = find_producers(file_cache, dir, &segments[..=first], from, false, &mut Vec::new())?.states;
+    let mut states =
+        find_producers(file_cache, dir, &segments[..=first], from, MissingSnapshot::ReplayLog, &mut Vec::new())?.states;
     let mut rebuilt: Vec<_> = aborted.iter().filter(|txn| first > 0 && txn.last_offset < from).copied().collect();
     for segment in &segments[first..] {
         replay(segment, from, Offset::MAX, &mut states, &mut rebuilt)
@@ -108,23 +118,22 @@ pub(super) struct RecoveredProducers {
     /// The aborted transactions according to the transaction indexes.
     indexed_aborted_txns: Vec<AbortedTxn>,
     /// The offset of the snapshot, or -1 if there was none.
-    snapshot_at: Offset,
+    pub(super) snapshot_at: Offset,
     /// Snapshot files that are corrupt or outside the log's offset range.
     unusable_files: Vec<PathBuf>,
 }
 
-/// Restores the producer state at `log_end` from the latest valid snapshot and the batches after it. With
-/// `trust_absence`, a missing snapshot means that the log has no producers, because a clean close would otherwise have
-/// written a snapshot. Modifies no files. Corruption is reported in `notes`.
+/// Restores the producer state at `log_end` from the latest valid snapshot and the batches after it. Modifies no files.
+/// Corruption is reported in `notes`.
 pub(super) fn find_producers(
     file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     log_end: Offset,
-    trust_absence: bool,
+    missing_snapshot: MissingSnapshot,
     notes: &mut Vec<String>,
 ) -> Result<RecoveredProducers, StorageError> {
-    find_producers_from(file_cache, dir, segments, log_end, trust_absence, None, notes)
+    find_producers_from(file_cache, dir, segments, log_end, missing_snapshot, None, notes)
 }
 
 /// Like [`find_producers`], but starts from `checkpoint` if it is set.
@@ -133,7 +142,7 @@ fn find_producers_from(
     dir: &Path,
     segments: &[Arc<Segment>],
     log_end: Offset,
-    trust_absence: bool,
+    missing_snapshot: MissingSnapshot,
     checkpoint: Option<SegmentCheckpoint>,
     notes: &mut Vec<String>,
 ) -> Result<RecoveredProducers, StorageError> {
@@ -163,7 +172,7 @@ fn find_producers_from(
     let checkpoint = checkpoint.map(|checkpoint| (checkpoint.end_offset, checkpoint.producers));
     let (replay_from, mut states) = match checkpoint.or(snapshot) {
         Some(saved) => saved,
-        None if trust_absence => (log_end, ProducerStates::new()),
+        None if missing_snapshot == MissingSnapshot::NoProducers => (log_end, ProducerStates::new()),
         None => (0, ProducerStates::new()),
     };
 
@@ -301,8 +310,9 @@ fn replay(
         // Segments before the recovery point have not been validated, so ignore batches outside the expected offset
         // range.
         let is_in_range = from <= batch.base_offset() && batch.last_offset() < log_end;
-        let producer = producer_batch(batch, batch.base_offset()).filter(|_| is_in_range);
-        let marker = producer.filter(|_| batch.is_control()).and_then(|_| EndTxnMarker::read(batch).ok().flatten());
+        let producer = if is_in_range { producer_batch(batch, batch.base_offset()) } else { None };
+        let marker =
+            if producer.is_some() && batch.is_control() { EndTxnMarker::read(batch).ok().flatten() } else { None };
 
         match (producer, marker) {
             (Some(producer), Some(marker)) => {

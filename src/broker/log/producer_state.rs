@@ -172,7 +172,7 @@ impl ProducerStateEntry {
         let has_same_sequences = |known: &&BatchMetadata| {
             (known.first_sequence(), known.last_sequence) == (batch.first_sequence, batch.last_sequence)
         };
-        self.known_batches().find(has_same_sequences).filter(|_| self.epoch == batch.epoch)
+        if self.epoch == batch.epoch { self.known_batches().find(has_same_sequences) } else { None }
     }
 
     fn update(&mut self, batch: &ProducerBatch) {

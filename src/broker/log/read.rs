@@ -15,7 +15,7 @@ use super::aborted_txns::AbortedTxnList;
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::{ReadError, StorageError};
 use super::log::{LogReadSnapshot, LogReader};
-use super::segment::{Segment, SegmentReadParams};
+use super::segment::{Segment, SegmentBatches, SegmentReadParams};
 use super::transaction_index::AbortedTxn;
 
 /// The result of a read.
@@ -185,7 +185,7 @@ impl LogReader {
             let records = segment.read(params).map_err(|error| read_error(segment, offset, error))?;
 
             // Compaction may have removed all batches from `offset` to the segment's end.
-            if let Some((records, has_more)) = records {
+            if let Some(SegmentBatches { records, has_more }) = records {
                 let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper_bound);
                 return Ok(read_result(records, has_more || continues));
             }

@@ -35,10 +35,10 @@ use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::{DEFAULT_LIMIT, FileCache};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
 use super::log::{LogReadSnapshot, LogReader, SharedLogState};
-use super::manifest::{LogManifest, ManifestEntry};
+use super::manifest::{LogManifest, ManifestEntry, SegmentScan};
 use super::meta_properties::MetaProperties;
 use super::order::OffsetOrderValidator;
-use super::producer_recovery::{find_producers, repair_aborted};
+use super::producer_recovery::{MissingSnapshot, find_producers, repair_aborted};
 use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check_in_order, classify_files, swapped_range};
 use super::segment::{self, LOG, Segment, SegmentConfig};
 use super::set_aside;
@@ -260,8 +260,12 @@ impl ReadOnlyLogLoader<'_> {
         log_start = log_start.min(log_end);
 
         let notes = &mut self.report.notes;
-        let trust_absence = self.was_clean && self.manifest.is_empty();
-        let mut producers = find_producers(self.file_cache, &self.dir, &segments, log_end, trust_absence, notes)?;
+        let missing_snapshot = if self.was_clean && self.manifest.is_empty() {
+            MissingSnapshot::NoProducers
+        } else {
+            MissingSnapshot::ReplayLog
+        };
+        let mut producers = find_producers(self.file_cache, &self.dir, &segments, log_end, missing_snapshot, notes)?;
         repair_aborted(self.file_cache, &self.dir, &segments, &self.manifest, &mut producers.aborted_txns)?;
 
         let view = LogReadSnapshot {
@@ -295,7 +299,10 @@ impl ReadOnlyLogLoader<'_> {
         let DirectoryListing { kept_files, swap_files, .. } = classify_files(entries);
         let replaced = swapped_range(self.file_cache, &self.dir, &swap_files)?;
         let named = |name: &String, suffix: &str| {
-            let base = base_of(name).filter(|_| name.ends_with(suffix))?;
+            if !name.ends_with(suffix) {
+                return None;
+            }
+            let base = base_of(name)?;
             Some((base, (self.dir.join(name), suffix != LOG)))
         };
         let kept_files =
@@ -376,7 +383,7 @@ impl ReadOnlyLogLoader<'_> {
     /// batch, which can happen with an incomplete copy.
     fn open_trusted(&self, base: Offset, size: u64, next: Option<Offset>) -> Result<Option<Segment>, StorageError> {
         let segment = Segment::open(self.file_cache, &self.dir, base, size, segment_config(size));
-        match self.manifest.apply(&segment, next, false) {
+        match self.manifest.apply(&segment, next, SegmentScan::Partial) {
             Ok(()) => Ok(Some(segment)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
             Err(error) => Err(StorageError::io("reading", &segment.path())(error)),
@@ -408,7 +415,7 @@ impl ReadOnlyLogLoader<'_> {
         self.report.bytes_scanned += bytes.len() as u64;
 
         segment.publish(checked.valid_len);
-        self.manifest.apply(&segment, None, true).map_err(reading())?;
+        self.manifest.apply(&segment, None, SegmentScan::Complete).map_err(reading())?;
         segment.rebuild_indexes().or_else(|_| segment.diagnose()).map_err(reading())?;
         Ok((segment, checked))
     }

@@ -32,11 +32,13 @@ use super::fs::names::{check_partition_dir, create_partition_dir};
 use super::fs::{DirEntry, FileSystem, OpenMode, SharedFs, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
 use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, segment_config};
-use super::manifest::{self, LogManifest};
+use super::manifest::{self, LogManifest, SegmentScan};
 use super::order::OffsetOrderValidator;
 use super::ownership::is_log_file;
 use super::pending_deletions::PendingDeletions;
-use super::producer_recovery::{load_producers, repair_aborted, write_transaction_indexes};
+use super::producer_recovery::{
+    MissingSnapshot, RecoveredProducers, load_producers, repair_aborted, write_transaction_indexes,
+};
 use super::producer_snapshot;
 use super::producer_state::{GapRetryWindow, ProducerStates};
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, SegmentConfig, TIME_INDEX, TXN_INDEX};
@@ -61,6 +63,14 @@ impl Log {
         }
         .open()
     }
+}
+
+/// A segment after recovery has validated its batches.
+struct ScannedSegment {
+    segment: Segment,
+    end_offset: Offset,
+    /// Whether nothing had to be truncated.
+    is_intact: bool,
 }
 
 struct LogLoader {
@@ -123,13 +133,14 @@ impl LogLoader {
         let active_base = segments.last().map(|segment| segment.base_offset());
         let checkpoint = self.checkpoint.take().filter(|checkpoint| Some(checkpoint.base_offset) == active_base);
         // A log with a manifest always writes a producer snapshot on close, so a missing snapshot must have been lost.
-        let trust_absence = clean && self.manifest.is_empty();
-        let (mut producers, mut aborted, snapshot_at) = load_producers(
+        let missing_snapshot =
+            if clean && self.manifest.is_empty() { MissingSnapshot::NoProducers } else { MissingSnapshot::ReplayLog };
+        let RecoveredProducers { states: mut producers, aborted_txns: mut aborted, snapshot_at, .. } = load_producers(
             &self.options.file_cache,
             &dir,
             &segments,
             log_end,
-            trust_absence,
+            missing_snapshot,
             checkpoint,
             &mut self.report.notes,
         )?;
@@ -337,13 +348,14 @@ impl LogLoader {
             } else if self.options.was_clean || is_synced || size < self.manifest.synced_size(base) {
                 let segment = Segment::open(&self.options.file_cache, &dir, base, size, segment_config);
                 self.manifest
-                    .apply(&segment, next_base, false)
+                    .apply(&segment, next_base, SegmentScan::Partial)
                     .map_err(StorageError::io("reading", &segment.path()))?;
                 segments.push(Arc::new(segment));
             } else {
                 let is_partly_synced = base < self.options.recovery_point;
                 let checkpoint = checkpoint.take_if(|checkpoint| is_partly_synced && checkpoint.base_offset == base);
-                let (segment, end, is_intact) = self.scan(base, size, checkpoint, epochs)?;
+                let ScannedSegment { segment, end_offset: end, is_intact } =
+                    self.scan(base, size, checkpoint, epochs)?;
                 is_truncated = !is_intact;
                 segments.push(Arc::new(segment));
 
@@ -440,14 +452,14 @@ impl LogLoader {
     }
 
     /// Validates and indexes a segment's batches after `checkpoint`, and truncates the segment at the first invalid
-    /// batch. Returns the segment, its end offset, and whether it was intact.
+    /// batch.
     fn scan(
         &mut self,
         base: Offset,
         size: u64,
         checkpoint: Option<SegmentCheckpoint>,
         epochs: &mut LeaderEpochs,
-    ) -> Result<(Segment, Offset, bool), StorageError> {
+    ) -> Result<ScannedSegment, StorageError> {
         let dir = self.options.dir.clone();
         let segment_config = segment_config(&self.options.config);
         let segment = Segment::open_unindexed(&self.options.file_cache, &dir, base, size, segment_config);
@@ -480,9 +492,11 @@ impl LogLoader {
         });
 
         let tail = &bytes[valid_len as usize..];
-        let set_aside_path =
-            set_aside::contains_records(tail, next).then(|| set_aside::copy_tail(self.fs(), &path, tail));
-        let set_aside_path = set_aside_path.transpose().map_err(StorageError::io("copying", &path))?;
+        let set_aside_path = if set_aside::contains_records(tail, next) {
+            Some(set_aside::copy_tail(self.fs(), &path, tail).map_err(StorageError::io("copying", &path))?)
+        } else {
+            None
+        };
         let valid_len = u64::from(start) + valid_len;
         drop(bytes);
         self.report.segments_scanned += 1;
@@ -507,14 +521,15 @@ impl LogLoader {
         }
 
         segment.publish(valid_len);
-        self.manifest.apply(&segment, None, start == 0).map_err(StorageError::io("reading", &path))?;
+        let scan = if start == 0 { SegmentScan::Complete } else { SegmentScan::Partial };
+        self.manifest.apply(&segment, None, scan).map_err(StorageError::io("reading", &path))?;
         if !segment.is_damaged() {
             let indexed =
                 if indexed_size == 0 { segment.rebuild_indexes() } else { segment.extend_indexes(indexed_size) };
             indexed.or_else(|_| segment.diagnose()).map_err(StorageError::io("reading", &path))?;
         }
         segment.spill_indexes();
-        Ok((segment, next, corruption.is_none()))
+        Ok(ScannedSegment { segment, end_offset: next, is_intact: corruption.is_none() })
     }
 
     /// Removes a segment from the log, and sets its records aside.

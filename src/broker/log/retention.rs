@@ -140,9 +140,9 @@ impl Log {
     ) -> Result<RemovedSegments, StorageError> {
         let RetentionLimits { high_watermark, expirable_to, saved_start } = limits;
         let mut removed = RemovedSegments::new(self, Vec::new());
-        let mut excess = match self.config.local_retention().0.filter(|_| self.config.delete) {
-            Some(limit) => self.size().saturating_sub(limit),
-            None => 0,
+        let mut excess = match self.config.local_retention().bytes {
+            Some(limit) if self.config.delete => self.size().saturating_sub(limit),
+            _ => 0,
         };
 
         loop {
@@ -208,7 +208,10 @@ impl Log {
 
     /// Returns whether all records of a segment are older than `retention.ms`.
     fn is_expired(&self, segment: &Segment, now: Timestamp) -> Result<bool, StorageError> {
-        let Some(limit) = self.config.local_retention().1.filter(|_| self.config.delete) else { return Ok(false) };
+        if !self.config.delete {
+            return Ok(false);
+        }
+        let Some(limit) = self.config.local_retention().ms else { return Ok(false) };
         Ok(now.saturating_sub(largest_timestamp(segment, now)?) > limit)
     }
 

@@ -195,7 +195,10 @@ impl Log {
     /// the segment after another `retention.bytes` have been appended, which needs free space. Free space is checked
     /// once per MiB.
     fn outgrows_retention(&self, segment: &Segment, size: u64) -> bool {
-        let Some(limit) = self.config.retention_bytes.filter(|_| self.config.delete) else { return false };
+        if !self.config.delete {
+            return false;
+        }
+        let Some(limit) = self.config.retention_bytes else { return false };
         let begins_next_mib = segment.size() / MIB != (segment.size() + size) / MIB;
         let is_nearly_full = |volume: VolumeSpace| volume.usable < volume.total / NEARLY_FULL_DIVISOR;
         segment.size() >= limit && begins_next_mib && self.file_cache.fs().volume(&self.dir).is_ok_and(is_nearly_full)
@@ -355,7 +358,11 @@ impl Log {
                 truncation_count: self.truncation_count,
                 epochs: self.epochs.is_only_unsynced().then(|| self.epochs.clone()),
                 checkpoint: None,
-                tail: (up_to == self.log_end).then(|| self.active_segment().summary()).filter(|tail| tail.size > 0),
+                tail: if up_to == self.log_end {
+                    Some(self.active_segment().summary()).filter(|tail| tail.size > 0)
+                } else {
+                    None
+                },
             },
         }
     }
@@ -395,7 +402,10 @@ impl Log {
             self.last_flush = now;
         }
 
-        checkpoint.filter(|_| !self.is_closed).map_or(Ok(()), |checkpoint| self.write_checkpoint(&checkpoint))
+        match checkpoint {
+            Some(checkpoint) if !self.is_closed => self.write_checkpoint(&checkpoint),
+            _ => Ok(()),
+        }
     }
 
     /// Syncs everything that was appended.

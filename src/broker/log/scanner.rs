@@ -195,7 +195,7 @@ impl SegmentScanner {
         let end = (position + len).min(self.available_bytes);
         let is_buffered = self.buffer_position <= position && end <= self.buffer_position + self.buffer.len() as u64;
 
-        if let Some(file) = self.file.as_ref().filter(|_| !is_buffered) {
+        if !is_buffered && let Some(file) = &self.file {
             let read_len = len.max(READ_BYTES).min(self.available_bytes - position) as usize;
             if read_len > self.buffer.capacity() {
                 self.buffer = vec![0; read_len];

@@ -29,8 +29,9 @@ use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::{Batch, batches};
 
+pub(crate) use self::indexes::EncodedIndexes;
 use self::integrity::SegmentIntegrity;
-pub(crate) use self::reads::SegmentReadParams;
+pub(crate) use self::reads::{SegmentBatches, SegmentReadParams};
 use super::error::StorageError;
 use super::fs::file_cache::{CachedFile, FileCache};
 use super::fs::{FsyncMode, MappedFile, OpenMode, remove_if_exists};

@@ -26,7 +26,7 @@ use super::fs::file_cache::FileCache;
 use super::fs::{FsyncMode, replace_file};
 use super::leader_epoch::{LeaderEpochEntry, LeaderEpochs};
 use super::log::Log;
-use super::producer_recovery::find_producers;
+use super::producer_recovery::{MissingSnapshot, find_producers};
 use super::producer_snapshot;
 use super::producer_state::{ProducerStateEntry, ProducerStates};
 use super::retention::largest_timestamp;
@@ -129,7 +129,7 @@ impl SegmentUploadJob {
     /// File system errors, including when the segment has been deleted since the job was created.
     pub fn read(self) -> Result<ClosedSegment, StorageError> {
         let SegmentUploadJob { segments, file_cache, dir, from, end, epochs, aborted } = self;
-        let found = find_producers(&file_cache, &dir, &segments, end, false, &mut Vec::new())?;
+        let found = find_producers(&file_cache, &dir, &segments, end, MissingSnapshot::ReplayLog, &mut Vec::new())?;
         let producers = producer_snapshot::encode(&found.states);
 
         let Some(segment) = segments.last() else { unreachable!("a job has the segment to copy") };
@@ -152,10 +152,10 @@ impl Log {
     pub fn needs_copied_to(&self, now: Timestamp) -> Option<Offset> {
         let first = &self.segments[0];
         let next = self.segments.get(1)?;
-        let (retention_bytes, retention_ms) = self.config.local_retention();
-        let is_large = retention_bytes.is_some_and(|limit| self.size().saturating_sub(limit) >= first.size());
+        let retention = self.config.local_retention();
+        let is_large = retention.bytes.is_some_and(|limit| self.size().saturating_sub(limit) >= first.size());
         let is_old = || {
-            retention_ms.is_some_and(|limit| {
+            retention.ms.is_some_and(|limit| {
                 largest_timestamp(first, now).is_ok_and(|newest| now.saturating_sub(newest) > limit)
             })
         };

@@ -18,7 +18,7 @@ use super::digest::ExpectedSegmentContents;
 use super::error::StorageError;
 use super::fs::{FsyncMode, OpenMode, remove_if_exists, with_suffix};
 use super::log::{ActiveSegment, Log};
-use super::producer_recovery::{find_producers, load_producers};
+use super::producer_recovery::{MissingSnapshot, find_producers, load_producers};
 use super::producer_snapshot;
 use super::producer_state::ProducerStates;
 use super::segment::{self, LOG, Segment};
@@ -45,7 +45,15 @@ impl Log {
         let is_first = offset <= self.segments[0].base_offset() || offset <= self.local_log_start;
         let is_at_segment_start = self.segments.iter().any(|segment| segment.base_offset() == offset);
         let producers = if is_first || is_at_segment_start {
-            find_producers(&self.file_cache, &self.dir, &self.segments, offset, false, &mut Vec::new())?.states
+            find_producers(
+                &self.file_cache,
+                &self.dir,
+                &self.segments,
+                offset,
+                MissingSnapshot::ReplayLog,
+                &mut Vec::new(),
+            )?
+            .states
         } else {
             ProducerStates::new()
         };
@@ -227,8 +235,16 @@ impl Log {
         self.snapshot_at = -1;
         let mut notes = Vec::new();
         let end = self.log_end;
-        let (mut producers, _, _) =
-            load_producers(&self.file_cache, &self.dir, &self.segments, end, false, None, &mut notes)?;
+        let mut producers = load_producers(
+            &self.file_cache,
+            &self.dir,
+            &self.segments,
+            end,
+            MissingSnapshot::ReplayLog,
+            None,
+            &mut notes,
+        )?
+        .states;
         producers.expire(now, self.config.producer_id_expiration_ms);
         self.producers = producers;
 

@@ -64,19 +64,24 @@ impl VerifiedRange {
     }
 }
 
+#[derive(Debug, Clone, Copy, Default)]
+struct FirstAppend {
+    tick: u64,
+    position: u64,
+}
+
 /// The trusted byte ranges of one segment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VerifiedSegmentRanges {
-    /// The tick and position of the first append in each of the last two ticks that had appends. Tick 0 marks an unused
-    /// entry.
-    appends: [(u64, u64); 2],
+    /// The first append in each of the last two ticks that had appends. Tick 0 marks an unused entry.
+    appends: [FirstAppend; 2],
     verified: [VerifiedRange; MAX_VERIFIED_RANGES],
 }
 
 impl VerifiedSegmentRanges {
     pub(crate) fn record_append(&mut self, position: u64, now: u64) {
-        if self.appends[1].0 != now {
-            self.appends = [self.appends[1], (now, position)];
+        if self.appends[1].tick != now {
+            self.appends = [self.appends[1], FirstAppend { tick: now, position }];
         }
     }
 
@@ -99,7 +104,8 @@ impl VerifiedSegmentRanges {
 
     /// Returns whether the batch at `position` was appended or verified recently.
     pub(crate) fn contains(&self, position: u64, now: u64) -> bool {
-        let was_appended = self.appends.iter().any(|&(tick, start)| tick > 0 && now <= tick + 1 && start <= position);
+        let was_appended =
+            self.appends.iter().any(|first| first.tick > 0 && now <= first.tick + 1 && first.position <= position);
         was_appended || self.verified.iter().any(|range| range.bytes.contains(&position) && range.is_trusted(now))
     }
 }

@@ -79,7 +79,9 @@ impl ReplicaManager {
         self.roll_overdue_segments(stop);
 
         let mut tried = HashSet::new();
-        while let Some((partition, compaction)) = self.dirtiest_log(&tried).filter(|_| !stop()) {
+        while let Some((partition, compaction)) = self.dirtiest_log(&tried)
+            && !stop()
+        {
             let key = key_of(&partition);
             // Compact each log at most once per round, whatever the result.
             tried.insert(key);

@@ -6,7 +6,7 @@ use strandline_log::{AppendError, AppendInfo};
 use strandline_record::Batch;
 
 use super::error::PartitionAppendError;
-use super::partition::{NON_TRANSACTIONAL, Partition, PendingProduceAck};
+use super::partition::{NON_TRANSACTIONAL, Partition, PendingProduceAck, RequiredAcks};
 
 impl Partition {
     /// Appends several non-transactional batches with one write, and returns what [`Partition::append_as_leader`] would
@@ -19,9 +19,9 @@ impl Partition {
         &self,
         batches: &[Bytes],
         now: Timestamp,
-        acks_all: bool,
+        acks: RequiredAcks,
     ) -> Result<Vec<(AppendInfo, Option<PendingProduceAck>)>, PartitionAppendError> {
-        let appended = self.append_with(NON_TRANSACTIONAL, acks_all, |log| {
+        let appended = self.append_with(NON_TRANSACTIONAL, acks, |log| {
             log.append_coalesced(batches, self.leader_epoch(), NON_TRANSACTIONAL, now)
         });
         let (coalesced, replication) = match appended {

@@ -12,13 +12,19 @@ const MIN_COUNT: u32 = 3;
 /// The minimum total duration of those slow writes. Both thresholds must be met.
 const MIN_TOTAL: Duration = Duration::from_secs(5);
 
+#[derive(Debug)]
+struct SlowWrite {
+    ended_at: Duration,
+    duration: Duration,
+}
+
 /// The writes in progress, and the recent slow writes.
 #[derive(Debug, Default)]
 pub(super) struct DiskLatency {
     /// The start of each write in progress.
     pending_write_starts: Vec<Duration>,
     /// The end and the duration of each slow write.
-    slow_writes: VecDeque<(Duration, Duration)>,
+    slow_writes: VecDeque<SlowWrite>,
 }
 
 impl DiskLatency {
@@ -33,8 +39,8 @@ impl DiskLatency {
 
         let duration = now.saturating_sub(began);
         if duration >= SLOW_WRITE {
-            self.slow_writes.retain(|(end, _)| now < *end + WINDOW);
-            self.slow_writes.push_back((now, duration));
+            self.slow_writes.retain(|write| now < write.ended_at + WINDOW);
+            self.slow_writes.push_back(SlowWrite { ended_at: now, duration });
         }
     }
 
@@ -45,9 +51,9 @@ impl DiskLatency {
 
     /// Returns the mean duration of the recent slow writes, if the disk is slow.
     pub(super) fn slow_write_time(&self, now: Duration) -> Option<Duration> {
-        let recent = self.slow_writes.iter().filter(|(end, _)| now < *end + WINDOW);
+        let recent = self.slow_writes.iter().filter(|write| now < write.ended_at + WINDOW);
         let count = u32::try_from(recent.clone().count()).unwrap_or(u32::MAX);
-        let total: Duration = recent.map(|(_, duration)| *duration).sum();
+        let total: Duration = recent.map(|write| write.duration).sum();
         (count >= MIN_COUNT && total >= MIN_TOTAL).then(|| total / count)
     }
 }

@@ -116,13 +116,20 @@ pub(super) struct FetcherManager {
     pub(super) unreachable_leaders: Arc<UnreachableLeaders>,
 }
 
+#[derive(Debug)]
+struct FollowedReplica {
+    leader: NodeId,
+    leader_epoch: LeaderEpoch,
+    partition: Arc<Partition>,
+}
+
 #[derive(Debug, Default)]
 struct FetcherState {
     /// `None` until the fetchers are started.
     config: Option<Arc<FetcherConfig>>,
     tasks: HashMap<(NodeId, i32), Arc<FetcherHandle>>,
-    /// The followed partitions with their leader and leader epoch.
-    followed: HashMap<TopicPartition, (NodeId, LeaderEpoch, Arc<Partition>)>,
+
+    followed: HashMap<TopicPartition, FollowedReplica>,
 }
 
 /// The handle through which other tasks notify and monitor a fetcher task.
@@ -156,7 +163,7 @@ impl FetcherManager {
         state.config = Some(Arc::new(config));
 
         let followed: Vec<_> =
-            state.followed.values().map(|(leader, _, partition)| (*leader, partition.clone())).collect();
+            state.followed.values().map(|replica| (replica.leader, replica.partition.clone())).collect();
         for (leader, partition) in followed {
             state.send(leader, partition.id(), FetcherCommand::Follow(partition.clone()), &self.unreachable_leaders);
         }
@@ -167,14 +174,15 @@ impl FetcherManager {
         let mut state = self.state.lock();
         let epoch = partition.leader_epoch();
         match state.followed.get(partition.id()) {
-            Some((known_leader, known_epoch, _)) if *known_leader == leader && *known_epoch == epoch => return,
-            Some((known_leader, ..)) if *known_leader != leader => {
-                state.unfollow(partition.id(), &self.unreachable_leaders)
-            }
+            Some(known) if known.leader == leader && known.leader_epoch == epoch => return,
+            Some(known) if known.leader != leader => state.unfollow(partition.id(), &self.unreachable_leaders),
             _ => {}
         }
 
-        state.followed.insert(partition.id().clone(), (leader, epoch, partition.clone()));
+        state.followed.insert(
+            partition.id().clone(),
+            FollowedReplica { leader, leader_epoch: epoch, partition: partition.clone() },
+        );
         state.send(leader, partition.id(), FetcherCommand::Follow(partition.clone()), &self.unreachable_leaders);
     }
 
@@ -203,7 +211,7 @@ impl FetcherManager {
 
 impl FetcherState {
     fn unfollow(&mut self, id: &TopicPartition, lost: &Arc<UnreachableLeaders>) {
-        if let Some((leader, _, partition)) = self.followed.remove(id) {
+        if let Some(FollowedReplica { leader, partition, .. }) = self.followed.remove(id) {
             self.send(leader, id, FetcherCommand::Unfollow((partition.topic_id(), id.partition)), lost);
         }
     }

@@ -14,6 +14,7 @@ use strandline_log::fs::RemoteFs;
 use strandline_metadata::plan::DiskFullReplicas;
 use strandline_metadata::topic_name::is_internal;
 
+use super::partition::RequiredAcks;
 use super::{Partition, PartitionAppendError, ReplicaManager};
 
 /// Looks up a partition's replicas with full disks in the metadata.
@@ -29,7 +30,11 @@ pub(super) struct DiskStatus {
 
 impl DiskStatus {
     fn full_replicas(&self, id: &TopicPartition) -> Option<DiskFullReplicas> {
-        self.sources.get().filter(|_| self.is_any_full.load(Ordering::Relaxed)).and_then(|(_, shortage)| shortage(id))
+        if !self.is_any_full.load(Ordering::Relaxed) {
+            return None;
+        }
+        let (_, find_full_replicas) = self.sources.get()?;
+        find_full_replicas(id)
     }
 
     /// Returns whether `bytes` fit on this broker's disk, as of its last measurement.
@@ -45,15 +50,21 @@ impl DiskStatus {
 }
 
 impl Partition {
-    /// Checks that this broker's disk has space for a produced batch and, with `acks_all`, that enough in-sync
+    /// Checks that this broker's disk has space for a produced batch and, with [`RequiredAcks::All`], that enough in-sync
     /// replicas do too.
-    pub(super) fn check_disk_space(&self, origin: AppendOrigin, acks_all: bool) -> Result<(), PartitionAppendError> {
+    pub(super) fn check_disk_space(
+        &self,
+        origin: AppendOrigin,
+        acks: RequiredAcks,
+    ) -> Result<(), PartitionAppendError> {
         let disks = &self.shared_state.disk_status;
         if origin != AppendOrigin::Client {
             return Ok(());
         }
 
-        if let Some(disk_space) = disks.local_if_full().filter(|_| !is_internal(&self.id.topic)) {
+        if let Some(disk_space) = disks.local_if_full()
+            && !is_internal(&self.id.topic)
+        {
             if self.is_in_bucket() {
                 return Err(PartitionAppendError::CacheFull);
             }
@@ -65,7 +76,8 @@ impl Partition {
             return Err(PartitionAppendError::StoreBehind);
         }
 
-        let shortage = disks.full_replicas(&self.id).filter(|shortage| acks_all && !shortage.has_enough);
+        let shortage =
+            disks.full_replicas(&self.id).filter(|shortage| acks == RequiredAcks::All && !shortage.has_enough);
         // Ignore the metadata's view of this broker, whose disk was checked directly above.
         match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local_id)) {
             Some(id) => Err(PartitionAppendError::DiskFull(format!("broker {id}, which has a replica,"))),

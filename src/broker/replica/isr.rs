@@ -95,14 +95,19 @@ pub(super) struct FollowerFetch {
     pub(super) log_start: Offset,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct LastFetch {
+    leader_log_end: Offset,
+    time: Duration,
+}
+
 /// The state of a follower. An offset is -1 if unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FollowerState {
     node: NodeId,
     log_end: Offset,
     log_start: Offset,
-    /// The leader's log end offset at the follower's last fetch, and the time of that fetch.
-    last_fetch: Option<(Offset, Duration)>,
+    last_fetch: Option<LastFetch>,
     last_caught_up: Option<Duration>,
     broker_epoch: Option<i64>,
     lag: FollowerLag,
@@ -234,7 +239,7 @@ impl LeaderState {
                 follower.log_end = -1;
                 follower.lag = FollowerLag::default();
                 follower.last_caught_up = in_sync.then_some(self.now);
-                follower.last_fetch = in_sync.then_some((self.log_end, self.now));
+                follower.last_fetch = in_sync.then_some(LastFetch { leader_log_end: self.log_end, time: self.now });
             }
         }
 
@@ -296,13 +301,11 @@ impl LeaderState {
 
         let last_caught_up = match follower.last_fetch {
             _ if fetch.offset >= log_end => Some(self.now),
-            Some((previous_log_end, previous_fetch_time)) if fetch.offset >= previous_log_end => {
-                Some(previous_fetch_time)
-            }
+            Some(previous) if fetch.offset >= previous.leader_log_end => Some(previous.time),
             _ => None,
         };
         follower.last_caught_up = follower.last_caught_up.max(last_caught_up);
-        follower.last_fetch = Some((log_end, self.now));
+        follower.last_fetch = Some(LastFetch { leader_log_end: log_end, time: self.now });
         follower.broker_epoch = Some(fetch.broker_epoch);
 
         let low_watermark_changed = follower.log_start != fetch.log_start;

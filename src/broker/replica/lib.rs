@@ -74,7 +74,7 @@ pub use isr::{IsrState, SLOWNESS_CHECK_INTERVAL};
 pub use link::BrokerAddressLookup;
 pub use lost_records::RecordLoss;
 pub use manager::{PartitionSpec, ReplicaManager};
-pub use partition::{Partition, PendingProduceAck};
+pub use partition::{Partition, PendingProduceAck, RequiredAcks};
 pub use probation::Probation;
 pub use reading::{FetchRequestReplicaState, FetchResult, PartitionReadParams};
 pub use repair::CorruptReplica;

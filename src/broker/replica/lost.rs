@@ -16,24 +16,29 @@ const PRESUMED_GONE_PERIOD: Duration = Duration::from_secs(2);
 /// After this long without an attempt to reach a leader, the next failure counts as a new outage.
 const FAILURE_RESET_AFTER: Duration = Duration::from_secs(10);
 
+#[derive(Debug)]
+struct Outage {
+    first_failure_at: Duration,
+    last_failure_at: Duration,
+}
+
 /// The leaders that this broker's fetchers cannot reach.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableLeaders {
-    /// For each leader, the times of the first and the latest failed attempt.
-    outages: Mutex<HashMap<NodeId, (Duration, Duration)>>,
+    outages: Mutex<HashMap<NodeId, Outage>>,
 }
 
 impl UnreachableLeaders {
     /// Records that a leader could not be reached. Returns whether this failure starts a new outage.
     pub(super) fn record_failure(&self, leader: NodeId, now: Duration) -> bool {
-        let mut lost = self.outages.lock();
-        match lost.get_mut(&leader) {
-            Some((_, last_attempt)) if now <= *last_attempt + FAILURE_RESET_AFTER => {
-                *last_attempt = now;
+        let mut outages = self.outages.lock();
+        match outages.get_mut(&leader) {
+            Some(outage) if now <= outage.last_failure_at + FAILURE_RESET_AFTER => {
+                outage.last_failure_at = now;
                 false
             }
             _ => {
-                lost.insert(leader, (now, now));
+                outages.insert(leader, Outage { first_failure_at: now, last_failure_at: now });
                 true
             }
         }
@@ -46,7 +51,7 @@ impl UnreachableLeaders {
 
     /// Returns whether a leader is presumed gone.
     pub(super) fn is_unreachable(&self, leader: NodeId, now: Duration) -> bool {
-        self.outages.lock().get(&leader).is_some_and(|(since, _)| now < *since + PRESUMED_GONE_PERIOD)
+        self.outages.lock().get(&leader).is_some_and(|outage| now < outage.first_failure_at + PRESUMED_GONE_PERIOD)
     }
 }
 

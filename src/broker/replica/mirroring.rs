@@ -8,7 +8,7 @@ use strandline_metrics::traffic::TopicCounterKind;
 use strandline_record::batches;
 
 use super::error::PartitionAppendError;
-use super::partition::{Partition, PendingProduceAck, ReplicaRole};
+use super::partition::{Partition, PendingProduceAck, ReplicaRole, RequiredAcks};
 
 impl Partition {
     /// Returns the error message for producers if this partition belongs to a mirror topic.
@@ -81,7 +81,7 @@ impl Partition {
         }
 
         if !records.is_empty() {
-            self.check_disk_space(AppendOrigin::Client, true)?;
+            self.check_disk_space(AppendOrigin::Client, RequiredAcks::All)?;
         }
         if leadership.isr_size() < leadership.effective_min_isr() {
             return Err(PartitionAppendError::NotEnoughReplicas {

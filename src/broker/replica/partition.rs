@@ -15,6 +15,8 @@
 
 mod append;
 
+pub use self::append::RequiredAcks;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, Ordering};
 use std::time::Duration;

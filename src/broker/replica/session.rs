@@ -109,8 +109,9 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub(super) struct FollowerFetchPlan {
     limits: FetchLimits,
-    /// The session ID (0 if there is no session) and the session epoch of the next request.
-    session: (i32, i32),
+    /// Zero if there is no session.
+    session_id: i32,
+    next_session_epoch: i32,
     /// Whether the leader has answered the request to create a session, whether or not it created one.
     is_session_negotiated: bool,
     /// The sequence number of the last request.
@@ -134,7 +135,8 @@ impl FollowerFetchPlan {
     pub(super) fn new(limits: FetchLimits) -> FollowerFetchPlan {
         FollowerFetchPlan {
             limits,
-            session: (0, 0),
+            session_id: 0,
+            next_session_epoch: 0,
             is_session_negotiated: false,
             request_sequence: 0,
             followed: HashMap::default(),
@@ -315,14 +317,14 @@ impl FollowerFetchPlan {
     pub(super) fn has_more(&mut self, now: Duration) -> bool {
         self.resume_due_partitions(now);
         let ready = |key| self.followed.get(key).is_some_and(FollowedPartition::is_ready);
-        self.session.0 != 0 && (!self.removed.is_empty() || self.changed.iter().any(ready))
+        self.session_id != 0 && (!self.removed.is_empty() || self.changed.iter().any(ready))
     }
 
     /// Returns the next request and its number, or `None` if no partition is ready.
     pub(super) fn request(&mut self, local: NodeId, broker_epoch: i64, now: Duration) -> Option<(u64, FetchRequest)> {
         self.resume_due_partitions(now);
 
-        let is_incremental = self.session.0 != 0;
+        let is_incremental = self.session_id != 0;
         let mut keys = std::mem::take(&mut self.changed);
         if !is_incremental {
             keys = self.followed.keys().copied().collect();
@@ -365,9 +367,10 @@ impl FollowerFetchPlan {
             }
         }
 
-        let (session_id, session_epoch) = self.session;
+        let session_id = self.session_id;
+        let session_epoch = self.next_session_epoch;
         if is_incremental {
-            self.session.1 = session_epoch.checked_add(1).unwrap_or(1);
+            self.next_session_epoch = session_epoch.checked_add(1).unwrap_or(1);
         }
         self.request_sequence += 1;
         let request = FetchRequest {
@@ -423,9 +426,12 @@ impl FollowerFetchPlan {
         match code {
             ErrorCode::NONE => {
                 match session_id {
-                    id if id == self.session.0 => {}
+                    id if id == self.session_id => {}
                     0 => self.restart(),
-                    id => self.session = (id, 1),
+                    id => {
+                        self.session_id = id;
+                        self.next_session_epoch = 1;
+                    }
                 }
                 self.is_session_negotiated = true;
                 Ok(())
@@ -441,7 +447,8 @@ impl FollowerFetchPlan {
     }
 
     fn restart(&mut self) {
-        self.session = (0, 0);
+        self.session_id = 0;
+        self.next_session_epoch = 0;
         self.is_session_negotiated = false;
         self.removed.clear();
         self.followed.values_mut().for_each(|followed| followed.in_session = false);
@@ -451,7 +458,11 @@ impl FollowerFetchPlan {
     /// because the partition is no longer followed or no longer at that position.
     pub(super) fn requested_position(&self, key: PartitionKey, number: u64) -> Option<FetchPosition> {
         let followed = self.followed.get(&key).filter(|followed| followed.sent_in_request <= number)?;
-        let sent = followed.sent_position.filter(|_| followed.paused_until.is_none())?;
+        if followed.paused_until.is_some() {
+            return None;
+        }
+
+        let sent = followed.sent_position?;
         (sent.offset == followed.position.offset && sent.leader_epoch == followed.position.leader_epoch).then_some(sent)
     }
 }

@@ -27,7 +27,8 @@ use strandline_metadata::records::{FeatureLevelRecord, PartitionRecord, TopicRec
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
 use strandline_replica::{
-    FetchRequestReplicaState, Partition, PartitionReadParams, PartitionSpec, ReplicaManager, ThrottledReplicaRoles,
+    FetchRequestReplicaState, Partition, PartitionReadParams, PartitionSpec, ReplicaManager, RequiredAcks,
+    ThrottledReplicaRoles,
 };
 use tokio::sync::oneshot;
 
@@ -438,7 +439,7 @@ impl Cluster {
             guard: TxnVerificationGuard::Open,
             transaction_version: version,
         };
-        let appended = found.append_as_leader(marker_batch(&end, now).unwrap(), append_options, now, true);
+        let appended = found.append_as_leader(marker_batch(&end, now).unwrap(), append_options, now, RequiredAcks::All);
         broker.replicate(self.clock.monotonic());
         appended.map_or_else(|error| error.code(), |_| ErrorCode::NONE)
     }

@@ -122,6 +122,13 @@ struct ConnectionState {
     muted_until: AtomicU64,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RequestKind {
+    Regular,
+    /// Part of a SASL exchange, which is neither counted nor held back during reauthentication.
+    Login,
+}
+
 #[derive(Debug)]
 struct OutgoingRequest {
     frame: Frame,
@@ -412,7 +419,7 @@ impl Connection {
     pub fn send<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<PendingResponse<R>> {
         let (sender, receiver) = oneshot::channel();
         self.shared.is_ordered.store(true, Ordering::Relaxed);
-        self.enqueue_request(request, version, RequestCompletionSender::Write(sender), false)?;
+        self.enqueue_request(request, version, RequestCompletionSender::Write(sender), RequestKind::Regular)?;
         Ok(PendingResponse { connection: self.clone(), receiver, version, has_response: false, request: PhantomData })
     }
 
@@ -423,20 +430,20 @@ impl Connection {
     pub fn start<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<PendingResponse<R>> {
         let (sender, receiver) = oneshot::channel();
         self.shared.is_ordered.store(true, Ordering::Relaxed);
-        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), false)?;
+        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), RequestKind::Regular)?;
         Ok(PendingResponse { connection: self.clone(), receiver, version, has_response: true, request: PhantomData })
     }
 
     async fn exchange<R: Request>(&self, request: &R, version: i16, timeout: Duration) -> Result<Bytes> {
         let (sender, receiver) = oneshot::channel();
-        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), false)?;
+        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), RequestKind::Regular)?;
         self.reply(R::KEY, receiver, timeout).await
     }
 
     /// Sends a SASL request, bypassing the requests that are held back during authentication.
     async fn call_sasl<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
         let (sender, receiver) = oneshot::channel();
-        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), true)?;
+        self.enqueue_request(request, version, RequestCompletionSender::Response(sender), RequestKind::Login)?;
         let frame = self.reply(R::KEY, receiver, self.options.request_timeout).await?;
         self.decode::<R>(frame, version)
     }
@@ -477,9 +484,9 @@ impl Connection {
         request: &R,
         version: i16,
         reply: RequestCompletionSender,
-        is_login: bool,
+        kind: RequestKind,
     ) -> Result<()> {
-        self.enqueue_any_request(R::KEY, request, version, reply, is_login)
+        self.enqueue_any_request(R::KEY, request, version, reply, kind)
     }
 
     fn enqueue_any_request(
@@ -488,7 +495,7 @@ impl Connection {
         request: &dyn AnyMessage,
         api_version: i16,
         reply: RequestCompletionSender,
-        is_login: bool,
+        kind: RequestKind,
     ) -> Result<()> {
         if self.is_closed() {
             return Err(self.closed_error());
@@ -498,12 +505,12 @@ impl Connection {
         let client_id = Some(self.options.client_id.clone());
         let header = RequestHeader { api_key, api_version, correlation_id, client_id };
         let frame = encode_any_request(&header, request)?;
-        if !is_login {
+        if kind == RequestKind::Regular {
             self.options.traffic.record_request(frame.remaining());
         }
 
         self.shared.touch(&self.connector);
-        self.enqueue(OutgoingRequest { frame, correlation_id, reply }, is_login)
+        self.enqueue(OutgoingRequest { frame, correlation_id, reply }, kind)
     }
 
     fn decode<R: Request>(&self, frame: Bytes, version: i16) -> Result<R::Response> {

@@ -14,7 +14,7 @@ use strandline_security::SaslClientLogin;
 use tokio::sync::mpsc;
 
 use super::{Connection, OutgoingRequest};
-use crate::{ClientError, ConnectionFactory, Result};
+use crate::{ClientError, ConnectionFactory, RequestKind, Result};
 
 /// The minimum delay before reauthenticating. Brokers reject earlier attempts.
 const MIN_REAUTH_DELAY: Duration = Duration::from_secs(1);
@@ -69,8 +69,8 @@ impl Connection {
     }
 
     /// Queues a request. During reauthentication, non-SASL requests are held back until it finishes.
-    pub(super) fn enqueue(&self, outgoing: OutgoingRequest, is_login: bool) -> Result<()> {
-        if is_login {
+    pub(super) fn enqueue(&self, outgoing: OutgoingRequest, kind: RequestKind) -> Result<()> {
+        if kind == RequestKind::Login {
             return self.outgoing.send(outgoing).map_err(|_| self.closed_error());
         }
         // Hold the lock until the request is queued, so that it cannot be interleaved with a SASL exchange.

@@ -170,18 +170,23 @@ pub type RequestSplitByTopic = (Box<dyn AnyMessage>, Option<Box<dyn AnyMessage>>
 
 /// Splits `request` into the part for `topic` and the remainder. Returns `None` if the request does not name the topic.
 pub fn split(request: &dyn AnyMessage, version: i16, topic: &TopicNameAndId) -> Option<RequestSplitByTopic> {
-    let topic_part = filter_topics(request, version, topic, true)?;
-    let remainder = filter_topics(request, version, topic, false);
+    let topic_part = filter_topics(request, version, topic, TopicSelection::Only)?;
+    let remainder = filter_topics(request, version, topic, TopicSelection::AllOthers);
     Some((topic_part, remainder))
 }
 
-/// Copies `request` with only `topic` if `keep_matching`, or else with only the other topics. Returns `None` if no
-/// topic is left.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TopicSelection {
+    Only,
+    AllOthers,
+}
+
+/// Copies `request` with either only `topic` or only the other topics. Returns `None` if no topic is left.
 fn filter_topics(
     request: &dyn AnyMessage,
     version: i16,
     topic: &TopicNameAndId,
-    keep_matching: bool,
+    selection: TopicSelection,
 ) -> Option<Box<dyn AnyMessage>> {
     let mut part = request.clone_any();
     let mut kept_count = 0;
@@ -190,7 +195,7 @@ fn filter_topics(
             && let FieldValueMut::List(list) = field.value
         {
             list.retain(&mut |mut item| {
-                let is_kept = is_topic(&mut item, version, topic) == keep_matching;
+                let is_kept = is_topic(&mut item, version, topic) == (selection == TopicSelection::Only);
                 kept_count += usize::from(is_kept);
                 is_kept
             });

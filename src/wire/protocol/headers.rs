@@ -11,6 +11,9 @@
 use super::api::ApiKey;
 use super::primitives::{DecodeError, DecodeErrorKind, Decoder, EncodeError, Encoder, FieldPath, Str};
 
+/// The client id has a classic length prefix even in a flexible header.
+const IS_CLIENT_ID_FLEXIBLE: bool = false;
+
 /// The header of a request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RequestHeader {
@@ -42,7 +45,7 @@ impl RequestHeader {
         let correlation_id = decoder.i32()?;
 
         decoder.at(&FieldPath { message: "RequestHeader", field: "client_id" });
-        let client_id = decoder.nullable_string(false)?;
+        let client_id = decoder.nullable_string(IS_CLIENT_ID_FLEXIBLE)?;
 
         if api_key.request_header_version(api_version) >= 2 {
             decoder.at(&FieldPath { message: "RequestHeader", field: "tagged_fields" });
@@ -57,7 +60,7 @@ impl RequestHeader {
         encoder.i16(self.api_version);
         encoder.i32(self.correlation_id);
         encoder.at(&FieldPath { message: "RequestHeader", field: "client_id" });
-        encoder.nullable_string(self.client_id.as_deref(), false)?;
+        encoder.nullable_string(self.client_id.as_deref(), IS_CLIENT_ID_FLEXIBLE)?;
         if self.api_key.request_header_version(self.api_version) >= 2 {
             encoder.uvarint(0);
         }

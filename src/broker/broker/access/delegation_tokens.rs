@@ -66,7 +66,7 @@ impl ClusterMetadata {
 
         let (token, records) = plan::create_token(&rules, new_token, self.node.clock.now());
         let hmac = rules.key.hmac(&token.id);
-        let written = self.change_for_client(move |_| Ok(((), records)), false).await?;
+        let written = self.change_for_client(move |_| Ok(((), records))).await?;
         Ok(written.map(|()| (token, hmac)))
     }
 
@@ -80,7 +80,7 @@ impl ClusterMetadata {
         let rules = self.token_rules();
         let now = self.node.clock.now();
         let decide = move |image: &MetadataImage| plan::renew_token(image, &rules?, &hmac, &client, period, now);
-        self.change_for_client(decide, false).await
+        self.change_for_client(decide).await
     }
 
     /// Changes a token's expiry time or deletes the token, and returns the expiry time.
@@ -93,7 +93,7 @@ impl ClusterMetadata {
         let rules = self.token_rules();
         let now = self.node.clock.now();
         let decide = move |image: &MetadataImage| plan::expire_token(image, &rules?, &hmac, &client, period, now);
-        self.change_for_client(decide, false).await
+        self.change_for_client(decide).await
     }
 
     /// Periodically deletes expired tokens. Runs on the active controller.
@@ -120,7 +120,7 @@ impl ClusterMetadata {
                 let records = plan::remove_expired_tokens(image, now);
                 Ok((records.len(), records))
             };
-            match self.change(decide, false).await {
+            match self.change(decide).await {
                 Ok(count) => tracing::info!(tokens = count, "deleted expired delegation tokens"),
                 Err(refusal) => tracing::warn!(%refusal, "could not delete expired delegation tokens"),
             }

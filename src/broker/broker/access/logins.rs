@@ -47,7 +47,7 @@ impl ClusterMetadata {
         &self,
         changes: Vec<ScramCredentialChange>,
     ) -> MetadataChangeResult<AlterScramResults> {
-        self.change_for_client(move |image: &MetadataImage| Ok(plan::alter_scram(image, changes)), false).await
+        self.change_for_client(move |image: &MetadataImage| Ok(plan::alter_scram(image, changes))).await
     }
 }
 

@@ -142,7 +142,12 @@ impl PointInTimeRestore {
     fn read_offsets(&mut self, reader: &LogReader, cut: Offset) -> Result<(), CoordinatorLoadError> {
         let mut batches = reader.batches(reader.log_start_offset()..Offset::MAX);
         while let Some(batch) = batches.next_batch().map_err(FetchError::from)? {
-            for record in batch.body(MAX_BATCH)?.iter().filter(|_| !batch.is_control()) {
+            let body = batch.body(MAX_BATCH)?;
+            if batch.is_control() {
+                continue;
+            }
+
+            for record in body.iter() {
                 let record = record?;
                 let key = record.key.unwrap_or_default();
                 let value = record.value.map(Bytes::copy_from_slice);
@@ -155,7 +160,8 @@ impl PointInTimeRestore {
                     let highest = self.highest_commits.entry(key.clone()).or_default();
                     *highest = value.as_ref().map_or(*highest, |committed| committed.offset.max(*highest));
                     if batch.next_offset() > cut {
-                        self.later_commits.insert(key, value.filter(|_| !batch.is_transactional()));
+                        let committed = if batch.is_transactional() { None } else { value };
+                        self.later_commits.insert(key, committed);
                     }
                 }
             }

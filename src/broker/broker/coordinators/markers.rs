@@ -24,6 +24,7 @@ use strandline_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use strandline_protocol::{ErrorCode, Str};
+use strandline_replica::RequiredAcks;
 use tokio::sync::oneshot;
 
 use super::GroupCoordinator;
@@ -128,7 +129,7 @@ impl TxnMarkerWriter {
             transaction_version: end.version,
         };
 
-        let appended = leader.append_as_leader(batch, append_options, now, true);
+        let appended = leader.append_as_leader(batch, append_options, now, RequiredAcks::All);
         match appended.map_err(|error| error.code())? {
             (_, None) => Ok(()),
             (_, Some(replication)) => tokio::select! {

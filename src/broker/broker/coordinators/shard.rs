@@ -32,7 +32,7 @@ use strandline_coordinator::{
 use strandline_log::{AppendOptions, AppendOrigin, TxnVerificationGuard};
 use strandline_protocol::{EncodeError, ErrorCode};
 use strandline_record::{BatchBuilder, BatchError, BatchOptions, BatchProducerFields, EndTxnMarker};
-use strandline_replica::{Partition, PendingProduceAck};
+use strandline_replica::{Partition, PendingProduceAck, RequiredAcks};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::CoordinatorRpcDispatcher;
@@ -252,7 +252,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         })?;
 
         let append_options = AppendOptions { origin: AppendOrigin::Coordinator, guard, transaction_version };
-        let appended = self.partition.append_as_leader(batch, append_options, now, true);
+        let appended = self.partition.append_as_leader(batch, append_options, now, RequiredAcks::All);
         let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
 
         appended.map(|(_, replication)| replication).map_err(|error| {

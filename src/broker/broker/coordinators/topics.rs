@@ -195,7 +195,7 @@ impl ControllerChannel {
         }
 
         let values = self.node.values();
-        let (registered, expected) = self.metadata.brokers_for(topic, &values);
+        let BrokerCounts { registered, expected } = self.metadata.brokers_for(topic, &values);
         if registered < expected {
             tracing::debug!(
                 registered,
@@ -225,6 +225,20 @@ impl ControllerChannel {
     }
 }
 
+/// Where the clients of one listener reach a coordinator.
+#[derive(Debug)]
+pub(crate) struct CoordinatorAddress {
+    pub(crate) node_id: NodeId,
+    pub(crate) host: Str,
+    pub(crate) port: i32,
+}
+
+/// How many brokers have registered, and how many an internal topic waits for.
+struct BrokerCounts {
+    registered: usize,
+    expected: usize,
+}
+
 impl ClusterMetadata {
     /// Returns the id, host and port of a key's coordinator on the given listener.
     ///
@@ -235,26 +249,30 @@ impl ClusterMetadata {
         topic: &InternalTopic,
         key: &str,
         listener: &str,
-    ) -> Result<(NodeId, Str, i32), ErrorCode> {
+    ) -> Result<CoordinatorAddress, ErrorCode> {
         let find = |image: &MetadataImage| {
             let count = i32::try_from(image.topic(topic.name)?.partitions.len()).ok()?;
             let partition = image.partition(topic.name, partition_for(key, count))?;
             let leader = image.broker(partition.leader).filter(|broker| !broker.fenced)?;
             let endpoint = leader.endpoint(listener)?;
-            Some((leader.id, Str::from(endpoint.host.as_str()), i32::from(endpoint.port)))
+            Some(CoordinatorAddress {
+                node_id: leader.id,
+                host: Str::from(endpoint.host.as_str()),
+                port: i32::from(endpoint.port),
+            })
         };
         self.read(find).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
     }
 
     /// Returns the number of registered brokers and the number of brokers to wait for.
-    fn brokers_for(&self, topic: &InternalTopic, values: &ConfigValues) -> (usize, usize) {
+    fn brokers_for(&self, topic: &InternalTopic, values: &ConfigValues) -> BrokerCounts {
         let registered = self.read(registered_brokers);
         let factor = usize::try_from((topic.replication_factor)(values)).unwrap_or(1);
         if registered >= factor || self.joined_since().is_some_and(|time| time > REGISTRATION_TIMEOUT) {
-            return (registered, registered.min(factor));
+            return BrokerCounts { registered, expected: registered.min(factor) };
         }
         // Some voters may be controllers only and never register, hence the timeout above.
-        (registered, factor.min(self.controller.quorum().voters.len()))
+        BrokerCounts { registered, expected: factor.min(self.controller.quorum().voters.len()) }
     }
 
     /// Adds missing replicas of internal topics whenever a broker becomes available to host them. Runs on the active
@@ -282,7 +300,7 @@ impl ClusterMetadata {
             }
 
             let values = values.clone();
-            match self.change(move |image: &MetadataImage| topic.add_replicas(image, &values), false).await {
+            match self.change(move |image: &MetadataImage| topic.add_replicas(image, &values)).await {
                 Ok(0) => {}
                 Ok(partitions) => {
                     tracing::info!(partitions, "adding replicas to {}, which was created with fewer", topic.name);

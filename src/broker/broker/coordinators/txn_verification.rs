@@ -149,7 +149,10 @@ impl TransactionCoordinator {
             matches!(guard, Ok(TxnVerificationGuard::Noted(_)))
         };
         let partitions: BTreeSet<TopicPartition> = guards.iter().filter(is_new).map(|(id, _)| id.clone()).collect();
-        let Some((_, batch)) = batches.first().filter(|_| !partitions.is_empty()) else { return guards };
+        if partitions.is_empty() {
+            return guards;
+        }
+        let Some((_, batch)) = batches.first() else { return guards };
 
         let request = AddTxnPartitionsRequest {
             transactional_id: transactional_id.to_owned(),

@@ -32,7 +32,8 @@ pub(super) async fn handle(
                 partitions: BTreeSet::from([TopicPartition::new(OFFSETS.name, partition)]),
                 version: 0,
             };
-            let joined = transactions.add_partitions(join, false).await;
+            let verify_only = false;
+            let joined = transactions.add_partitions(join, verify_only).await;
             joined.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |(_, code)| *code)
         }
     };

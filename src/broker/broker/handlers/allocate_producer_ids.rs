@@ -34,7 +34,7 @@ pub(super) async fn handle(
         Ok(((first, count), vec![record]))
     };
 
-    match metadata.change(decide, false).await {
+    match metadata.change(decide).await {
         Ok((first, count)) => ApiHandlerOutcome::Reply(AllocateProducerIdsResponse {
             producer_id_start: first,
             producer_id_len: i32::try_from(count).unwrap_or(i32::MAX),

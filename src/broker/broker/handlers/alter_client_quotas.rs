@@ -27,7 +27,9 @@ pub(super) async fn handle(
     let changed = if records.is_empty() {
         Ok(())
     } else {
-        metadata.change_for_client(move |_: &MetadataImage| Ok(((), records)), request.validate_only).await?
+        metadata
+            .change_or_validate_for_client(move |_: &MetadataImage| Ok(((), records)), request.validate_only)
+            .await?
     };
 
     let results = request.entries.into_iter().zip(planned).map(|(entry, planned)| {

@@ -68,7 +68,7 @@ pub(super) async fn handle(
         }
         Ok((codes, records))
     };
-    let codes = match metadata.change(decide, false).await {
+    let codes = match metadata.change(decide).await {
         Ok(codes) => codes,
         Err(refusal) => return refuse(refusal.code),
     };

@@ -70,7 +70,7 @@ pub(super) async fn handle(
         allow_replication_factor_change: may_change_factor,
         ..Default::default()
     };
-    let changed = for_client(metadata.change(decide, false).await)?;
+    let changed = for_client(metadata.change(decide).await)?;
     Ok(ApiHandlerOutcome::Reply(match changed {
         Ok(responses) => AlterPartitionReassignmentsResponse { responses, ..response },
         Err(refusal) => AlterPartitionReassignmentsResponse {

@@ -21,6 +21,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::{ApiHandlerOutcome, RequestContext};
 use crate::Listener;
+use crate::connection::ClientSoftware;
 use crate::metadata::ClusterMetadata;
 
 /// The client telemetry APIs.
@@ -37,7 +38,8 @@ pub(super) async fn handle(
             return refuse(ErrorCode::INVALID_REQUEST);
         }
         // Ignore repeated requests: a connection's client library does not change.
-        let _ = context.connection.client_software.set((request.client_software_name, request.client_software_version));
+        let software = ClientSoftware { name: request.client_software_name, version: request.client_software_version };
+        let _ = context.connection.client_software.set(software);
     }
 
     let node = &metadata.node;

@@ -63,7 +63,7 @@ pub(super) async fn handle(
     // Most heartbeats change nothing, so they need not queue behind other metadata changes.
     let was_fenced = active_controller.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.fenced));
     let result = match active_controller.metadata.read(decide) {
-        Ok((_, records)) if !records.is_empty() => active_controller.metadata.change(decide, false).await,
+        Ok((_, records)) if !records.is_empty() => active_controller.metadata.change(decide).await,
         planned => planned.map(|(status, _)| status),
     };
 

@@ -41,7 +41,9 @@ pub(super) async fn handle(
 
     let id = request.broker_id;
     active_controller.note_contact(id);
-    if let Some(url) = bucket::url(&active_controller.node.properties).filter(|_| id != active_controller.node.id) {
+    if id != active_controller.node.id
+        && let Some(url) = bucket::url(&active_controller.node.properties)
+    {
         tracing::warn!(broker = id, "rejected a broker: {}", bucket::only_one_broker(&url));
         return refuse(ErrorCode::INVALID_REGISTRATION);
     }
@@ -60,7 +62,7 @@ pub(super) async fn handle(
         Ok((epoch, records))
     };
 
-    match active_controller.metadata.change(decide, false).await {
+    match active_controller.metadata.change(decide).await {
         Ok(epoch) => {
             active_controller.note_heartbeat(id, &context.connection);
             tracing::info!(broker = id, epoch, "registered a broker");

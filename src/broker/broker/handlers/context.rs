@@ -105,7 +105,7 @@ impl RequestContext {
 
     /// Returns the authorizer for this request. `None` means that everything is allowed.
     fn authorizer(&self) -> Option<&Authorizer> {
-        self.broker.access.authorizer.as_deref().filter(|_| !self.connection.is_from_self)
+        if self.connection.is_from_self { None } else { self.broker.access.authorizer.as_deref() }
     }
 
     /// Returns whether the client may do everything.
@@ -158,8 +158,10 @@ impl RequestContext {
             meter.count_errors(response);
         }
         // A request without a response (acks=0) is exempt.
-        if let (Some(busy), false) = (&self.quota_timer, matches!(outcome, ApiHandlerOutcome::Nothing)) {
-            self.mute(busy.count(&self.broker.access));
+        if let Some(timer) = &self.quota_timer
+            && !matches!(outcome, ApiHandlerOutcome::Nothing)
+        {
+            self.mute(timer.count(&self.broker.access));
         }
     }
 
@@ -233,9 +235,11 @@ impl RequestContext {
     /// Returns the client's authorized operations on a resource as a bit field, or `i32::MIN` if the request did not
     /// ask for them.
     pub(super) fn operations(&self, resource: AuthorizerResource<'_>, is_requested: bool) -> i32 {
-        if !is_requested {
-            return i32::MIN;
-        }
+        if is_requested { self.authorized_operations(resource) } else { i32::MIN }
+    }
+
+    /// Returns the client's authorized operations on a resource as a bit field.
+    pub(super) fn authorized_operations(&self, resource: AuthorizerResource<'_>) -> i32 {
         if resource.kind == ResourceKind::Cluster && !self.may(Operation::Describe, resource) {
             return 0;
         }

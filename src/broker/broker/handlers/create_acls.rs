@@ -36,7 +36,7 @@ pub(super) async fn handle(
         Ok(())
     } else {
         let decide = move |image: &MetadataImage| Ok(((), plan::create_acls(image, &valid)));
-        access.metadata.change_for_client(decide, false).await?
+        access.metadata.change_for_client(decide).await?
     };
 
     let results = acls.into_iter().map(|acl| match acl.and(created.clone()) {

@@ -40,7 +40,7 @@ pub(super) async fn handle(
         Ok(Vec::new())
     } else {
         let decide = move |image: &MetadataImage| Ok(plan::delete_acls(image, &valid));
-        access.metadata.change_for_client(decide, false).await?
+        access.metadata.change_for_client(decide).await?
     };
 
     let mut deleted = deleted.map(Vec::into_iter);

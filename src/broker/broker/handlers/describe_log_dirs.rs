@@ -56,7 +56,7 @@ pub(super) async fn handle(
                 partition_size: partition.size() as i64,
                 offset_lag: 0,
                 remote_size,
-                table_lag_ms: table_lag_ms.filter(|_| index == 0).unwrap_or(-1),
+                table_lag_ms: if index == 0 { table_lag_ms.unwrap_or(-1) } else { -1 },
                 ..Default::default()
             });
         }
@@ -71,8 +71,8 @@ pub(super) async fn handle(
     let result = DescribeLogDirsResult {
         log_dir: Str::from(partitions.absolute_log_dir().display().to_string()),
         topics,
-        total_bytes: volume.map_or(-1, |(total, _)| total),
-        usable_bytes: volume.map_or(-1, |(_, usable)| usable),
+        total_bytes: volume.map_or(-1, |volume| volume.total_bytes),
+        usable_bytes: volume.map_or(-1, |volume| volume.usable_bytes),
         is_cordoned: partitions.metadata.read(|image| image.is_cordoned(partitions.node.id)),
         ..Default::default()
     };

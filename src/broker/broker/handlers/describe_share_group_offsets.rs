@@ -94,7 +94,7 @@ async fn describe(
         let states = &states;
         async move {
             let is_allowed = context.may(Operation::Describe, AuthorizerResource::topic(&topic_name));
-            let topic_id = id.filter(|_| is_allowed).unwrap_or_default();
+            let topic_id = if is_allowed { id.unwrap_or_default() } else { Uuid::ZERO };
             let with_state = states.initialized.get(&topic_id).map(|(_, partitions)| partitions);
 
             let partitions = partitions.into_iter().map(|partition| async move {

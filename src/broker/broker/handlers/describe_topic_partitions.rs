@@ -70,7 +70,7 @@ pub(super) async fn handle(
         };
 
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        topic.topic_authorized_operations = context.operations(AuthorizerResource::topic(&name), true);
+        topic.topic_authorized_operations = context.authorized_operations(AuthorizerResource::topic(&name));
         topics.push(topic);
         if has_more {
             next_cursor = Some(Cursor { topic_name: name, partition_index: first_index + count });

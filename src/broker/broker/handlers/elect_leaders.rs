@@ -70,7 +70,7 @@ pub(super) async fn handle(
         Ok((results, records))
     };
 
-    let elected = for_client(metadata.change(decide, false).await)?;
+    let elected = for_client(metadata.change(decide).await)?;
     Ok(ApiHandlerOutcome::Reply(match elected {
         Ok(replica_election_results) => ElectLeadersResponse { replica_election_results, ..Default::default() },
         Err(refusal) => ElectLeadersResponse { error_code: refusal.code, ..Default::default() },

@@ -63,7 +63,7 @@ use crate::fetching::fetch_session::{
 };
 use crate::fetching::long_poll::{self, DelayedFetch, DelayedFetchProgress};
 use crate::fetching::throttling::FetchThrottle;
-use crate::metadata::{ClusterMetadata, TopicRef};
+use crate::metadata::{AdvertisedEndpoint, ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 use crate::tiered::RemoteFetch;
 
@@ -201,7 +201,8 @@ fn charge_and_respond(
     fetch: ConsumerFetch<'_>,
     quota: Option<ClientQuotaLimit>,
 ) -> FetchResponse {
-    if let Some(quota) = quota.filter(|_| fetch.results.bytes > 0)
+    if fetch.results.bytes > 0
+        && let Some(quota) = quota
         && let Err(pause) = context.allow_bytes(&quota, fetch.results.bytes)
     {
         context.mute(pause);
@@ -542,10 +543,11 @@ impl FetchReadParams<'_> {
             read.remote_fetches.push((read.partitions.len(), RemoteFetch { offset, max_bytes, read_committed }));
         }
 
-        // A read_committed consumer gets a list of aborted transactions, even an empty one. Other readers get null,
-        // because they do not filter out aborted records.
-        let aborted =
-            fetched.as_ref().ok().filter(|_| self.read_committed).map(|fetched| aborted_transactions(&fetched.aborted));
+        // Only a read_committed consumer filters out aborted records. It gets a list, even if empty; others get null.
+        let aborted = match &fetched {
+            Ok(fetched) if self.read_committed => Some(aborted_transactions(&fetched.aborted)),
+            _ => None,
+        };
         let mut data = partition_data(target, fetched);
         data.aborted_transactions = aborted;
 
@@ -691,7 +693,7 @@ pub(super) fn add_leader_hint(
     data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
 
     if endpoints.iter().all(|known| known.node_id != leader_id)
-        && let Some((host, port, rack)) = metadata.endpoint_of(leader_id, context.listener())
+        && let Some(AdvertisedEndpoint { host, port, rack }) = metadata.endpoint_of(leader_id, context.listener())
     {
         endpoints.push(NodeEndpoint { node_id: leader_id, host, port, rack });
     }

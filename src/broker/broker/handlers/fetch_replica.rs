@@ -249,7 +249,11 @@ fn examine_partition(
     let sent_now = response_offsets(data.high_watermark, data.log_start_offset);
 
     found.bytes += bytes;
-    found.traffic.extend(partition.traffic().filter(|_| bytes > 0).map(|traffic| (traffic.clone(), bytes)));
+    if bytes > 0
+        && let Some(traffic) = partition.traffic()
+    {
+        found.traffic.push((traffic.clone(), bytes));
+    }
     found.is_due |= has_failed || (has_more && !is_withheld);
     // A new high watermark alone is no reason to respond to a throttled follower.
     found.has_updates |= !has_failed && !is_withheld && target.is_behind(sent_now);

@@ -19,7 +19,7 @@ use strandline_protocol::{ErrorCode, Str};
 use super::{ApiHandlerOutcome, RequestContext, stale_leader};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
-use crate::coordinators::topics::{InternalTopic, OFFSETS, SHARE_STATE};
+use crate::coordinators::topics::{CoordinatorAddress, InternalTopic, OFFSETS, SHARE_STATE};
 use crate::peers::controller_channel::ControllerChannel;
 
 pub(super) async fn handle(
@@ -58,7 +58,9 @@ pub(super) async fn handle(
             None => to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(with_message),
         };
         match topic.clone().and_then(find) {
-            Ok((node_id, host, port)) => Coordinator { key, node_id, host, port, ..Default::default() },
+            Ok(CoordinatorAddress { node_id, host, port }) => {
+                Coordinator { key, node_id, host, port, ..Default::default() }
+            }
             Err((error_code, message)) => no_coordinator(key, error_code, message),
         }
     });
@@ -68,7 +70,7 @@ pub(super) async fn handle(
         FindCoordinatorResponse { coordinators, ..Default::default() }
     } else {
         let Coordinator { error_code, error_message, node_id, host, port, .. } = coordinators.pop().unwrap_or_default();
-        let error_message = error_message.filter(|_| context.version >= 1);
+        let error_message = if context.version >= 1 { error_message } else { None };
         FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
     };
     ApiHandlerOutcome::Reply(response)

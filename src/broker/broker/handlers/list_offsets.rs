@@ -173,7 +173,10 @@ async fn upload_position(
     deadline: Duration,
 ) -> Result<Option<TimestampAndOffset>, ErrorCode> {
     let is_tiered = partition.with_log(|log| log.config().tiered.is_some());
-    let Some(remote_segments) = partitions.remote_segments.as_ref().filter(|_| is_tiered) else { return Ok(None) };
+    if !is_tiered {
+        return Ok(None);
+    }
+    let Some(remote_segments) = &partitions.remote_segments else { return Ok(None) };
 
     let copied = remote_segments.copied_to(partition, deadline).await?;
     if timestamp == LATEST_TIERED {

@@ -152,7 +152,7 @@ async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestCo
     let clock = &partitions.node.socket_clock;
     let has_several_brokers = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
     let is_strandline_client =
-        context.connection.client_software.get().is_some_and(|(name, _)| &**name == "strandline");
+        context.connection.client_software.get().is_some_and(|software| &*software.name == "strandline");
     if has_several_brokers
         && !is_strandline_client
         && clock.monotonic() >= context.connection.opened_at + LONG_LIVED_CONNECTION_AGE
@@ -198,8 +198,9 @@ async fn describe_or_create_topic(
     let metadata = &to_controller.metadata;
     // If a request identifies a topic by id, the Java client sends an empty name, and others send null.
     let by_name = requested.topic_id == Uuid::ZERO;
-    let Some(name) = requested.name.clone().filter(|_| by_name) else {
-        return describe_by_id(metadata, requested, context);
+    let name = match &requested.name {
+        Some(name) if by_name => name.clone(),
+        _ => return describe_by_id(metadata, requested, context),
     };
 
     // The response does not reveal whether the topic exists.

@@ -45,13 +45,18 @@ use strandline_protocol::messages::produce::{
 };
 use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchError, batches};
-use strandline_replica::{LeaderHint, Partition, PartitionAppendError, PartitionWaiter, PendingProduceAck};
+use strandline_replica::{
+    LeaderHint, Partition, PartitionAppendError, PartitionWaiter, PendingProduceAck, RequiredAcks,
+};
 
+use super::stale_leader::NextLookup;
 use super::{ApiHandlerOutcome, RequestContext, stale_leader};
-use crate::coalescing::{AppendOutcome, CoalescedAppendAction, CoalescibleProduceRequest, ProduceCoalescer};
+use crate::coalescing::{
+    AppendOutcome, CoalescedAppendAction, CoalescibleProduceRequest, ProduceCoalescer, ProduceSettings,
+};
 use crate::coordinators::TransactionCoordinator;
 use crate::coordinators::txn_verification::{TxnVerificationMode, TxnVerificationResult};
-use crate::metadata::{ClusterMetadata, TopicRef};
+use crate::metadata::{AdvertisedEndpoint, ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 use crate::rejected_batches::{ProducePartitionKey, ProducerSequenceRange, RejectedProduceBatches};
 use crate::schemas::{SchemaRegistry, SchemaValidationError};
@@ -115,10 +120,13 @@ pub(super) async fn handle(
 /// Redirects the client for partitions that another broker may now lead. The lease can expire during a stalled append,
 /// so this also withdraws acknowledgements that did not wait for replication.
 fn reject_if_replaced(context: &RequestContext, acks: i16, responses: &mut [TopicProduceResponse]) {
+    // With acks=0, an error closes the connection.
+    let next_lookup = if acks == 0 { NextLookup::OtherConnection } else { NextLookup::SameConnection };
+
     for topic in responses {
         let topic_ref = resolve_topic(context, &topic.name, topic.topic_id);
         for response in &mut topic.partition_responses {
-            let is_in_doubt = stale_leader::rejects_write(context, topic_ref, response.index, acks == 0);
+            let is_in_doubt = stale_leader::rejects_write(context, topic_ref, response.index, next_lookup);
             if is_in_doubt && acks != -1 && response.error_code.is_none() {
                 *response = error_response(response.index, ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
             }
@@ -269,12 +277,19 @@ fn coalescible_batches(context: &RequestContext, request: &ProduceRequest) -> Op
     let mut batches = Vec::new();
     for topic in &request.topic_data {
         for data in &topic.partition_data {
-            let batch = single_batch(data.records.clone().filter(|_| !data.mirror.is_set)?, false).ok()?;
+            if data.mirror.is_set {
+                return None;
+            }
+            let has_transactional_id = false;
+            let batch = single_batch(data.records.clone()?, has_transactional_id).ok()?;
             batches.push(((topic.name.clone(), topic.topic_id, data.index), batch));
         }
     }
 
-    Some(CoalescibleProduceRequest { version_and_acks: (context.version, request.acks), batches })
+    Some(CoalescibleProduceRequest {
+        settings: ProduceSettings { version: context.version, acks: request.acks },
+        batches,
+    })
 }
 
 /// Verifies the batches of a transaction, or adds their partitions to it. Returns the guards to append them with.
@@ -417,7 +432,8 @@ fn add_leader_hints(
             let LeaderHint { leader_id, leader_epoch } = metadata.leader_of(topic_ref, partition.index);
             partition.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             if endpoints.iter().all(|known| known.node_id != leader_id)
-                && let Some((host, port, rack)) = metadata.endpoint_of(leader_id, context.listener())
+                && let Some(AdvertisedEndpoint { host, port, rack }) =
+                    metadata.endpoint_of(leader_id, context.listener())
             {
                 endpoints.push(NodeEndpoint { node_id: leader_id, host, port, rack });
             }
@@ -468,7 +484,7 @@ async fn append_single(
 
     let now = partitions.node.clock.now();
     let options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
-    match partition.append_as_leader(batch, options, now, acks == -1) {
+    match partition.append_as_leader(batch, options, now, RequiredAcks::from_request(acks)) {
         Ok(appended) => success_response(partition, acks, appended),
         Err(error) => (append_error_response(&partition, &error), None),
     }
@@ -522,7 +538,7 @@ async fn append_coalesced(
     }
 
     let appended: Vec<AppendOutcome> =
-        match partition.append_coalesced(batches, partitions.node.clock.now(), acks == -1) {
+        match partition.append_coalesced(batches, partitions.node.clock.now(), RequiredAcks::from_request(acks)) {
             Ok(results) => {
                 results.into_iter().map(|appended| success_response(partition.clone(), acks, appended)).collect()
             }
@@ -553,7 +569,9 @@ fn success_response(
 
 fn append_error_response(partition: &Partition, error: &PartitionAppendError) -> PartitionProduceResponse {
     let code = error.code();
-    if let Some(traffic) = partition.traffic().filter(|_| code != ErrorCode::NOT_LEADER_OR_FOLLOWER) {
+    if code != ErrorCode::NOT_LEADER_OR_FOLLOWER
+        && let Some(traffic) = partition.traffic()
+    {
         traffic.add(TopicCounterKind::FailedProduces, 1);
     }
 

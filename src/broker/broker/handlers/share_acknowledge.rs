@@ -25,6 +25,7 @@ use strandline_replica::LeaderHint;
 
 use super::share_requests::{ShareAcknowledgeResult, acknowledge, check, leader};
 use super::{ApiHandlerOutcome, RequestContext};
+use crate::metadata::AdvertisedEndpoint;
 use crate::shares::SharePartitionManager;
 
 pub(super) async fn handle(
@@ -67,7 +68,7 @@ pub(super) async fn handle(
                 leader(shares, context, topic_id, index, code)
             {
                 data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
-                if let Some((host, port, rack)) = endpoint
+                if let Some(AdvertisedEndpoint { host, port, rack }) = endpoint
                     && endpoints.iter().all(|known| known.node_id != leader_id)
                 {
                     endpoints.push(NodeEndpoint { node_id: leader_id, host, port, rack });

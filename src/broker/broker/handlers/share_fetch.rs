@@ -31,7 +31,7 @@ use strandline_protocol::{ErrorCode, Records, Str};
 
 use super::share_requests::{self as shared, ShareAcknowledgeResult};
 use super::{ApiHandlerOutcome, RequestContext, stale_leader};
-use crate::metadata::TopicRef;
+use crate::metadata::{AdvertisedEndpoint, TopicRef};
 use crate::shares::sessions::ShareSessionChanges;
 use crate::shares::{ShareFetch, ShareFetchPartitionResult, SharePartitionManager};
 
@@ -88,8 +88,9 @@ pub(super) async fn handle(
 
     let readable = |partition: &(Uuid, i32)| shared::may_read(shares, context, partition.0);
     let (allowed, denied): (Vec<_>, Vec<_>) = fetch.partitions.iter().copied().partition(readable);
-    let is_stale =
-        |(topic, index): &(Uuid, i32)| stale_leader::rejects_write(context, TopicRef::Id(*topic), *index, false);
+    let is_stale = |(topic, index): &(Uuid, i32)| {
+        stale_leader::rejects_write(context, TopicRef::Id(*topic), *index, stale_leader::NextLookup::SameConnection)
+    };
     let (stale, allowed): (Vec<_>, Vec<_>) = allowed.into_iter().partition(is_stale);
     if allowed.is_empty() && !stale.is_empty() {
         // Share consumers fetch again immediately after an error.
@@ -187,7 +188,7 @@ fn respond(
 
     let mut leader_hint = |(topic, index): (Uuid, i32), code| {
         let (leader, endpoint) = shared::leader(shares, context, topic, index, code)?;
-        if let Some((host, port, rack)) = endpoint
+        if let Some(AdvertisedEndpoint { host, port, rack }) = endpoint
             && endpoints.iter().all(|known| known.node_id != leader.leader_id)
         {
             endpoints.push(NodeEndpoint { node_id: leader.leader_id, host, port, rack });
@@ -209,8 +210,8 @@ fn respond(
                 let key = SharePartitionKey { group_id: group_id.to_owned(), topic_id, partition: index };
                 if let Some(share_partition) = shares.get_if_loaded(&key) {
                     lock_ms = Some(share_partition.lock_ms());
-                    if let Some(traffic) =
-                        share_partition.partition.traffic().filter(|_| context.metrics_recorder.is_some())
+                    if context.metrics_recorder.is_some()
+                        && let Some(traffic) = share_partition.partition.traffic()
                     {
                         traffic.add(TopicCounterKind::Fetches, 1);
                         traffic.add(TopicCounterKind::BytesOut, acquired.records.len() as u64);

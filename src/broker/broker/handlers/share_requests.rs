@@ -12,7 +12,7 @@ use strandline_replica::LeaderHint;
 
 use super::RequestContext;
 use crate::access::authorizer::AuthorizerResource;
-use crate::metadata::TopicRef;
+use crate::metadata::{AdvertisedEndpoint, TopicRef};
 use crate::shares::SharePartitionManager;
 
 /// The maximum length of a member id.
@@ -103,9 +103,6 @@ fn validate_acknowledgements(batches: AcknowledgedRanges, may_renew: bool) -> Op
     is_well_formed(&batches).then_some(batches)
 }
 
-/// The address of a broker: host, port and rack.
-type ShareLeaderEndpoint = (Str, i32, Option<Str>);
-
 /// Returns a partition's leader and its address, if `code` is a leadership error.
 pub(super) fn leader(
     shares: &SharePartitionManager,
@@ -113,7 +110,7 @@ pub(super) fn leader(
     topic: Uuid,
     index: i32,
     code: ErrorCode,
-) -> Option<(LeaderHint, Option<ShareLeaderEndpoint>)> {
+) -> Option<(LeaderHint, Option<AdvertisedEndpoint>)> {
     if ![ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&code) {
         return None;
     }

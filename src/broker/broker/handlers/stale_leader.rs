@@ -20,9 +20,9 @@ use strandline_replica::Partition;
 
 use super::{DynApiHandlerOutcome, RequestContext, permissions};
 use crate::LocalNode;
-use crate::coordinators::topics::{InternalTopic, OFFSETS, TRANSACTIONS};
+use crate::coordinators::topics::{CoordinatorAddress, InternalTopic, OFFSETS, TRANSACTIONS};
 use crate::leadership::{LeaderLeaseLossReason, RedirectedClientKey};
-use crate::metadata::{ClusterMetadata, TopicRef};
+use crate::metadata::{AdvertisedEndpoint, ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 
 /// How long a consumer gets empty responses before it is redirected, so that it can detect the end of the partition.
@@ -88,11 +88,25 @@ pub(super) fn note_follower(node: &LocalNode, follower: NodeId, presence: Durati
     node.lease.note_follower(follower, presence, node.socket_clock.monotonic());
 }
 
-/// Returns whether a write must be rejected, and if so redirects the client. Set `reconnects` if the client's next
-/// lookup will use a different connection.
-pub(super) fn rejects_write(context: &RequestContext, topic: TopicRef<'_>, index: i32, reconnects: bool) -> bool {
+/// The connection on which a client looks up the leader after an error.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum NextLookup {
+    SameConnection,
+    OtherConnection,
+}
+
+/// Returns whether a write must be rejected, and if so redirects the client.
+pub(super) fn rejects_write(
+    context: &RequestContext,
+    topic: TopicRef<'_>,
+    index: i32,
+    next_lookup: NextLookup,
+) -> bool {
     let Some(topic_id) = find_lease_loss_for_write(context.component(), topic, index) else { return false };
-    let client = if reconnects { client_key_by_name(context) } else { client_key_by_connection(context) };
+    let client = match next_lookup {
+        NextLookup::SameConnection => client_key_by_connection(context),
+        NextLookup::OtherConnection => client_key_by_name(context),
+    };
     start_redirect(context.component(), client, (topic_id, index), Duration::ZERO);
     true
 }
@@ -143,7 +157,8 @@ pub(super) fn check_coordinator(
 
     let key = text_field(request, context.version, field);
     let index = key.and_then(|key| coordinator_partition(context.component(), topic, &key));
-    if index.is_some_and(|index| rejects_write(context, TopicRef::Name(topic.name), index, true)) {
+    if index.is_some_and(|index| rejects_write(context, TopicRef::Name(topic.name), index, NextLookup::OtherConnection))
+    {
         return Err(permissions::refuse(context, api, request, ErrorCode::NOT_COORDINATOR));
     }
     Ok(())
@@ -162,7 +177,10 @@ pub(super) fn redirect_leader(context: &RequestContext, id: (Uuid, i32), partiti
     let referrals = node.leader_redirects.lock();
     let clients = [client_key_by_connection(context), client_key_by_name(context)];
     let target = clients.into_iter().find_map(|client| referrals.target(client, id, &successors, now));
-    target.or_else(|| successors.first().copied().filter(|_| reason == LeaderLeaseLossReason::Fenced))
+    if target.is_none() && reason == LeaderLeaseLossReason::Fenced {
+        return successors.first().copied();
+    }
+    target
 }
 
 /// Like [`redirect_leader`], for the coordinator of `key`. Also returns the replica's host and port.
@@ -170,15 +188,15 @@ pub(super) fn redirect_coordinator(
     context: &RequestContext,
     topic: &InternalTopic,
     key: &str,
-) -> Option<(NodeId, Str, i32)> {
+) -> Option<CoordinatorAddress> {
     let metadata: &ClusterMetadata = context.component();
     let index = coordinator_partition(metadata, topic, key)?;
     let successor = metadata.read(|image| {
         let topic_id = image.topic(topic.name)?.id;
         redirect_leader(context, (topic_id, index), image.partition(topic.name, index)?)
     })?;
-    let (host, port, _) = metadata.endpoint_of(successor, context.listener())?;
-    Some((successor, host, port))
+    let AdvertisedEndpoint { host, port, .. } = metadata.endpoint_of(successor, context.listener())?;
+    Some(CoordinatorAddress { node_id: successor, host, port })
 }
 
 fn start_redirect(node: &LocalNode, client: RedirectedClientKey, partition: (Uuid, i32), delay: Duration) -> bool {

@@ -21,7 +21,7 @@ pub(super) async fn handle(
 ) -> ControllerHandlerResult<UnregisterBrokerResponse> {
     let id = request.broker_id;
     let decide = move |image: &MetadataImage| plan::unregister_broker(image, id).map(|records| ((), records));
-    Ok(ApiHandlerOutcome::Reply(match for_client(active_controller.metadata.change(decide, false).await)? {
+    Ok(ApiHandlerOutcome::Reply(match for_client(active_controller.metadata.change(decide).await)? {
         Ok(()) => {
             active_controller.end_session(id);
             UnregisterBrokerResponse::default()

@@ -122,7 +122,7 @@ impl HealthMonitor {
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
 
         let is_disk_hung = *node.is_disk_hung.borrow() || disk::has_hung_write(node, replicas);
-        let space = disk_space.last_measured().filter(|_| !is_disk_hung);
+        let space = if is_disk_hung { None } else { disk_space.last_measured() };
 
         let CertificateHealthState { server_certificates, rejection_reasons, .. } = self.certificates.lock().clone();
         let expiries = server_certificates.iter().filter_map(|(listener, server_certificates)| {
@@ -139,7 +139,7 @@ impl HealthMonitor {
 
         let node_health = NodeHealth {
             node_id: node.id,
-            controller_id: controller.filter(|_| contact.age <= max_age).unwrap_or(-1),
+            controller_id: if contact.age <= max_age { controller.unwrap_or(-1) } else { -1 },
             contact_age_ms: millis(contact.age),
             metadata_age_ms: millis(contact.metadata_age),
             metadata_lag: saturating_i64(contact.lag),
@@ -173,7 +173,7 @@ impl HealthMonitor {
             record_losses: replicas.record_losses(),
             repairing_replicas: replicas.repairing(),
             is_disk_hung,
-            slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
+            slow_write_ms: if node.bucket.is_none() { replicas.slow_write_time().map(millis) } else { None },
             slow_followers: replicas.slow_followers(),
             has_stepped_aside: replicas.stepped_aside() == Some(node.id),
             clock_skew_ms: if is_skew_confirmed { node.clock_skew_ms() } else { 0 },

@@ -72,7 +72,10 @@ impl LeaderRedirects {
     ) -> Option<NodeId> {
         let referral = self.redirects.get(&(client, partition))?;
         let is_active = (referral.starts_at..referral.starts_at + LIFETIME).contains(&now);
-        successors.get(referral.attempt.checked_rem(successors.len())?).copied().filter(|_| is_active)
+        if !is_active {
+            return None;
+        }
+        successors.get(referral.attempt.checked_rem(successors.len())?).copied()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

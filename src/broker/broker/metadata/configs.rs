@@ -77,7 +77,7 @@ impl ClusterMetadata {
         let decide = move |image: &MetadataImage| {
             plan::alter_configs(image, &base, (kind, &name), changes).map(|records| ((), records))
         };
-        self.change_for_client(decide, validate_only).await
+        self.change_or_validate_for_client(decide, validate_only).await
     }
 
     /// Replaces all of a resource's configs with `wanted`.
@@ -100,7 +100,7 @@ impl ClusterMetadata {
         let decide = move |image: &MetadataImage| {
             plan::replace_configs(image, &base, kind, &name, wanted).map(|records| ((), records))
         };
-        self.change_for_client(decide, validate_only).await
+        self.change_or_validate_for_client(decide, validate_only).await
     }
 
     /// Returns whether the resource is this broker or the default for all brokers.
@@ -189,7 +189,7 @@ impl ClusterMetadata {
         let decide = move |image: &MetadataImage| {
             plan::update_features(image, node, &updates, min_isr).map(|records| ((), records))
         };
-        for_client(self.change(decide, validate_only).await)
+        for_client(self.change_or_validate(decide, validate_only).await)
     }
 
     /// Fails unless `name` is this broker's node id.

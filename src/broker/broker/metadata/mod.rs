@@ -55,6 +55,14 @@ pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> MetadataChangeResul
     }
 }
 
+/// A broker's address and rack, as the clients of one listener see them.
+#[derive(Debug)]
+pub(super) struct AdvertisedEndpoint {
+    pub(super) host: Str,
+    pub(super) port: i32,
+    pub(super) rack: Option<Str>,
+}
+
 /// This node's view of the cluster metadata.
 #[derive(Debug)]
 pub(super) struct ClusterMetadata {
@@ -104,20 +112,14 @@ impl ClusterMetadata {
         self.read(|image| image.brokers().any(|broker| broker.id != self.node.id))
     }
 
-    /// Commits the records that `decide` returns, and waits until this broker has applied them. With `validate_only`,
-    /// nothing is written.
+    /// Commits the records that `decide` returns, and waits until this broker has applied them.
     ///
     /// # Errors
     /// The error from `decide`, or NOT_CONTROLLER if this node is not the active controller.
     pub(super) async fn change<T: Send + 'static>(
         &self,
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
-        validate_only: bool,
     ) -> Result<T, ApiError> {
-        if validate_only {
-            return self.read(decide).map(|(result, _)| result);
-        }
-
         let stopped = async {
             self.node.shutdown.begun().await;
             self.node.socket_clock.sleep(SHUTDOWN_COMMIT_TIMEOUT).await;
@@ -133,18 +135,41 @@ impl ClusterMetadata {
         Ok(result)
     }
 
+    /// Like [`ClusterMetadata::change`], but writes nothing if `validate_only` is set.
+    pub(super) async fn change_or_validate<T: Send + 'static>(
+        &self,
+        decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
+        validate_only: bool,
+    ) -> Result<T, ApiError> {
+        if validate_only {
+            return self.read(decide).map(|(result, _)| result);
+        }
+        self.change(decide).await
+    }
+
     /// Like [`ClusterMetadata::change`], but also waits until every live broker has applied the change. The client may
     /// then send its next request to any broker.
     pub(super) async fn change_for_client<T: Send + 'static>(
         &self,
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
-        validate_only: bool,
     ) -> MetadataChangeResult<T> {
-        let changed = for_client(self.change(decide, validate_only).await)?;
-        if changed.is_ok() && !validate_only {
+        let changed = for_client(self.change(decide).await)?;
+        if changed.is_ok() {
             self.applied_by_all().await;
         }
         Ok(changed)
+    }
+
+    /// Like [`ClusterMetadata::change_for_client`], but writes nothing if `validate_only` is set.
+    pub(super) async fn change_or_validate_for_client<T: Send + 'static>(
+        &self,
+        decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
+        validate_only: bool,
+    ) -> MetadataChangeResult<T> {
+        if validate_only {
+            return for_client(self.read(decide).map(|(result, _)| result));
+        }
+        self.change_for_client(decide).await
     }
 
     /// Returns the offset up to which this broker has applied the metadata.
@@ -223,11 +248,15 @@ impl ClusterMetadata {
 
     /// Returns the host, port and rack of broker `id` for clients of the given listener; `None` if the broker is not
     /// registered or has no such listener.
-    pub(super) fn endpoint_of(&self, id: NodeId, listener: &str) -> Option<(Str, i32, Option<Str>)> {
+    pub(super) fn endpoint_of(&self, id: NodeId, listener: &str) -> Option<AdvertisedEndpoint> {
         self.read(|image| {
             let broker = image.broker(id)?;
             let endpoint = broker.endpoint(listener)?;
-            Some((Str::from(endpoint.host.as_str()), i32::from(endpoint.port), broker.rack.as_deref().map(Str::from)))
+            Some(AdvertisedEndpoint {
+                host: Str::from(endpoint.host.as_str()),
+                port: i32::from(endpoint.port),
+                rack: broker.rack.as_deref().map(Str::from),
+            })
         })
     }
 }

@@ -85,7 +85,7 @@ impl ClusterMetadata {
             Ok((results.collect(), all_records))
         };
 
-        self.change_for_client(decide, validate_only).await
+        self.change_or_validate_for_client(decide, validate_only).await
     }
 
     /// Deletes topics in a single metadata write, and returns an error code for each, in order. Every broker removes its
@@ -103,7 +103,10 @@ impl ClusterMetadata {
             let mut records = Vec::new();
             let mut deleted = HashSet::new();
             let codes = ids.into_iter().map(|id| {
-                let Some(topic) = image.topic_by_id(id).filter(|_| !deleted.contains(&id)) else {
+                if deleted.contains(&id) {
+                    return ErrorCode::UNKNOWN_TOPIC_ID;
+                }
+                let Some(topic) = image.topic_by_id(id) else {
                     return ErrorCode::UNKNOWN_TOPIC_ID;
                 };
                 if let Err(refusal) = quota.charge(topic.partitions.len()) {
@@ -117,7 +120,7 @@ impl ClusterMetadata {
             Ok((codes.collect(), records))
         };
 
-        self.change_for_client(decide, false).await
+        self.change_for_client(decide).await
     }
 
     /// Increases a topic to `count` partitions.
@@ -138,7 +141,7 @@ impl ClusterMetadata {
             quota.charge(records.len())?;
             Ok(((), records))
         };
-        self.change_for_client(decide, validate_only).await
+        self.change_or_validate_for_client(decide, validate_only).await
     }
 
     /// Returns whether a client's request for a missing topic creates it (`auto.create.topics.enable`).
@@ -155,7 +158,7 @@ impl ClusterMetadata {
 /// Rejects new partitions whose names collide with the user's files in this node's data directory. Another node reports
 /// such a collision when it opens the log.
 fn check_partition_dirs(node: &LocalNode, topic: &str, records: &[MetadataRecord]) -> Result<(), ApiError> {
-    let (fs, root) = &node.data_dir;
+    let LocalNode { data_dir_fs: fs, data_dir: root, .. } = node;
     for record in records {
         let MetadataRecord::Partition(partition) = record else { continue };
         let dir = root.join(format!("{topic}-{}", partition.partition_id));
@@ -220,7 +223,8 @@ impl ControllerChannel {
     /// slightly later.
     pub(crate) async fn create_topic(&self, new_topic: CreateTopic) -> Result<(), ApiError> {
         if self.metadata.is_active_controller() {
-            let created = self.metadata.create_topics(vec![new_topic], Arc::default(), false).await;
+            let validate_only = false;
+            let created = self.metadata.create_topics(vec![new_topic], Arc::default(), validate_only).await;
             let created = created.unwrap_or_else(|NotController(refusal)| Err(refusal))?;
             return created.into_iter().try_for_each(|created| created.map(|_| ()));
         }

@@ -34,7 +34,11 @@ impl ClusterMetadata {
 
     /// Counts the leader elections in new metadata records, if this node is the active controller.
     pub(crate) fn count_elections(&self, records: &[MetadataRecord]) {
-        let Some(counters) = self.node.metrics.counters().filter(|_| self.is_active_controller()) else { return };
+        let Some(counters) = self.node.metrics.counters() else { return };
+        if !self.is_active_controller() {
+            return;
+        }
+
         for record in records {
             if let MetadataRecord::PartitionChange(change) = record
                 && change.leader >= 0

@@ -231,8 +231,8 @@ impl GroupLagCalculator<'_> {
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_local) {
             let leader_offsets = offsets_by_leader.entry(progress.leader).or_default();
             // Only one offset per partition, because a fetch can list each partition only once.
-            if let Some((_, offset)) =
-                progress.pending_searches().first().filter(|_| leader_offsets.len() < MAX_FETCHES)
+            if leader_offsets.len() < MAX_FETCHES
+                && let Some((_, offset)) = progress.pending_searches().first()
             {
                 leader_offsets.push((id, progress.topic_id, *offset));
             }

@@ -162,9 +162,9 @@ impl LocalPartitions {
         let dir = self.absolute_log_dir().display().to_string();
         samples.add(Metric::Uncleanable, &[&dir], self.replicas.uncleanable_count());
         samples.add(Metric::HeldBytes, &[], self.held_bytes());
-        if let Some((total, usable)) = self.log_dir_volume() {
-            samples.add(Metric::VolumeSize, &[&dir], total);
-            samples.add(Metric::VolumeUsable, &[&dir], usable);
+        if let Some(volume) = self.log_dir_volume() {
+            samples.add(Metric::VolumeSize, &[&dir], volume.total_bytes);
+            samples.add(Metric::VolumeUsable, &[&dir], volume.usable_bytes);
         }
     }
 }

@@ -144,7 +144,7 @@ impl LocalPartitions {
     fn enforce_initial_retention(&self) {
         let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
         // Opening a log in an object store downloads data, which must not delay a shutdown.
-        self.replicas.open_stored(|id| spec(id).filter(|_| !self.node.shutdown.has_begun()));
+        self.replicas.open_stored(|id| if self.node.shutdown.has_begun() { None } else { spec(id) });
         self.replicas.enforce_retention_on_earlier_runs(self.node.clock.now());
     }
 

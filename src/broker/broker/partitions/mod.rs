@@ -23,6 +23,13 @@ use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::node::LocalNode;
 use crate::tiered::RemoteSegments;
 
+/// The size of the volume that holds the log directory.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LogDirVolume {
+    pub(super) total_bytes: i64,
+    pub(super) usable_bytes: i64,
+}
+
 /// The partitions that have a replica on this broker.
 #[derive(Debug, Clone)]
 pub struct LocalPartitions {
@@ -112,11 +119,10 @@ impl LocalPartitions {
     /// it.
     async fn start_of(&self, spec: &PartitionSpec) -> Result<Option<TieredLogStart>, ErrorCode> {
         let is_tiered = spec.config.tiered.is_some() && spec.leader == self.node.id;
-        let Some(remote_segments) = self.remote_segments.as_ref().filter(|_| is_tiered && !self.replicas.has(&spec.id))
-        else {
-            return Ok(None);
-        };
-        remote_segments.start_of(spec).await
+        match &self.remote_segments {
+            Some(remote_segments) if is_tiered && !self.replicas.has(&spec.id) => remote_segments.start_of(spec).await,
+            _ => Ok(None),
+        }
     }
 
     /// Like [`LocalPartitions::find`], but by topic id. Fails with UNKNOWN_TOPIC_ID if there is no such topic.
@@ -210,8 +216,10 @@ impl LocalPartitions {
     }
     /// Returns the log directory's absolute path, as Kafka reports it.
     pub(super) fn absolute_log_dir(&self) -> PathBuf {
-        let absolute = std::path::absolute(self.log_dir()).ok().filter(|_| self.node.bucket.is_none());
-        absolute.unwrap_or_else(|| self.log_dir().to_owned())
+        if self.node.bucket.is_some() {
+            return self.log_dir().to_owned();
+        }
+        std::path::absolute(self.log_dir()).unwrap_or_else(|_| self.log_dir().to_owned())
     }
 
     /// Returns the log directory's path.
@@ -221,9 +229,12 @@ impl LocalPartitions {
 
     /// Returns the total and free bytes of the log directory's volume, or `None` if the file system does not report
     /// them.
-    pub(super) fn log_dir_volume(&self) -> Option<(i64, i64)> {
+    pub(super) fn log_dir_volume(&self) -> Option<LogDirVolume> {
         let volume = self.replicas.dir().file_cache().fs().volume(self.log_dir()).ok()?;
-        Some((i64::try_from(volume.total).ok()?, i64::try_from(volume.usable).ok()?))
+        Some(LogDirVolume {
+            total_bytes: i64::try_from(volume.total).ok()?,
+            usable_bytes: i64::try_from(volume.usable).ok()?,
+        })
     }
 
     /// Removes the directories of deleted topics, and marks directories that are not partitions of this cluster as

@@ -188,7 +188,7 @@ impl ControllerChannel {
             leadership.leader.or_else(|| self.connection.next()).ok_or(ControllerRequestError::NoController)?;
         // The first registration carries the cluster ID itself, so that a wrong ID fails startup with a precise error.
         let is_first_registration = R::KEY == ApiKey::BrokerRegistration && self.node.epoch() < 0;
-        let expected_id = leader.known_id().filter(|_| !is_first_registration);
+        let expected_id = if is_first_registration { None } else { leader.known_id() };
 
         let sending = async {
             let connection = self.connection.connection_to(&leader, expected_id, self.options(), max_delay).await?;

@@ -59,7 +59,10 @@ impl AppliedSchemaRegistryImage {
     fn replay(&mut self, batch: &Batch<'_>, first_unread: Offset) -> Result<(), BatchError> {
         for record in batch.body(MAX_BATCH)?.iter() {
             let record = record?;
-            let Some(key) = record.key.filter(|_| record.offset >= first_unread) else { continue };
+            if record.offset < first_unread {
+                continue;
+            }
+            let Some(key) = record.key else { continue };
             match Record::decode(key, record.value) {
                 Ok(Some(record)) => self.image.replay(record),
                 Ok(None) => {}

@@ -218,7 +218,8 @@ impl SchemaRegistry {
     ) -> Result<SchemaRegistryHttpResponse, RegistryApiError> {
         loop {
             let created = self.controller_channel.ensure_internal_topic(&SCHEMAS).await;
-            match self.leader().filter(|_| created.is_ok()) {
+            let leader = if created.is_ok() { self.leader() } else { None };
+            match leader {
                 None => {}
                 Some(id) if id == self.node.id => match self.execute_as_leader(operation).await {
                     Ok(response) => return Ok(response),

@@ -163,9 +163,9 @@ impl SharePartitionManager {
     /// Reads batches starting at offset `first`, from the log or the object store. Returns no bytes if that record was
     /// deleted.
     async fn read_originals(&self, leader: &SharePartitionLeader, first: Offset) -> Result<Bytes, DeadLetterError> {
-        let Some(remote_segments) =
-            self.partitions.remote_segments.as_ref().filter(|_| leader.partition.is_remote(first))
-        else {
+        let remote_segments =
+            if leader.partition.is_remote(first) { self.partitions.remote_segments.as_ref() } else { None };
+        let Some(remote_segments) = remote_segments else {
             // Set no upper offset, because the last record's batch may extend beyond that record.
             return match leader.partition.log_reader().read(first, FULL_BATCH_BYTES, Offset::MAX, true) {
                 Ok(read) => Ok(read.records),

@@ -317,7 +317,7 @@ impl SharePartitionLeader {
             let mut queue = self.waiting_fetches.lock();
             let was_first = queue.front().is_some_and(|first| first.as_ptr() == Arc::as_ptr(waiter));
             queue.retain(|known| known.as_ptr() != Arc::as_ptr(waiter) && known.strong_count() > 0);
-            queue.front().filter(|_| was_first).and_then(Weak::upgrade)
+            if was_first { queue.front().and_then(Weak::upgrade) } else { None }
         };
         if let Some(next) = next {
             next.wake();

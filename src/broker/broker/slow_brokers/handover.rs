@@ -67,7 +67,7 @@ impl SlowBrokerHandover {
         let handover = self.clone();
         self.metadata.node.shutdown.spawn(async move {
             let metadata = &handover.metadata;
-            if let Err(refusal) = metadata.change(move |image| Ok(((), plan(image))), false).await {
+            if let Err(refusal) = metadata.change(move |image| Ok(((), plan(image)))).await {
                 // The next heartbeat tries again.
                 tracing::debug!(broker = id, %refusal, "could not move partitions away from a slow broker");
             }

@@ -301,7 +301,8 @@ mod tests {
             let instance = Uuid((number as u128).to_be_bytes());
             let sender = TelemetryClientAttributes {
                 client_id: String::new(),
-                software: Default::default(),
+                software_name: String::new(),
+                software_version: String::new(),
                 address: ([127, 0, 0, 1], 4_000).into(),
                 connection_id: number as u64,
             };

@@ -151,7 +151,7 @@ impl ClientMetricsManager {
             count += 1;
             let id = client.sender.client_id.as_str();
             let instance = instance.to_string();
-            let software = format!("{} {}", client.sender.software.0, client.sender.software.1);
+            let software = format!("{} {}", client.sender.software_name, client.sender.software_version);
             samples.add(Metric::ClientInfo, &[id, &instance, software.trim(), &client.attributes], 1);
 
             for ((metric, attributes), value) in &client.values {

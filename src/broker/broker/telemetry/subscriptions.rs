@@ -20,7 +20,8 @@ const ALL: &str = "*";
 pub(crate) struct TelemetryClientAttributes {
     pub(super) client_id: String,
     /// The name and version of the client library, or empty strings if unknown.
-    pub(super) software: (String, String),
+    pub(super) software_name: String,
+    pub(super) software_version: String,
     pub(super) address: SocketAddr,
     pub(super) connection_id: u64,
 }
@@ -29,16 +30,21 @@ impl TelemetryClientAttributes {
     /// Collects a client's attributes from its connection.
     pub(crate) fn from_connection(connection: &Connection, client_id: String) -> TelemetryClientAttributes {
         let software = connection.client_software.get().cloned().unwrap_or_default();
-        let software = (software.0.to_string(), software.1.to_string());
-        TelemetryClientAttributes { client_id, software, address: connection.peer, connection_id: connection.id }
+        TelemetryClientAttributes {
+            client_id,
+            software_name: software.name.to_string(),
+            software_version: software.version.to_string(),
+            address: connection.peer,
+            connection_id: connection.id,
+        }
     }
 
     fn value(&self, attribute: ClientMatchAttribute, instance: Uuid) -> String {
         match attribute {
             ClientMatchAttribute::InstanceId => instance.to_string(),
             ClientMatchAttribute::ClientId => self.client_id.clone(),
-            ClientMatchAttribute::SoftwareName => self.software.0.clone(),
-            ClientMatchAttribute::SoftwareVersion => self.software.1.clone(),
+            ClientMatchAttribute::SoftwareName => self.software_name.clone(),
+            ClientMatchAttribute::SoftwareVersion => self.software_version.clone(),
             ClientMatchAttribute::Address => self.address.ip().to_canonical().to_string(),
             ClientMatchAttribute::Port => self.address.port().to_string(),
         }

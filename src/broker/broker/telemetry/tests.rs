@@ -28,10 +28,10 @@ fn subscriptions(version: u64, configs: &[(&str, &str, &str)]) -> ClientMetricsS
 }
 
 fn sender(client_id: &str, connection_id: u64) -> TelemetryClientAttributes {
-    let software = ("librdkafka".to_owned(), "2.6.1".to_owned());
     TelemetryClientAttributes {
         client_id: client_id.to_owned(),
-        software,
+        software_name: "librdkafka".to_owned(),
+        software_version: "2.6.1".to_owned(),
         address: ([192, 0, 2, 7], 4_000).into(),
         connection_id,
     }

@@ -101,9 +101,9 @@ pub fn collect_log_state(
             epochs: log.leader_epochs().entries().to_vec(),
             segments: log.segment_infos(now)?,
             tiering,
-            retention_ms: retention_ms.filter(|_| delete),
+            retention_ms: if delete { retention_ms } else { None },
             expirable_to: Offset::MAX,
-            retention_bytes: retention_bytes.filter(|_| delete),
+            retention_bytes: if delete { retention_bytes } else { None },
             topic,
         })
     })
@@ -349,7 +349,7 @@ impl RemoteSegments {
             (topic_key::RETENTION_MS.name(), retention_ms),
             (topic_key::RETENTION_BYTES.name(), retention_bytes.and_then(|bytes| i64::try_from(bytes).ok())),
         ];
-        let retention = limits.map(|(name, limit)| (name.to_owned(), limit.filter(|_| delete).unwrap_or(-1)));
+        let retention = limits.map(|(name, limit)| (name.to_owned(), if delete { limit.unwrap_or(-1) } else { -1 }));
 
         let topic = self.metadata.read(|image| topic_metadata(image, &partition.id().topic, retention.into()));
 

@@ -74,17 +74,17 @@ impl CompactionJob {
         stop: CompactionCancelCheck<'_>,
     ) -> Result<(OffsetMap, Offset), StorageError> {
         // The dirty range cannot contain more keys than offsets, so a small partition gets a small table.
-        let offset_count = usize::try_from(self.dirty_range.1 - self.dirty_range.0).unwrap_or(usize::MAX);
+        let offset_count = usize::try_from(self.dirty_range.end - self.dirty_range.start).unwrap_or(usize::MAX);
         let capacity = OffsetMap::capacity_for(max_map_bytes).min(offset_count);
         let mut map =
             OffsetMap::with_capacity(capacity).map_err(StorageError::io("allocating the key map for", &self.dir))?;
 
-        let mut end = self.dirty_range.0;
+        let mut end = self.dirty_range.start;
         let mut is_full = false;
-        let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty_range.0);
+        let first = self.segments.partition_point(|segment| segment.base_offset() <= self.dirty_range.start);
         for segment in &self.segments[first.saturating_sub(1)..] {
             let visit = |batch: &Batch<'_>| {
-                if is_full || batch.last_offset() < self.dirty_range.0 {
+                if is_full || batch.last_offset() < self.dirty_range.start {
                     return Ok(());
                 }
                 is_full = !self.map_batch(batch, &mut map)?;
@@ -98,7 +98,7 @@ impl CompactionJob {
                 return Ok((map, end));
             }
         }
-        Ok((map, self.dirty_range.1))
+        Ok((map, self.dirty_range.end))
     }
 
     /// Adds a batch's keys to the map, and returns whether all of them fit.
@@ -137,7 +137,7 @@ impl CompactionJob {
         let mut groups: VecDeque<Vec<Arc<Segment>>> = VecDeque::new();
         let mut group_size = 0;
         for (index, segment) in segments.iter().enumerate() {
-            let end_offset = self.segments.get(index + 1).map_or(self.dirty_range.1, |next| next.base_offset());
+            let end_offset = self.segments.get(index + 1).map_or(self.dirty_range.end, |next| next.base_offset());
             let fits = |group: &Vec<Arc<Segment>>| {
                 group_size + segment.size() <= self.config.segment_bytes
                     && end_offset - group[0].base_offset() <= i64::from(i32::MAX)

@@ -40,10 +40,10 @@ impl Log {
         // Skip compacted logs, because the cleaner writes the same files, and tiered logs, whose segments must match
         // their uploads.
         let is_plain = self.config.delete && !self.config.compact && self.config.tiered.is_none();
-        let Some(limit) = self.config.retention_bytes.filter(|_| is_plain && !self.has_failed && !self.is_closed)
-        else {
+        if !is_plain || self.has_failed || self.is_closed {
             return Ok(None);
-        };
+        }
+        let Some(limit) = self.config.retention_bytes else { return Ok(None) };
 
         let segment = Arc::clone(&self.segments[0]);
         let excess = self.size().saturating_sub(limit);

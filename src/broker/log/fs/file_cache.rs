@@ -230,6 +230,12 @@ struct CachedFileState {
     maps: Vec<WeakMmapRef>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FileAccess {
+    Read,
+    Write,
+}
+
 #[derive(Debug)]
 struct CachedFileHandle {
     file: Arc<dyn File>,
@@ -240,18 +246,18 @@ struct CachedFileHandle {
 impl CachedFile {
     /// Returns the file, open for writing. A missing file is created empty.
     pub fn file(self: &Arc<Self>) -> io::Result<Arc<dyn File>> {
-        self.with_open(true, |open, _| Ok(Arc::clone(&open.file)))
+        self.with_open(FileAccess::Write, |open, _| Ok(Arc::clone(&open.file)))
     }
 
     /// Returns the file, open at least for reading. It must exist.
     pub fn reader(self: &Arc<Self>) -> io::Result<Arc<dyn File>> {
-        self.with_open(false, |open, _| Ok(Arc::clone(&open.file)))
+        self.with_open(FileAccess::Read, |open, _| Ok(Arc::clone(&open.file)))
     }
 
     /// Returns a map that covers at least the first `len` bytes, which must exist in the file. `max_len` is the file's
     /// maximum size, and is used as the length of a new map.
     pub fn map(self: &Arc<Self>, len: u64, max_len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        self.with_open(false, |open, maps| match &open.map {
+        self.with_open(FileAccess::Read, |open, maps| match &open.map {
             Some(map) if map.len() >= len => Ok(Arc::clone(map)),
             _ => {
                 // The path may refer to another file since it was last opened, because a truncation replaces the file.
@@ -273,9 +279,10 @@ impl CachedFile {
 
     fn with_open<T>(
         self: &Arc<Self>,
-        write: bool,
+        access: FileAccess,
         f: impl FnOnce(&mut CachedFileHandle, &mut Vec<WeakMmapRef>) -> io::Result<T>,
     ) -> io::Result<T> {
+        let write = access == FileAccess::Write;
         self.touch();
         let mut state = self.state.lock();
         let CachedFileState { path, handle, maps, is_listed } = &mut *state;

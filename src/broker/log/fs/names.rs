@@ -35,7 +35,11 @@ impl FileNameRules {
         if self.reserves_devices && is_device(topic) {
             return Some(format!("topic '{topic}' {DEVICE}: choose another name"));
         }
-        let other = self.ignores_case.then(|| others.find(|other| differ_in_case(other, topic)))??;
+        if !self.ignores_case {
+            return None;
+        }
+
+        let other = others.find(|other| differ_in_case(other, topic))?;
         Some(format!(
             "topic '{topic}' collides with topic '{other}': the volume of the data dir ignores case, so their names \
              must differ in more than case"

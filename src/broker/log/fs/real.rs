@@ -83,7 +83,7 @@ impl FileSystem for RealFs {
     }
 
     fn read_link(&self, path: &Path) -> io::Result<Option<PathBuf>> {
-        path.is_symlink().then(|| fs::read_link(path)).transpose()
+        if path.is_symlink() { fs::read_link(path).map(Some) } else { Ok(None) }
     }
 
     fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {

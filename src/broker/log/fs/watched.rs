@@ -19,7 +19,7 @@ use strandline_common::os;
 use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace, WeakMmapRef,
 };
-use crate::disk_space::{DiskSpace, is_bulk, is_out_of_space};
+use crate::disk_space::{DiskSpace, ReserveUse, is_bulk, is_out_of_space};
 
 /// The callback for failures.
 type IoFailureCallback = dyn Fn(&Path, &io::Error) + Send + Sync;
@@ -48,7 +48,7 @@ impl ErrorReportingFs {
 
     /// Runs an operation that may need space for a directory entry.
     fn grow<T>(&self, path: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        grow(self.disk_space.as_deref(), true, &*self.on_failure, path, work)
+        grow(self.disk_space.as_deref(), ReserveUse::Allowed, &*self.on_failure, path, work)
     }
 
     fn watch<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<T> {
@@ -78,13 +78,13 @@ fn report(on_failure: &IoFailureCallback, path: &Path, error: &io::Error) {
 /// Runs an operation that needs space, and reports its failure.
 fn grow<T>(
     disk_space: Option<&DiskSpace>,
-    may_use_reserve: bool,
+    reserve_use: ReserveUse,
     on_failure: &IoFailureCallback,
     path: &Path,
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     let Some(disk_space) = disk_space else { return work().inspect_err(|error| report(on_failure, path, error)) };
-    disk_space.run_with_space(may_use_reserve, work).inspect_err(|error| {
+    disk_space.run_with_space(reserve_use, work).inspect_err(|error| {
         if !is_out_of_space(error) {
             report(on_failure, path, error);
         }
@@ -202,7 +202,7 @@ impl File for ErrorReportingFile {
         let on_failure = &*self.on_failure;
         if !self.is_bulk {
             // Copy `parts`, because a write consumes the slices and may be retried.
-            return grow(disk_space, true, on_failure, &self.path, || {
+            return grow(disk_space, ReserveUse::Allowed, on_failure, &self.path, || {
                 self.inner.write_at(position, &mut parts.to_vec())
             });
         }
@@ -210,7 +210,7 @@ impl File for ErrorReportingFile {
         if let Some(disk_space) = disk_space {
             disk_space.account_for_write(parts.iter().map(|part| part.len() as u64).sum())?;
         }
-        grow(disk_space, false, on_failure, &self.path, || self.inner.write_at(position, parts))
+        grow(disk_space, ReserveUse::Forbidden, on_failure, &self.path, || self.inner.write_at(position, parts))
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -226,7 +226,7 @@ impl File for ErrorReportingFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        grow(self.disk_space.as_deref(), true, &*self.on_failure, &self.path, || self.inner.set_len(len))
+        grow(self.disk_space.as_deref(), ReserveUse::Allowed, &*self.on_failure, &self.path, || self.inner.set_len(len))
     }
 
     fn reserve(&self, len: u64) {
@@ -296,7 +296,7 @@ impl fmt::Debug for ErrorReportingFileLock {
 impl FileLock for ErrorReportingFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         match &self.disk_space {
-            Some(disk_space) => disk_space.run_with_space(true, || self.inner.set_holder(text)),
+            Some(disk_space) => disk_space.run_with_space(ReserveUse::Allowed, || self.inner.set_holder(text)),
             None => self.inner.set_holder(text),
         }
     }

@@ -353,15 +353,15 @@ impl FileHandle {
             if let Some(file) = &*self.slot.read() {
                 return f(file.as_ref());
             }
-            self.reopen(false)?;
+            self.reopen(OpenMode::Read)?;
         }
     }
 
     /// Reopens the file at its current path, unless it is already open in the required mode.
-    fn reopen(&self, for_writing: bool) -> io::Result<()> {
+    fn reopen(&self, required_mode: OpenMode) -> io::Result<()> {
         self.fs.with_retries(is_in_use, |state| {
             let file = state.files.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
-            let is_writable = file.is_writable || for_writing;
+            let is_writable = file.is_writable || required_mode != OpenMode::Read;
             if is_writable == file.is_writable && self.slot.read().is_some() {
                 return Ok(());
             }
@@ -414,7 +414,7 @@ impl File for WindowsFile {
 
     fn sync(&self) -> io::Result<()> {
         if !self.is_writable {
-            self.handle.reopen(true)?;
+            self.handle.reopen(OpenMode::Create)?;
         }
         self.handle.with_file(|file| file.sync())
     }

@@ -117,7 +117,10 @@ fn after_log_name(name: &str) -> Option<&str> {
     // The name of a metadata snapshot also contains its epoch.
     let (offset, epoch) = stem.split_once('-').unwrap_or((stem, "0000000000"));
     let is_offset = offset.len() == 20 && is_number(offset) && epoch.len() == 10 && is_number(epoch);
-    OFFSET_EXTENSIONS.iter().find_map(|extension| rest.strip_prefix(extension)).filter(|_| is_offset)
+    if !is_offset {
+        return None;
+    }
+    OFFSET_EXTENSIONS.iter().find_map(|extension| rest.strip_prefix(extension))
 }
 
 /// Returns whether `name` is the temporary name of a file that was deleted while still open on Windows.

@@ -11,6 +11,13 @@ use crate::index_file::FilePrefixChecksum;
 use crate::offset_index::{self, OffsetIndex, OffsetIndexEntry};
 use crate::time_index::{self, TimeIndex, TimeIndexEntry};
 
+/// The entries of a segment's indexes, in their file format.
+#[derive(Debug, Clone)]
+pub(crate) struct EncodedIndexes {
+    offset_index: Vec<u8>,
+    time_index: Vec<u8>,
+}
+
 /// Builds both indexes from consecutive batches.
 pub(super) struct IndexBuilder {
     base_offset: Offset,
@@ -55,10 +62,10 @@ impl IndexBuilder {
         }
     }
 
-    fn finish(mut self) -> (Vec<u8>, Vec<u8>) {
+    fn finish(mut self) -> EncodedIndexes {
         // The last entry must hold the segment's largest timestamp, because `max_timestamp` reads it from there.
         self.push_time_entry();
-        (self.offset_index, self.time_index)
+        EncodedIndexes { offset_index: self.offset_index, time_index: self.time_index }
     }
 }
 
@@ -134,7 +141,7 @@ impl Segment {
             let index = OffsetIndex::new(base, bytes);
             index.is_valid(self.size()) && index.last().is_none_or(|last| self.entry_matches_log(last))
         };
-        let rebuild = || Ok(self.build_indexes()?.0);
+        let rebuild = || Ok(self.build_indexes()?.offset_index);
 
         let entry = self.offset_index.floor(is_valid, rebuild, |entry| is_before(offset_index::decode(base, entry)))?;
         Ok(entry.map(|entry| offset_index::decode(base, &entry)))
@@ -154,7 +161,7 @@ impl Segment {
             let index = TimeIndex::new(base, bytes);
             index.is_valid(i64::MAX) && index.last().map_or(self.size() == 0, |last| self.is_max_timestamp(last))
         };
-        let rebuild = || Ok(self.build_indexes()?.1);
+        let rebuild = || Ok(self.build_indexes()?.time_index);
 
         let entry =
             self.time_index.floor(is_valid, rebuild, |entry| is_before(time_index::decode(base, entry).timestamp))?;
@@ -185,7 +192,7 @@ impl Segment {
     }
 
     /// Walks all batches and returns the entries of both indexes.
-    pub(crate) fn build_indexes(&self) -> io::Result<(Vec<u8>, Vec<u8>)> {
+    pub(crate) fn build_indexes(&self) -> io::Result<EncodedIndexes> {
         let mut indexes = IndexBuilder::new(self.base_offset, self.index_interval);
         self.walk_to_end(0, |batch| indexes.push(&batch))?;
         Ok(indexes.finish())
@@ -194,7 +201,7 @@ impl Segment {
     /// Replaces both indexes after [`Segment::diagnose`]. Batches appended during the scan lose their index entries,
     /// but stay readable.
     pub(super) fn repair_indexes(&self, indexes: IndexBuilder) {
-        let (offset_index, time_index) = indexes.finish();
+        let EncodedIndexes { offset_index, time_index } = indexes.finish();
         let last = TimeIndex::new(self.base_offset, &time_index).last();
 
         let mut max = self.max_timestamp.lock();
@@ -205,13 +212,13 @@ impl Segment {
 
     /// Rebuilds both indexes from the segment's batches.
     pub(crate) fn rebuild_indexes(&self) -> io::Result<()> {
-        let (offset_index, time_index) = self.build_indexes()?;
-        self.set_indexes(offset_index, time_index);
+        self.set_indexes(self.build_indexes()?);
         Ok(())
     }
 
     /// Replaces the entries of both indexes with those from [`Segment::build_indexes`].
-    pub(crate) fn set_indexes(&self, offset_index: Vec<u8>, time_index: Vec<u8>) {
+    pub(crate) fn set_indexes(&self, indexes: EncodedIndexes) {
+        let EncodedIndexes { offset_index, time_index } = indexes;
         let last = TimeIndex::new(self.base_offset, &time_index).last();
         self.offset_index.set(offset_index);
         self.time_index.set(time_index);

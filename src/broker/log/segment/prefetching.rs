@@ -123,7 +123,8 @@ impl SegmentPass<'_> {
 
         let end = self.segment.size().min(self.position + PASS_STEP_BYTES);
         if self.reported_position < end {
-            self.segment.report(self.reported_position..end, true, u64::MAX, &[]);
+            let reads_every_byte = true;
+            self.segment.report(self.reported_position..end, reads_every_byte, u64::MAX, &[]);
             self.reported_position = end;
         }
     }

@@ -35,6 +35,19 @@ pub(crate) struct SegmentReadParams<'a> {
     pub(crate) next_segments: &'a [Arc<Segment>],
 }
 
+/// Whether a search checks the CRCs of the batches that it skips.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SkippedCrcs {
+    Check,
+    Ignore,
+}
+
+/// The batches that one segment returns for a read.
+pub(crate) struct SegmentBatches {
+    pub(crate) records: Bytes,
+    pub(crate) has_more: bool,
+}
+
 /// A range of a segment that contains no known damage.
 struct IntactSegmentRange {
     bytes: Range<u64>,
@@ -43,11 +56,11 @@ struct IntactSegmentRange {
 
 impl Segment {
     /// Returns the requested batches and whether more follow, or `None` if there is no batch at or after the offset.
-    pub(crate) fn read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<(Bytes, bool)>> {
+    pub(crate) fn read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<SegmentBatches>> {
         self.with_diagnosis(|| self.try_read(params))
     }
 
-    fn try_read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<(Bytes, bool)>> {
+    fn try_read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<SegmentBatches>> {
         // Load the size before the summary, so that the summary covers every byte up to that size.
         let size = self.size();
         let mut state = self.integrity.state.lock().clone();
@@ -57,18 +70,21 @@ impl Segment {
         }
 
         let intact = self.intact_range(&state.damage, params.offset, size)?;
-        let mut first = self.locate(&state.summary, &intact, params.offset, false)?;
+        let mut first = self.locate(&state.summary, &intact, params.offset, SkippedCrcs::Ignore)?;
         if first.is_none_or(|first| first.base_offset > params.offset) {
             // A corrupt last offset in a skipped batch would look like a gap, so search again and check the skipped
             // batches' CRCs.
-            first = self.locate(&state.summary, &intact, params.offset, true)?;
+            first = self.locate(&state.summary, &intact, params.offset, SkippedCrcs::Check)?;
         }
         let Some(first) = first else { return Ok(None) };
 
         let start = u64::from(first.position);
         let limit = start.saturating_add(params.max_bytes as u64);
         if first.end() > limit && !params.min_one {
-            return Ok(Some((Bytes::new(), first.last_offset < params.upper_bound)));
+            return Ok(Some(SegmentBatches {
+                records: Bytes::new(),
+                has_more: first.last_offset < params.upper_bound,
+            }));
         }
 
         let now = self.file_cache.integrity().now();
@@ -123,7 +139,7 @@ impl Segment {
             self.integrity.state.lock().verified_ranges.record_verified(verified, now);
         }
         bytes.truncate(len);
-        Ok(Some((bytes, !is_bounded && end < size)))
+        Ok(Some(SegmentBatches { records: bytes, has_more: !is_bounded && end < size }))
     }
 
     /// Returns the batch that contains `offset`, or the next one after it. Checks only headers.
@@ -131,7 +147,7 @@ impl Segment {
         self.with_diagnosis(|| {
             let size = self.size();
             let state = self.integrity.state.lock().clone();
-            self.locate(&state.summary, &self.intact_range(&state.damage, offset, size)?, offset, false)
+            self.locate(&state.summary, &self.intact_range(&state.damage, offset, size)?, offset, SkippedCrcs::Ignore)
         })
     }
 
@@ -160,7 +176,7 @@ impl Segment {
         summary: &ExpectedSegmentContents,
         intact: &IntactSegmentRange,
         offset: Offset,
-        check_skipped_crcs: bool,
+        skipped_crcs: SkippedCrcs,
     ) -> io::Result<Option<BatchInfo>> {
         if intact.bytes.is_empty() {
             return Ok(None);
@@ -188,7 +204,7 @@ impl Segment {
             let is_skipped = info.last_offset < offset;
             result = summary
                 .check_header(batch, next_offset, || self.offset_at(info.end(), intact))
-                .and_then(|()| verify_crc(batch, is_skipped && check_skipped_crcs))
+                .and_then(|()| verify_crc(batch, is_skipped && skipped_crcs == SkippedCrcs::Check))
                 .map(|()| (!is_skipped).then_some(info))
                 .map_err(|reason| self.corruption_error(position, &reason));
             next_offset = info.last_offset + 1;
@@ -215,7 +231,7 @@ impl Segment {
                 prefetch_end: Offset::MAX,
                 next_segments: &[],
             };
-            let Some((bytes, _)) = self.read(params)? else { break };
+            let Some(SegmentBatches { records: bytes, .. }) = self.read(params)? else { break };
 
             for batch in strandline_record::batches(&bytes).map_while(Result::ok) {
                 if !visit(&batch) {

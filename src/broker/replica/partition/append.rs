@@ -15,6 +15,22 @@ use crate::error::PartitionAppendError;
 use crate::isr::LeaderState;
 use crate::waiters::PartitionWaiter;
 
+/// Which replicas must store an append before it is acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequiredAcks {
+    /// Only the leader (`acks=0` or `acks=1`).
+    Leader,
+    /// All in-sync replicas (`acks=all`).
+    All,
+}
+
+impl RequiredAcks {
+    /// Interprets the `acks` field of a Produce request.
+    pub fn from_request(acks: i16) -> RequiredAcks {
+        if acks == -1 { RequiredAcks::All } else { RequiredAcks::Leader }
+    }
+}
+
 impl Partition {
     /// Appends a producer's batches atomically, and wakes the requests waiting for them.
     ///
@@ -22,7 +38,7 @@ impl Partition {
     /// [`PartitionAppendError`]. Nothing was appended, except that a storage error (a failed sync) may leave the
     /// batches in the log.
     pub fn append(&self, records: Bytes, now: Timestamp) -> Result<AppendInfo, PartitionAppendError> {
-        self.append_as_leader(records, NON_TRANSACTIONAL, now, false).map(|(appended, _)| appended)
+        self.append_as_leader(records, NON_TRANSACTIONAL, now, RequiredAcks::Leader).map(|(appended, _)| appended)
     }
 
     /// Like [`Partition::append`], but enforces `min.insync.replicas`. Also returns a handle for awaiting replication,
@@ -35,7 +51,7 @@ impl Partition {
         records: Bytes,
         now: Timestamp,
     ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
-        self.append_as_leader(records, NON_TRANSACTIONAL, now, true)
+        self.append_as_leader(records, NON_TRANSACTIONAL, now, RequiredAcks::All)
     }
 
     /// Registers a transaction's first batch before the coordinator verifies it. Returns the guard for the append.
@@ -54,7 +70,7 @@ impl Partition {
         }
     }
 
-    /// Appends batches with explicit `options`. With `acks_all`, it enforces `min.insync.replicas` like
+    /// Appends batches with explicit `options`. With [`RequiredAcks::All`], it enforces `min.insync.replicas` like
     /// [`Partition::append_acks_all`].
     ///
     /// # Errors
@@ -64,16 +80,16 @@ impl Partition {
         records: Bytes,
         options: AppendOptions,
         now: Timestamp,
-        acks_all: bool,
+        acks: RequiredAcks,
     ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
-        self.append_with(options, acks_all, |log| log.append(records, self.leader_epoch(), options, now))
+        self.append_with(options, acks, |log| log.append(records, self.leader_epoch(), options, now))
     }
 
     /// Runs `append` if this broker is allowed to append, then updates the high watermark and wakes the followers.
     pub(crate) fn append_with(
         &self,
         options: AppendOptions,
-        acks_all: bool,
+        acks: RequiredAcks,
         append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
     ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
         let stalls = &self.shared_state.stalls;
@@ -86,10 +102,10 @@ impl Partition {
             return self.reject_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
         }
 
-        self.check_disk_space(options.origin, acks_all)?;
+        self.check_disk_space(options.origin, acks)?;
         let in_sync = leadership.isr_size();
         let needed = leadership.effective_min_isr();
-        if acks_all && in_sync < needed {
+        if acks == RequiredAcks::All && in_sync < needed {
             return Err(PartitionAppendError::NotEnoughReplicas { in_sync, needed });
         }
 
@@ -97,7 +113,7 @@ impl Partition {
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
         let replication =
             PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
-        if !acks_all {
+        if acks == RequiredAcks::Leader {
             self.early_ack_end.fetch_max(replication.offset, Ordering::AcqRel);
         }
         let pending_replication = |leadership: &LeaderState| {

@@ -9,7 +9,7 @@ use strandline_protocol::messages::produce::{
 };
 use strandline_protocol::{ErrorCode, Str};
 use strandline_record::batches;
-use strandline_replica::PendingProduceAck;
+use strandline_replica::{PendingProduceAck, RequiredAcks};
 
 use super::Simulation;
 use super::network::Later;
@@ -124,7 +124,8 @@ impl Simulation {
 
         let partition = self.cluster.brokers[at].partition().unwrap();
         let append_options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
-        let appended = partition.append_as_leader(records.clone(), append_options, self.cluster.now(), true);
+        let appended =
+            partition.append_as_leader(records.clone(), append_options, self.cluster.now(), RequiredAcks::All);
         let (appended, replication) = appended.map_err(|error| error.code())?;
 
         if replication.is_some() {

@@ -28,6 +28,7 @@ use strandline_log::{AppendOptions, AppendOrigin, TxnVerificationGuard};
 use strandline_metadata::MetadataImage;
 use strandline_metadata::plan::{self, ReassignmentTarget};
 use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields, EndTxnMarker};
+use strandline_replica::RequiredAcks;
 
 use self::brokers::Node;
 use self::model::{Entry, EntryKind, Expectation, open_transactions};
@@ -204,7 +205,7 @@ impl World {
         let origin = if is_marker { AppendOrigin::Coordinator } else { AppendOrigin::Client };
         let options = AppendOptions { origin, guard: TxnVerificationGuard::Unchecked, transaction_version: 0 };
         let replica = self.replica(leader).unwrap();
-        let (appended, _) = replica.append_as_leader(batch, options, self.clock.now(), false).unwrap();
+        let (appended, _) = replica.append_as_leader(batch, options, self.clock.now(), RequiredAcks::Leader).unwrap();
 
         let entry = Entry { number: self.written.len(), key, kind };
         self.event_log.push(format!("{leader} writes {entry:?} at {}", appended.first_offset));

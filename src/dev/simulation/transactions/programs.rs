@@ -14,6 +14,7 @@ use strandline_coordinator::{CoordinatorResultOf, PendingRequestId, ProducerIdAn
 use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, TxnVerificationGuard};
 use strandline_protocol::ErrorCode;
 use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
+use strandline_replica::RequiredAcks;
 
 use super::{DATA, PROGRAMS, Simulation, TIMEOUT, TOPIC};
 
@@ -202,7 +203,7 @@ impl Simulation {
     fn append(&mut self, broker: usize, batch: Bytes, guard: TxnVerificationGuard) -> Result<(), ErrorCode> {
         let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
         let append_options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
-        let appended = partition.append_as_leader(batch, append_options, self.cluster.now(), true);
+        let appended = partition.append_as_leader(batch, append_options, self.cluster.now(), RequiredAcks::All);
         appended.map(drop).map_err(|error| error.code())
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
 
-use super::{ApiVersionRange, FieldPath, MessageVersion, Str};
+use super::{ApiVersionRange, FieldPath, LengthWidth, MessageVersion, Str};
 
 /// The maximum memory for decoded arrays, per byte of the frame.
 ///
@@ -246,17 +246,17 @@ impl Decoder {
     }
 
     /// Reads a length. `None` is null. As in Apache Kafka, any negative length means null.
-    fn len(&mut self, flexible: bool, short: bool) -> Result<Option<usize>, DecodeError> {
+    fn len(&mut self, flexible: bool, width: LengthWidth) -> Result<Option<usize>, DecodeError> {
         if flexible {
             return Ok((self.uvarint()? as usize).checked_sub(1));
         }
-        let len = if short { i32::from(self.i16()?) } else { self.i32()? };
+        let len = if width == LengthWidth::Int16 { i32::from(self.i16()?) } else { self.i32()? };
         Ok(usize::try_from(len).ok())
     }
 
     /// Reads a string or null. As in Apache Kafka, invalid UTF-8 becomes U+FFFD.
     pub fn nullable_string(&mut self, flexible: bool) -> Result<Option<Str>, DecodeError> {
-        let Some(len) = self.len(flexible, true)? else { return Ok(None) };
+        let Some(len) = self.len(flexible, LengthWidth::Int16)? else { return Ok(None) };
         if len > MAX_STRING {
             return Err(self.error(DecodeErrorKind::StringTooLong(len)));
         }
@@ -265,7 +265,7 @@ impl Decoder {
 
     /// Reads bytes or null.
     pub fn nullable_bytes(&mut self, flexible: bool) -> Result<Option<Bytes>, DecodeError> {
-        let Some(len) = self.len(flexible, false)? else { return Ok(None) };
+        let Some(len) = self.len(flexible, LengthWidth::Int32)? else { return Ok(None) };
         self.slice(len).map(Some)
     }
 
@@ -278,7 +278,7 @@ impl Decoder {
         min_len: usize,
         item_size: usize,
     ) -> Result<Option<(usize, usize)>, DecodeError> {
-        let Some(count) = self.len(flexible, false)? else { return Ok(None) };
+        let Some(count) = self.len(flexible, LengthWidth::Int32)? else { return Ok(None) };
 
         let remaining = self.remaining();
         let most = remaining / min_len.max(1);

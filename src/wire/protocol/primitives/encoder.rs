@@ -6,7 +6,7 @@ use std::io::IoSlice;
 use bytes::{Buf, Bytes};
 use strandline_common::ids::Uuid;
 
-use super::{ApiVersionRange, FieldPath, MessageVersion, WireCodec};
+use super::{ApiVersionRange, FieldPath, LengthWidth, MessageVersion, WireCodec};
 
 /// Buffers of at least this length are spliced in by reference. Below it, copying is cheaper than writing an extra
 /// chunk.
@@ -221,9 +221,14 @@ impl Encoder {
     }
 
     /// Writes a length; `None` is null.
-    pub(super) fn put_len(&mut self, len: Option<usize>, flexible: bool, short: bool) -> Result<(), EncodeError> {
+    pub(super) fn put_len(
+        &mut self,
+        len: Option<usize>,
+        flexible: bool,
+        width: LengthWidth,
+    ) -> Result<(), EncodeError> {
         if let Some(len) = len {
-            if short && len > MAX_STRING {
+            if width == LengthWidth::Int16 && len > MAX_STRING {
                 return Err(self.error(EncodeErrorKind::StringTooLong(len)));
             }
             if len >= i32::MAX as usize {
@@ -231,24 +236,24 @@ impl Encoder {
             }
         }
 
-        match (flexible, short) {
-            (true, _) => self.uvarint(len.map_or(0, |len| len as u32 + 1)),
-            (false, true) => self.i16(len.map_or(-1, |len| len as i16)),
-            (false, false) => self.i32(len.map_or(-1, |len| len as i32)),
+        match width {
+            _ if flexible => self.uvarint(len.map_or(0, |len| len as u32 + 1)),
+            LengthWidth::Int16 => self.i16(len.map_or(-1, |len| len as i16)),
+            LengthWidth::Int32 => self.i32(len.map_or(-1, |len| len as i32)),
         }
         Ok(())
     }
 
     /// Writes a string or null.
     pub fn nullable_string(&mut self, value: Option<&str>, flexible: bool) -> Result<(), EncodeError> {
-        self.put_len(value.map(str::len), flexible, true)?;
+        self.put_len(value.map(str::len), flexible, LengthWidth::Int16)?;
         self.put(value.unwrap_or_default().as_bytes());
         Ok(())
     }
 
     /// Writes bytes or null.
     pub fn nullable_bytes(&mut self, value: Option<&Bytes>, flexible: bool) -> Result<(), EncodeError> {
-        self.put_len(value.map(Bytes::len), flexible, false)?;
+        self.put_len(value.map(Bytes::len), flexible, LengthWidth::Int32)?;
         if let Some(bytes) = value {
             self.splice(bytes);
         }

@@ -88,6 +88,13 @@ impl fmt::Debug for ApiVersionRange {
     }
 }
 
+/// The type of a length prefix in versions that are not flexible.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LengthWidth {
+    Int16,
+    Int32,
+}
+
 /// The field that is being read or written, for errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FieldPath {

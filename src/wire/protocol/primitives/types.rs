@@ -7,7 +7,8 @@ use bytes::Bytes;
 use strandline_common::ids::Uuid;
 
 use super::{
-    DecodeError, Decoder, EncodeError, Encoder, MessageVersion, NullableWireCodec, RandomSource, Str, WireCodec,
+    DecodeError, Decoder, EncodeError, Encoder, LengthWidth, MessageVersion, NullableWireCodec, RandomSource, Str,
+    WireCodec,
 };
 use crate::fields::FieldValueMut;
 
@@ -168,7 +169,7 @@ null_in_length! {
         Ok(Some(items))
     };
     |value, encoder, version| {
-        encoder.put_len(value.map(Vec::len), version.flexible, false)?;
+        encoder.put_len(value.map(Vec::len), version.flexible, LengthWidth::Int32)?;
         value.map_or(&[][..], |items| items).iter().try_for_each(|item| item.write(encoder, version))
     };
     |list| FieldValueMut::List(list), |list| list.as_mut().map_or(FieldValueMut::Other, |list| FieldValueMut::List(list));

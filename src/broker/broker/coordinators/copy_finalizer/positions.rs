@@ -103,8 +103,10 @@ impl ClusterSnapshotRecovery<'_> {
 
             let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy_partitions.contains(&partition));
             let mut lost: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-            for ((group, id), _) in later.clone().filter(|_| is_lossy) {
-                lost.entry(group).or_default().push(id.to_string());
+            if is_lossy {
+                for ((group, id), _) in later.clone() {
+                    lost.entry(group).or_default().push(id.to_string());
+                }
             }
 
             let later = later.filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
@@ -158,9 +160,9 @@ impl ClusterSnapshotRecovery<'_> {
 
             let cut = copy.as_of.and_then(|as_of| as_of.truncation_offsets.get(&partition));
             let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
-            let earlier = match cut.filter(|_| has_history) {
-                Some(cut) => self.replay_partition::<ShareCoordinatorShard>(&partition, *cut, values)?,
-                None => None,
+            let earlier = match cut {
+                Some(cut) if has_history => self.replay_partition::<ShareCoordinatorShard>(&partition, *cut, values)?,
+                _ => None,
             };
 
             let mut records = Vec::new();
