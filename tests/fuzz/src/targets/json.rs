@@ -94,7 +94,7 @@ fn log_of(values: &[Option<&[u8]>], layout: u8) -> Log {
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
-        was_was_clean: false,
+        was_clean: false,
         now: NOW,
     };
     let (mut log, _) = Log::open(options).expect("memory does not fail");
