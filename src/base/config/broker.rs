@@ -414,7 +414,8 @@ keys! {
     LEADER_IMBALANCE_CHECK_INTERVAL_SECONDS: Long = "leader.imbalance.check.interval.seconds", (300), AtLeast(1), High, Honoured;
     /// Number of replica fetchers per source broker.
     NUM_REPLICA_FETCHERS: Int = "num.replica.fetchers", (1), AtLeast(1), High, Honoured, ClusterWide;
-    /// Whether a slow broker is taken out of the write path within seconds, if enough healthy replicas remain.
+    /// Whether a slow broker is taken out of the write path within seconds, if enough healthy replicas remain, and
+    /// whether librdkafka clients are disconnected to make them stop waiting for a silent broker.
     SLOW_BROKER_DETECTION_ENABLE: Bool = "slow.broker.detection.enable", (true), Any, Medium, Honoured;
     /// How long a follower can lag before it is removed from the in-sync replicas. If this key is not set, a follower
     /// that delays writes is removed sooner (see `slow.broker.detection.enable`).

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::address::HostPort;
-use strandline_common::ids::{NodeId, Timestamp};
+use strandline_common::ids::{NodeId, Offset, Timestamp};
 use strandline_config::ConfigValues;
 use strandline_config::broker as key;
 use strandline_config::topic as topic_key;
@@ -39,6 +39,7 @@ use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
 use tokio::sync::Notify;
 
 use super::Connection;
+use super::client_refresh::schedule::RefreshSchedule;
 use super::clock_skew::ClockSkewTracker;
 use super::metadata::ClusterMetadata;
 use super::node::LocalNode;
@@ -83,6 +84,8 @@ pub(super) struct ActiveController {
     corrupt_replicas: Arc<Mutex<CorruptReplicaReports>>,
     pub(super) clock_skew: Mutex<ClockSkewTracker>,
     pub(super) slow_brokers: Arc<SlowBrokerHandover>,
+    /// Lock this after the metadata image, never before it.
+    refresh_schedule: Mutex<RefreshSchedule>,
 }
 
 /// Starts the task that monitors the brokers whenever this node is the active controller.
@@ -119,6 +122,7 @@ impl ActiveController {
             log_ends: Arc::default(),
             corrupt_replicas: Arc::default(),
             clock_skew: Mutex::default(),
+            refresh_schedule: Mutex::default(),
         }
     }
 
@@ -127,6 +131,7 @@ impl ActiveController {
         *self.corrupt_replicas.lock() = CorruptReplicaReports::default();
         self.heartbeat_sources.lock().clear();
         self.slow_brokers.begin_term();
+        *self.refresh_schedule.lock() = RefreshSchedule::default();
 
         let timers = BrokerTimers::from_config(&self.node.values());
         let max_silence = timers.missed_heartbeat_time().max(timers.session_timeout / 2);
@@ -333,7 +338,7 @@ impl ActiveController {
                 tracing::warn!(broker = id, "fencing a broker: no heartbeat within broker.session.timeout.ms");
                 let controller = self.clone();
                 // Fence in a separate task. Otherwise, the delay would look like a suspension of this loop.
-                self.node.shutdown.spawn(async move { controller.fence(id).await });
+                self.node.shutdown.spawn(async move { controller.fence_silent_broker(id).await });
             }
         }
     }
@@ -443,6 +448,26 @@ impl ActiveController {
                 && (is_overdue || probe::is_current_host(dialer, &host, source).await)
         };
         self.node.shutdown.unless_begun(probing).await.unwrap_or(false)
+    }
+
+    /// Fences a broker whose session has expired, and schedules the [turns](crate::client_refresh) that tell its clients.
+    async fn fence_silent_broker(&self, id: NodeId) {
+        let is_live = || self.metadata.read(|image| image.broker(id).is_some_and(|broker| !broker.fenced));
+        let was_live = is_live();
+        self.fence(id).await;
+
+        if was_live && !is_live() {
+            self.refresh_schedule.lock().start(id, self.metadata.published_offset());
+        }
+    }
+
+    /// Returns the offset of a fencing if it is the broker's turn to announce that fencing to its clients.
+    pub(super) fn take_refresh_turn(&self, id: NodeId, applied_offset: Offset) -> Option<Offset> {
+        let now = self.node.socket_clock.monotonic();
+        self.metadata.read(|image| {
+            let live: Vec<NodeId> = image.live_brokers().map(|broker| broker.id).collect();
+            self.refresh_schedule.lock().take_turn(id, applied_offset, &live, now)
+        })
     }
 
     /// Fences a broker whose session has ended. Retries on failure, because nothing else would fence the broker later.

@@ -16,6 +16,7 @@ use strandline_security::session::SaslSession;
 use super::Listener;
 use super::coalescing::ProduceCoalescer;
 use super::rejected_batches::RejectedProduceBatches;
+use crate::client_refresh::eligibility::ConnectionUsage;
 use crate::fetching::config::FetchConfigCache;
 use crate::fetching::queued_lookups::QueuedLookups;
 
@@ -71,6 +72,7 @@ pub struct Connection {
     pub(super) is_from_self: bool,
     /// The name and version of the client library, if the client has sent them.
     pub(super) client_software: OnceLock<ClientSoftware>,
+    pub(super) usage: ConnectionUsage,
     /// The id of the broker that sends heartbeats on this connection, or -1.
     pub(super) heartbeat_broker_id: AtomicI32,
     /// How long the next request has been queued behind earlier requests, in microseconds. Used only for metrics.

@@ -34,6 +34,7 @@
 
 mod access;
 mod active_controller;
+mod client_refresh;
 mod clock_skew;
 mod coalescing;
 mod connection;
@@ -217,6 +218,7 @@ impl Broker {
             is_delegated: AtomicBool::new(false),
             is_from_self: source == ConnectionSource::ThisBroker,
             client_software: OnceLock::new(),
+            usage: Default::default(),
             heartbeat_broker_id: AtomicI32::new(-1),
             queue_time_micros: AtomicU64::new(0),
             _count_guard: counted,

@@ -323,6 +323,7 @@ impl BrokerLifecycle {
                 self.update_handover(&response);
                 self.update_lease(&response, sent_at, is_local);
                 self.update_cluster_time(&response);
+                self.refresh_clients(&response);
                 Ok(response)
             }
             ErrorCode::STALE_BROKER_EPOCH | ErrorCode::BROKER_ID_NOT_REGISTERED if !want_shut_down => {
@@ -430,6 +431,18 @@ impl BrokerLifecycle {
         self.is_handing_over.store(is_handing_over, Ordering::Relaxed);
         self.node.lease.set_handing_over(is_handing_over);
         self.update_client_release();
+    }
+
+    /// Closes the connections of librdkafka clients, if it is this broker's [turn](crate::client_refresh).
+    fn refresh_clients(&self, response: &BrokerHeartbeatResponse) {
+        if response.fencing_offset == 0 || !self.node.values().get(key::SLOW_BROKER_DETECTION_ENABLE) {
+            return;
+        }
+
+        let previous_offset = self.node.refresh_turns.send_replace(response.fencing_offset);
+        if previous_offset != response.fencing_offset {
+            tracing::info!("a silent broker was fenced: closing librdkafka's connections, so that it stops waiting");
+        }
     }
 
     fn update_client_release(&self) {

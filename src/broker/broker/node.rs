@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_bucket::ObjectStoreFs;
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::{NodeId, Timestamp, Uuid};
+use strandline_common::ids::{NodeId, Offset, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigValues, broker as key};
 use strandline_log::fs::SharedFs;
@@ -47,6 +47,8 @@ pub struct LocalNode {
     pub(super) is_disk_hung: watch::Sender<bool>,
     /// Whether this broker's disk is stalled, or it is slow and has yet to apply its own handover.
     pub(super) releases_clients: watch::Sender<bool>,
+    /// Notified in each of this broker's [turns](crate::client_refresh), with the metadata offset of the fencing.
+    pub(super) refresh_turns: watch::Sender<Offset>,
     /// Why this broker is slow, as of the last check.
     pub(super) slowness_reason: Mutex<Option<Str>>,
     pub(super) lease: LeaderLease,
@@ -111,6 +113,15 @@ impl LocalNode {
     pub async fn wait_to_release_clients(&self) {
         // This cannot fail, because the node owns the sender.
         let _ = self.releases_clients.subscribe().wait_for(|releases| *releases).await;
+    }
+
+    /// Waits for this broker's next turn to tell clients that a silent broker was fenced. Returns the offset to pass to
+    /// [`Connection::needs_refresh`](crate::Connection::needs_refresh).
+    pub async fn next_refresh_turn(&self) -> Offset {
+        let mut turns = self.refresh_turns.subscribe();
+        // This cannot fail, because the node owns the sender.
+        let _ = turns.changed().await;
+        *turns.borrow()
     }
 
     /// Returns how far this node's clock is ahead of the cluster's, in milliseconds; 0 if unknown.

@@ -530,6 +530,7 @@ fn local_node(
         epoch: AtomicI64::new(-1),
         is_disk_hung: watch::Sender::new(false),
         releases_clients: watch::Sender::new(false),
+        refresh_turns: watch::Sender::new(0),
         slowness_reason: Default::default(),
         lease: LeaderLease::new(config.node_id),
         leader_redirects: Default::default(),

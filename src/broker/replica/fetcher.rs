@@ -37,7 +37,7 @@ use self::leader_offsets::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LA
 use super::Partition;
 use super::error::FollowerAppendError;
 use super::following::{FetchPosition, LeaderFetchData};
-use super::lost::UnreachableLeaders;
+use super::lost::{PRESUMED_GONE_PERIOD, UnreachableLeaders};
 use super::pauses::FollowerCatchUpThrottle;
 use super::session::{FetchLimits, FollowerFetchPlan, PartitionKey};
 use super::throttle::ReplicationThrottles;
@@ -230,6 +230,7 @@ impl FetcherState {
                 unreachable_leaders: lost.clone(),
                 plan: FollowerFetchPlan::new(config.limits),
                 partitions: HashMap::new(),
+                unused_since: None,
                 catch_up_throttle: FollowerCatchUpThrottle::default(),
                 restarting_partitions: HashSet::new(),
             };
@@ -259,6 +260,8 @@ struct FetcherTask {
     unreachable_leaders: Arc<UnreachableLeaders>,
     plan: FollowerFetchPlan,
     partitions: HashMap<PartitionKey, Arc<Partition>>,
+    /// When the last partition was removed, if there is none.
+    unused_since: Option<Duration>,
     catch_up_throttle: FollowerCatchUpThrottle,
     /// The partitions whose new log start state is being read from the object store.
     restarting_partitions: HashSet<PartitionKey>,
@@ -366,6 +369,7 @@ impl FetcherTask {
                     self.partitions.remove(&key);
                     if self.partitions.is_empty() {
                         *self.fetcher.unanswered_since.lock() = None;
+                        self.unused_since = Some(self.config.waits.monotonic());
                     }
                 }
                 FetcherCommand::Follow(partition) => self.follow(partition).await,
@@ -396,6 +400,7 @@ impl FetcherTask {
                 tracing::debug!(partition = %id, leader, offset, "following a partition");
                 self.plan.follow(key, position, partition.is_throttled_as_follower());
                 self.partitions.insert(key, partition);
+                self.unused_since = None;
             }
             // This broker is the leader now, or is shutting down.
             Some(Err(FollowerAppendError::Overtaken)) | None => {}
@@ -423,7 +428,10 @@ impl FetcherTask {
                 response
             }
             Err(error) => {
-                if self.unreachable_leaders.record_failure(self.leader, now) {
+                // A fetch can time out long after a silent leader was replaced. If that leader counted as newly lost,
+                // it would reappear in metadata responses.
+                let is_replaced = self.unused_since.is_some_and(|since| now >= since + PRESUMED_GONE_PERIOD);
+                if !is_replaced && self.unreachable_leaders.record_failure(self.leader, now) {
                     tracing::warn!(leader = self.leader, %error, "cannot fetch from a leader");
                 }
                 self.plan.back_off_all(now);

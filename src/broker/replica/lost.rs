@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 
 /// How long an unreachable leader is presumed gone. An available controller elects a successor sooner than this.
-const PRESUMED_GONE_PERIOD: Duration = Duration::from_secs(2);
+pub(super) const PRESUMED_GONE_PERIOD: Duration = Duration::from_secs(2);
 /// After this long without an attempt to reach a leader, the next failure counts as a new outage.
 const FAILURE_RESET_AFTER: Duration = Duration::from_secs(10);
 

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use strandline_broker::{Broker, ClientIdentity, Connection, Listener, ProduceCoalescingGuard, ResponseAction};
-use strandline_common::clock::{SharedClock, SleepFuture};
+use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
 use strandline_protocol::Str;
@@ -35,6 +35,7 @@ use tracing::{debug, info, warn};
 use super::bucket_pipeline::ObjectStoreRequestPipeline;
 use super::connection_limiter::ConnectionPermit;
 use super::frame::{FrameError, FrameReader};
+use super::interruptions::{Interruption, NextInterruption, wait_for_timer};
 use super::pipeline::{InFlightRequest, RequestConcurrencyClass, RequestPipeline, RunningRequest};
 use super::read_ahead::ReadAheadStream;
 
@@ -44,7 +45,8 @@ const MAX_BURST_BYTES: usize = 256 << 10;
 const MAX_COALESCED_RESPONSE_BYTES: usize = 4096;
 /// How long a connection may take to send its last responses when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-
+/// How long a client may take to disconnect after the broker has ended the stream. This is librdkafka's request timeout.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -78,6 +80,8 @@ enum ConnectionCloseReason {
     Evicted,
     #[error("the client did not read its responses while the broker was stopping")]
     DrainTimeout,
+    #[error("a silent broker was fenced, and librdkafka refreshes its metadata only after a disconnect")]
+    Refresh,
     #[error("one of its requests panicked")]
     Panicked,
 }
@@ -119,6 +123,7 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
         Err(
             reason @ (ConnectionCloseReason::Idle(_)
             | ConnectionCloseReason::Evicted
+            | ConnectionCloseReason::Refresh
             | ConnectionCloseReason::DrainTimeout),
         ) => {
             debug!(%peer, %reason, "connection closed")
@@ -191,9 +196,9 @@ async fn process_requests<P: RequestPipeline>(
 
     let mut pipeline = P::default();
     let mut last_request_at = clock.monotonic();
-    let mut idle_timer = max_idle.map(|idle| clock.sleep(idle));
-    let mut stopping = pin!(shutdown.begun());
-    let mut must_close = pin!(permit.must_close());
+    let mut interruption = NextInterruption::new(broker.node(), permit, max_idle.map(|idle| clock.sleep(idle)));
+    // The offset of a fencing that the client may not know of.
+    let mut fencing_offset = None;
     // While the client is throttled, no requests are read.
     let mut throttle = None;
     // The burst that still accepts requests, and its size in bytes. The pipeline must not be polled while it is open.
@@ -203,6 +208,10 @@ async fn process_requests<P: RequestPipeline>(
         if let Some(login) = &connection.sasl_session {
             reader.limit(login.largest_frame());
         }
+
+        let closes_for_refresh = fencing_offset.is_some_and(|offset| {
+            connection.needs_refresh(offset) && pipeline.is_empty() && throttle.is_none() && reader.is_between_frames()
+        });
 
         tokio::select! {
             biased;
@@ -251,13 +260,24 @@ async fn process_requests<P: RequestPipeline>(
             }
             // No further request is readable, so close the burst instead of waiting for one.
             () = std::future::ready(()), if open_burst.is_some() => open_burst = None,
-            () = wait_for_timer(&mut idle_timer) => {
-                let idle = clock.monotonic().saturating_sub(last_request_at);
-                let remaining = check_idle(idle, max_idle.unwrap_or_default(), !pipeline.is_empty())?;
-                idle_timer = Some(clock.sleep(remaining));
+            () = std::future::ready(()), if closes_for_refresh => {
+                Box::pin(close_without_reset(&writer, stream)).await;
+                return Err(ConnectionCloseReason::Refresh);
             }
-            () = &mut must_close => return Err(ConnectionCloseReason::Evicted),
-            () = &mut stopping => break,
+            cause = interruption.wait() => {
+                match cause {
+                    Interruption::Eviction => return Err(ConnectionCloseReason::Evicted),
+                    Interruption::Shutdown => break,
+                    Interruption::RefreshTurn(offset) if connection.needs_refresh(offset) => {
+                        fencing_offset = Some(offset);
+                    }
+                    Interruption::RefreshTurn(_) | Interruption::IdleCheck => {}
+                }
+
+                let idle = clock.monotonic().saturating_sub(last_request_at);
+                let remaining = max_idle.map(|max_idle| check_idle(idle, max_idle, !pipeline.is_empty())).transpose()?;
+                interruption = NextInterruption::new(broker.node(), permit, remaining.map(|time| clock.sleep(time)));
+            }
         }
     }
 
@@ -281,11 +301,19 @@ fn check_idle(idle: Duration, max_idle: Duration, has_requests: bool) -> Result<
     Ok(max_idle.saturating_sub(idle).max(Duration::from_millis(100)))
 }
 
-/// Waits for a timer, or forever if there is none.
-async fn wait_for_timer(timer: &mut Option<SleepFuture>) {
-    match timer {
-        Some(timer) => timer.await,
-        None => std::future::pending().await,
+/// Ends the stream, and discards any further requests until the client disconnects. If they reached a closed socket,
+/// the resulting reset could destroy a response that the client has not read yet, and it would repeat that request.
+async fn close_without_reset(writer: &ResponseWriter<'_>, stream: &mut BoxStream) {
+    let discard_requests = async {
+        stream.shutdown().await?;
+        tokio::io::copy(stream, &mut tokio::io::sink()).await
+    };
+
+    tokio::select! {
+        // An error only means that the connection is already closed.
+        _ = discard_requests => {}
+        () = writer.clock.sleep(LINGER_TIMEOUT) => {}
+        () = writer.shutdown.begun() => {}
     }
 }
 

@@ -218,6 +218,11 @@ impl FrameReader {
         !self.unparsed.is_empty()
     }
 
+    /// Returns whether no part of the next request has been read.
+    pub fn is_between_frames(&self) -> bool {
+        self.stash.is_empty() && self.body.is_none()
+    }
+
     /// Returns the next complete request without its length prefix, or `None` if the client closed the connection
     /// between frames.
     pub async fn next<S: AsyncRead + Unpin + ?Sized>(&mut self, stream: &mut S) -> Result<Option<Bytes>, FrameError> {

@@ -12,6 +12,7 @@ mod closable_stream;
 mod connection;
 mod connection_limiter;
 pub mod frame;
+mod interruptions;
 mod low_watermark;
 mod pipeline;
 mod read_ahead;

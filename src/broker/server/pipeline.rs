@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use strandline_broker::{Listener, ResponseAction, ResponseActionFuture};
 use strandline_protocol::ApiKey;
 
-use super::wake_tracker::RequestWakeTracker;
+use super::wake_tracker::WakeTracker;
 
 /// The maximum number of in-flight requests per connection.
 pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
@@ -79,7 +79,7 @@ pub(super) struct RunningRequest {
     pub(super) concurrency_class: RequestConcurrencyClass,
     pub(super) has_begun: bool,
     /// Skips polls until the request is woken. Without it, the request is polled on every connection event.
-    wake_tracker: Option<RequestWakeTracker>,
+    wake_tracker: Option<WakeTracker>,
 }
 
 impl RunningRequest {
@@ -92,7 +92,7 @@ impl RunningRequest {
     ) -> RunningRequest {
         // Only produce requests queue in large numbers. The append lock orders them even if polls are skipped.
         let wake_tracker =
-            (concurrency_class == RequestConcurrencyClass::Produce && !is_first).then(RequestWakeTracker::default);
+            (concurrency_class == RequestConcurrencyClass::Produce && !is_first).then(WakeTracker::default);
         RunningRequest { reply, request_bytes, concurrency_class, has_begun: false, wake_tracker }
     }
 

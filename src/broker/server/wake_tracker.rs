@@ -1,49 +1,49 @@
-//! Polls a request only if it was woken.
+//! Polls a future only if it was woken.
 //!
 //! All of a connection's requests share one task. If every event polled all of them, the cost per request would grow
 //! with the number of requests waiting for replication.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-use strandline_broker::{ResponseAction, ResponseActionFuture};
-
-/// Tracks whether a request has been woken since its last poll.
+/// Tracks whether a future has been woken since its last poll.
 #[derive(Default)]
-pub(super) struct RequestWakeTracker(Option<Arc<RequestWakeFlag>>);
+pub(super) struct WakeTracker(Option<Arc<WakeFlag>>);
 
-struct RequestWakeFlag {
+struct WakeFlag {
     is_woken: AtomicBool,
     task: Waker,
 }
 
-impl Wake for RequestWakeFlag {
-    fn wake(self: Arc<RequestWakeFlag>) {
+impl Wake for WakeFlag {
+    fn wake(self: Arc<WakeFlag>) {
         self.wake_by_ref();
     }
 
-    fn wake_by_ref(self: &Arc<RequestWakeFlag>) {
+    fn wake_by_ref(self: &Arc<WakeFlag>) {
         self.is_woken.store(true, Ordering::SeqCst);
         self.task.wake_by_ref();
     }
 }
 
-impl RequestWakeTracker {
-    /// Polls `reply`, unless it has not been woken since the last poll.
-    pub(super) fn poll(&mut self, reply: &mut ResponseActionFuture, context: &Context<'_>) -> Poll<ResponseAction> {
+impl WakeTracker {
+    /// Polls `future`, unless it has not been woken since the last poll.
+    pub(super) fn poll<F: Future + Unpin>(&mut self, future: &mut F, context: &Context<'_>) -> Poll<F::Output> {
         let flag = match &mut self.0 {
             Some(flag) if flag.task.will_wake(context.waker()) => flag,
-            other => other
-                .insert(Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(true), task: context.waker().clone() })),
+            other => {
+                other.insert(Arc::new(WakeFlag { is_woken: AtomicBool::new(true), task: context.waker().clone() }))
+            }
         };
 
         if !(flag.is_woken.load(Ordering::SeqCst) && flag.is_woken.swap(false, Ordering::SeqCst)) {
             return Poll::Pending;
         }
 
-        let polled = reply.as_mut().poll(&mut Context::from_waker(&Waker::from(flag.clone())));
-        // If the task has exhausted its cooperative budget, the request did not queue for the connection's lock, and
+        let polled = Pin::new(future).poll(&mut Context::from_waker(&Waker::from(flag.clone())));
+        // If the task has exhausted its cooperative budget, a request did not queue for the connection's lock, and
         // its wakeup is deferred. Poll it again before any later request, which would otherwise be appended first.
         if !tokio::task::coop::has_budget_remaining() {
             flag.is_woken.store(true, Ordering::SeqCst);
@@ -72,8 +72,8 @@ mod tests {
             counted.fetch_add(1, Ordering::Relaxed);
             pin!(&mut woken).poll(context).map(|_| ResponseAction::Nothing)
         }));
-        let task = Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
-        let mut alarm = RequestWakeTracker::default();
+        let task = Arc::new(WakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
+        let mut alarm = WakeTracker::default();
         let waker = Waker::from(task.clone());
         let context = Context::from_waker(&waker);
         assert!((0..10).all(|_| alarm.poll(&mut reply, &context).is_pending()));
@@ -93,9 +93,8 @@ mod tests {
         while coop::has_budget_remaining() {
             coop::consume_budget().await;
         }
-        let waker =
-            Waker::from(Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
-        let mut alarm = RequestWakeTracker::default();
+        let waker = Waker::from(Arc::new(WakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() }));
+        let mut alarm = WakeTracker::default();
         let context = Context::from_waker(&waker);
         assert!(alarm.poll(&mut reply, &context).is_pending());
         assert!(coop::unconstrained(async { alarm.poll(&mut reply, &context) }).await.is_ready());

@@ -9,6 +9,7 @@
 //!   log ends   reported log ends may elect a leader for leaderless partitions (`metadata/plan/recovery.rs`)
 //!   disk full  the broker's partitions move to replicas with free space (`metadata/plan/full_disks.rs`)
 //!   slow       the broker may be asked to hand over its partitions (`slow_brokers/`)
+//!   silence    after a silent broker is fenced, the others take turns to tell their clients (`client_refresh/`)
 //!   damage     the broker's damaged replicas give up leadership, and are replaced (`metadata/plan/repair.rs`)
 //!   clocks     the response contains the median of the times that the nodes report (`clock_skew.rs`)
 
@@ -95,7 +96,9 @@ pub(super) async fn handle(
                 active_controller.slow_brokers.current_handover().unwrap_or((-1, 0));
             let response = respond(status, active_controller.cluster_time(), repairs);
             let metadata_offset = active_controller.metadata.published_offset();
+            let fencing_offset = active_controller.take_refresh_turn(id, request.current_metadata_offset).unwrap_or(0);
             ApiHandlerOutcome::Reply(BrokerHeartbeatResponse {
+                fencing_offset,
                 slow_broker_id,
                 handover_offset,
                 metadata_offset,

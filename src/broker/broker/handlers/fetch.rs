@@ -83,6 +83,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<FetchResponse> {
     let clock = &partitions.node.clock;
     let metadata = &partitions.metadata;
+    context.connection.usage.note_fetch();
 
     // Join the connection's read queue now, but await the lock only after the session update has woken the previous
     // fetch.

@@ -100,6 +100,8 @@ pub(super) async fn handle(
         }
     };
 
+    context.connection.usage.note_metadata(partitions.metadata.published_offset());
+
     // The other brokers list this one until it is fenced. If responses disagree, librdkafka repeatedly removes and adds the
     // broker, which can stall a consumer permanently.
     let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();

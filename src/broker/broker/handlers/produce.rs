@@ -102,6 +102,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<ProduceResponse> {
     let acks = request.acks;
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    context.connection.usage.note_produce(acks);
     context.count_bytes(PRODUCER_BYTE_RATE, record_bytes(&request));
 
     let (mut responses, pending) = append_request(partitions, context, request).await;

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_common::transport::BoxStream;
+use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -45,6 +47,30 @@ impl Client {
         }
     }
 
+    /// Connects, and sends the name and version of a client library.
+    pub(super) async fn connect_as(wires: &Arc<Wires>, node: NodeId, name: &str, version: &str) -> Client {
+        let mut client = Client::connect(wires, node).await;
+        let request = ApiVersionsRequest {
+            client_software_name: name.into(),
+            client_software_version: version.into(),
+            ..Default::default()
+        };
+        client.stream.write_all(&encode_request(&request, 3, 0, None).unwrap().into_bytes()).await.unwrap();
+        client.read_frame().await.unwrap();
+        client
+    }
+
+    /// Returns whether the broker has closed the connection. No response may be outstanding.
+    pub(super) fn is_closed(&mut self) -> bool {
+        self.stream.read_u8().now_or_never().is_some()
+    }
+
+    async fn read_frame(&mut self) -> Option<Vec<u8>> {
+        let mut frame = vec![0; usize::try_from(self.stream.read_i32().await.ok()?).unwrap()];
+        self.stream.read_exact(&mut frame).await.unwrap();
+        Some(frame)
+    }
+
     async fn send<R: Request>(&mut self, request: &R) {
         self.stream.write_all(&encode_request(request, VERSION, 0, None).unwrap().into_bytes()).await.unwrap();
     }
@@ -54,8 +80,7 @@ impl Client {
     }
 
     async fn receive_unless_closed<R: Request>(&mut self) -> Option<R::Response> {
-        let mut frame = vec![0; usize::try_from(self.stream.read_i32().await.ok()?).unwrap()];
-        self.stream.read_exact(&mut frame).await.unwrap();
+        let frame = self.read_frame().await?;
         Some(decode_response::<R>(frame.into(), VERSION).unwrap().1)
     }
 
@@ -67,6 +92,14 @@ impl Client {
 
     /// Writes one record, and returns the response's error code, or NETWORK_EXCEPTION if the broker disconnects.
     pub(super) async fn produce(&mut self, index: i32, acks: i16) -> ErrorCode {
+        self.send_record(index, acks).await;
+        let response = self.receive_unless_closed::<ProduceRequest>().await;
+        response
+            .map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.responses[0].partition_responses[0].error_code)
+    }
+
+    /// Sends one record, without waiting for a response.
+    pub(super) async fn send_record(&mut self, index: i32, acks: i16) {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(NOW, None, Some(b"v"), std::iter::empty());
         let partition_data = vec![PartitionProduceData {
@@ -76,9 +109,12 @@ impl Client {
         }];
         let topic = TopicProduceData { name: Str::from(TOPIC), partition_data, ..Default::default() };
         self.send(&ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![topic], ..Default::default() }).await;
-        let response = self.receive_unless_closed::<ProduceRequest>().await;
-        response
-            .map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.responses[0].partition_responses[0].error_code)
+    }
+
+    /// Returns the brokers in this broker's metadata responses.
+    pub(super) async fn listed_brokers(&mut self) -> Vec<NodeId> {
+        self.send(&MetadataRequest { topics: None, ..Default::default() }).await;
+        self.receive::<MetadataRequest>().await.brokers.iter().map(|broker| broker.node_id).collect()
     }
 
     /// Returns the partition's leader according to this broker's metadata.

@@ -11,6 +11,7 @@
 //! | monotonic reads | no response has a lower end offset than the previous response on its connection ([`clients`]) |
 //! | one acting leader | a replaced leader rejects writes and redirects its clients, but leaders keep serving without a controller ([`replaced_leaders`]) |
 //! | silent nodes | a silent broker is fenced within 2.5 s, but a shorter pause fences nobody ([`silent_nodes`]) |
+//! | client refresh | only a fencing for silence closes connections: those of librdkafka, eight times, without duplicating a record ([`client_refresh`]) |
 //! | slow nodes | a slow broker stops delaying writes within seconds, without breaking the minimum ISR or flapping ([`slow_nodes`]) |
 //! | no extra network requirements | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
 //!
@@ -18,6 +19,7 @@
 //! every event. `STRANDLINE_OUTAGES` is the number of seeds.
 
 mod addressing;
+mod client_refresh;
 mod clients;
 mod pauses;
 mod pod_networks;

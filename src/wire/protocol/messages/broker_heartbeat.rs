@@ -78,5 +78,7 @@ message! {
         handover_offset: i64 [0+] tag 10003,
         /// Strandline extension: the metadata offset that the controller has applied, or 0 from older releases.
         metadata_offset: i64 [0+] tag 10004,
+        /// Strandline extension: the metadata offset of a fencing that the broker must announce to its clients, or 0.
+        fencing_offset: i64 [0+] tag 10005,
     }
 }

@@ -1,0 +1,71 @@
+"""librdkafka clients with default settings, while the surviving brokers tell them that a silent broker was fenced."""
+
+import json
+from collections import defaultdict
+
+import confluent_kafka
+from confluent_kafka.admin import AdminClient, NewTopic
+
+import strandline as sl
+from support.waiting import until
+
+SILENT = 2
+HEALTHY_PARTITIONS = [0, 1]
+PRODUCERS = 6
+
+
+class NumberingProducer:
+    """Sends consecutive numbers to every partition, without idempotence."""
+
+    def __init__(self, bootstrap: str, name: str) -> None:
+        self.name = name
+        self.sent = 0
+        self.acknowledged: defaultdict[int, int] = defaultdict(int)
+        self.errors: list[confluent_kafka.KafkaError] = []
+        self.producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap, "log_level": 0})
+
+    def send(self) -> None:
+        for partition in range(3):
+            value = json.dumps(self.sent)
+            self.producer.produce("orders", value, self.name, partition=partition, on_delivery=self.on_delivery)
+        self.sent += 1
+        self.producer.poll(0)
+
+    def on_delivery(self, error: confluent_kafka.KafkaError | None, message: confluent_kafka.Message) -> None:
+        if error is None:
+            self.acknowledged[message.partition()] += 1
+        else:
+            self.errors.append(error)
+
+
+def test_producers_leave_a_frozen_leader_without_disturbing_healthy_partitions() -> None:
+    with sl.Cluster(brokers=3, isolation="process") as cluster:
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
+        topic = NewTopic("orders", 3, replica_assignment=[[0, 1, 2], [1, 2, 0], [2, 0, 1]])
+        admin.create_topics([topic])["orders"].result(60)
+        producers = [NumberingProducer(cluster.bootstrap_servers, f"producer-{number}") for number in range(PRODUCERS)]
+        for producer in producers:
+            producer.send()
+            assert producer.producer.flush(60) == 0
+
+        def count_resumed_producers() -> int:
+            for producer in producers:
+                producer.send()
+            return sum(producer.acknowledged[SILENT] > 1 for producer in producers)
+
+        cluster.broker(SILENT).pause()
+        # librdkafka itself gives up on a request after 60 s. Its metadata requests go to random brokers, so one
+        # producer in 250 is not freed.
+        until(lambda: count_resumed_producers() >= PRODUCERS // 2, "the producers to resume", seconds=45)
+        cluster.broker(SILENT).resume()
+
+        for producer in producers:
+            assert producer.producer.flush(60) == 0
+            assert producer.errors == []
+
+        stored = defaultdict(list)
+        for message in cluster.consumer("orders", start="earliest", stop_at_end=True):
+            stored[message.key.decode(), message.partition].append(json.loads(message.value))
+        for producer in producers:
+            for partition in HEALTHY_PARTITIONS:
+                assert stored[producer.name, partition] == list(range(producer.sent))
