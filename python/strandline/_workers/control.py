@@ -45,7 +45,7 @@ class Control:
 
     def __init__(self, wake: Callable[[], object] | None = None) -> None:
         """Initialize the flags. `wake` interrupts the loop's wait for messages."""
-        self._wake = wake
+        self._wake_loop = wake
         # When set, no new handler attempts start.
         self.is_stopping = False
         # When set, the loop also stops waiting for running handlers.
@@ -53,15 +53,15 @@ class Control:
         # The first fatal error.
         self.error: BaseException | None = None
         # The ID of the thread that is blocked in `run` or `process`.
-        self.caller: int | None = None
+        self.caller_thread_id: int | None = None
 
     def stop(self, error: BaseException | None = None) -> None:
         """Stop the loop once the in-flight attempts finish. `error` is raised to the caller."""
         if self.error is None:
             self.error = error
         self.is_stopping = True
-        if self._wake is not None:
-            self._wake()
+        if self._wake_loop is not None:
+            self._wake_loop()
 
     def abandon(self) -> None:
         """Stop the loop immediately, leaving in-flight messages unfinished."""
@@ -69,23 +69,23 @@ class Control:
         self.stop()
 
     @property
-    def is_inside(self) -> bool:
+    def would_deadlock(self) -> bool:
         """Whether the loop is waiting for the current code, so that waiting for the loop here would deadlock."""
-        return CURRENT.get() is self or self.caller == threading.get_ident()
+        return CURRENT.get() is self or self.caller_thread_id == threading.get_ident()
 
 
 # Loops that cannot install a SIGTERM handler, such as those outside the main thread.
-_IN_THREADS: set[Control] = set()
+_CONTROLS_WITHOUT_HANDLER: set[Control] = set()
 
 
-class _Termination:
+class _SigtermHandler:
     """The SIGTERM handler for loops in the main thread. There can be several, one per asyncio task."""
 
     def __init__(self) -> None:
         self.controls: list[Control] = []
-        self.has_arrived = False
+        self.has_received_sigterm = False
 
-    def _keep_deadline(self, signal_time: float) -> None:
+    def _enforce_deadline(self, signal_time: float) -> None:
         """Abandon the handlers shortly before the deadline, and force the process to exit at the deadline."""
         time.sleep(max(signal_time + DEADLINE - GRACE - monotonic(), 0))
         if self.controls:
@@ -100,74 +100,74 @@ class _Termination:
 
     def wait_for_threads(self) -> None:
         """Wait until every loop that is stopping in another thread has finished or been abandoned."""
-        while any(control.is_stopping and not control.is_abandoned for control in _IN_THREADS.copy()):
+        while any(control.is_stopping and not control.is_abandoned for control in _CONTROLS_WITHOUT_HANDLER.copy()):
             time.sleep(TICK / 10)
 
     def __call__(self, _number: int, _frame: object) -> None:
-        for control in [*self.controls, *_IN_THREADS.copy()]:
-            if self.has_arrived:
+        for control in [*self.controls, *_CONTROLS_WITHOUT_HANDLER.copy()]:
+            if self.has_received_sigterm:
                 control.abandon()
             else:
                 control.stop()
 
-        if not self.has_arrived:
-            self.has_arrived = True
+        if not self.has_received_sigterm:
+            self.has_received_sigterm = True
             # Unlike `threading.Thread`, this acquires no lock that the interrupted code might hold.
-            _thread.start_new_thread(self._keep_deadline, (monotonic(),))
+            _thread.start_new_thread(self._enforce_deadline, (monotonic(),))
 
 
 def _after_fork() -> None:
     """Restore the default SIGTERM action in a child forked by a handler, because no loop runs in the child."""
-    _IN_THREADS.clear()
-    if isinstance(signal.getsignal(signal.SIGTERM), _Termination):
+    _CONTROLS_WITHOUT_HANDLER.clear()
+    if isinstance(signal.getsignal(signal.SIGTERM), _SigtermHandler):
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 after_fork(_after_fork)
 
 
-def _termination() -> _Termination | None:
+def _sigterm_handler() -> _SigtermHandler | None:
     """Return the SIGTERM handler, or `None` if the application has its own or this thread cannot install one."""
     if threading.current_thread() is not threading.main_thread():
         return None
     current: object = signal.getsignal(signal.SIGTERM)
-    if isinstance(current, _Termination):
+    if isinstance(current, _SigtermHandler):
         return current
-    return _Termination() if current is signal.SIG_DFL else None
+    return _SigtermHandler() if current is signal.SIG_DFL else None
 
 
 @contextmanager
 def terminable(control: Control) -> Iterator[None]:
     """Make SIGTERM stop the loop gracefully, deferring the default process termination until the block exits."""
-    handler = _termination()
+    handler = _sigterm_handler()
     if handler is None:
-        _IN_THREADS.add(control)
+        _CONTROLS_WITHOUT_HANDLER.add(control)
         try:
             yield
         finally:
-            _IN_THREADS.discard(control)
+            _CONTROLS_WITHOUT_HANDLER.discard(control)
         return
 
     try:
         handler.controls.append(control)
-        if handler.has_arrived:
+        if handler.has_received_sigterm:
             control.stop()
         signal.signal(signal.SIGTERM, handler)
         yield
     finally:
         # Restore twice, because the first call may be interrupted.
         try:
-            _restore(handler, control)
+            _restore_sigterm_action(handler, control)
         finally:
-            _restore(handler, control)
+            _restore_sigterm_action(handler, control)
 
 
-def _restore(handler: _Termination, control: Control) -> None:
+def _restore_sigterm_action(handler: _SigtermHandler, control: Control) -> None:
     handler.controls = [other for other in handler.controls if other is not control]
     is_current = signal.getsignal(signal.SIGTERM) is handler
     if is_current and not handler.controls:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        if handler.has_arrived:
+        if handler.has_received_sigterm:
             signal.raise_signal(signal.SIGTERM)
 
 
@@ -181,7 +181,7 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError(error_message)
 
 
-class _Call:
+class _RelayedCall:
     """A function call that one thread performs on behalf of another."""
 
     def __init__(self, function: Callable[[], object]) -> None:
@@ -195,56 +195,56 @@ class _Call:
 class Supervisor:
     """Runs a loop in a dedicated thread while the calling thread waits for it."""
 
-    def __init__(self, control: Control, watch: Callable[[], None]) -> None:
-        """Create a supervisor that calls `watch` on every tick. An exception from `watch` acts like Ctrl-C."""
-        self._watch = watch
+    def __init__(self, control: Control, on_tick: Callable[[], None]) -> None:
+        """Create a supervisor that calls `on_tick` on every tick. An exception from `on_tick` acts like Ctrl-C."""
+        self._on_tick = on_tick
         self._control = control
         # The loop thread acquires this lock before starting. If an interrupted caller acquires it first, the loop never
         # runs.
-        self._start = threading.Lock()
+        self._start_lock = threading.Lock()
         self._wakeups: SimpleQueue[None] = SimpleQueue()
-        self._call: _Call | None = None
-        self._has_ended = False
+        self._relayed_call: _RelayedCall | None = None
+        self._has_loop_ended = False
 
     def run(self, loop: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run the loop to completion and raise its error. The first Ctrl-C stops the loop, and a second abandons it."""
         control = self._control
-        thread = threading.Thread(target=self._run, args=(loop,), name="strandline-loop", daemon=True)
+        thread = threading.Thread(target=self._run_loop, args=(loop,), name="strandline-loop", daemon=True)
         try:
             try:
-                control.caller = threading.get_ident()
+                control.caller_thread_id = threading.get_ident()
                 thread.start()
-                self._serve(None)
+                self._serve_relayed_calls(None)
             except BaseException as interrupt:  # it is raised after the messages in flight
                 control.stop(interrupt)
                 LOG.info("stopping after the messages in flight: %r", interrupt)
-                if not self._start.acquire(blocking=False):
-                    self._serve(None)
+                if not self._start_lock.acquire(blocking=False):
+                    self._serve_relayed_calls(None)
         except BaseException:
             control.abandon()
-            self._serve(monotonic() + GRACE)
+            self._serve_relayed_calls(monotonic() + GRACE)
             raise
         finally:
-            control.caller = None
+            control.caller_thread_id = None
 
         if control.error is not None and not isinstance(control.error, KeyboardInterrupt):
             raise control.error
 
     def relay(self, function: Callable[[], object]) -> None:
         """From the loop's thread, run a function in the waiting caller's thread and propagate its exception."""
-        call = self._call = _Call(function)
+        call = self._relayed_call = _RelayedCall(function)
         self._wakeups.put(None)
 
-        while self._control.caller is not None and not call.has_ended:
+        while self._control.caller_thread_id is not None and not call.has_ended:
             with suppress(Empty):
                 call.wakeups.get(timeout=TICK)
-        self._call = None
+        self._relayed_call = None
 
         if call.error is not None:
             raise call.error
 
-    def _run(self, loop: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        if not self._start.acquire(blocking=False):
+    def _run_loop(self, loop: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if not self._start_lock.acquire(blocking=False):
             return
 
         CURRENT.set(self._control)
@@ -253,13 +253,13 @@ class Supervisor:
         except BaseException as error:  # the caller raises it
             self._control.stop(error)
         finally:
-            self._has_ended = True
+            self._has_loop_ended = True
             self._wakeups.put(None)
 
-    def _serve(self, deadline: float | None) -> None:
+    def _serve_relayed_calls(self, deadline: float | None) -> None:
         """Execute relayed calls until the loop ends. Safe to call again after an interrupt."""
-        while not self._has_ended and (deadline is None or monotonic() < deadline):
-            if (call := self._call) is not None:
+        while not self._has_loop_ended and (deadline is None or monotonic() < deadline):
+            if (call := self._relayed_call) is not None:
                 if not call.has_begun:
                     call.has_begun = True
                     try:
@@ -269,6 +269,6 @@ class Supervisor:
                 call.has_ended = True
                 call.wakeups.put(None)
 
-            self._watch()
+            self._on_tick()
             with suppress(Empty):
                 self._wakeups.get(timeout=TICK)

@@ -35,7 +35,7 @@ class DeadLetters:
         self._control = control
         self._meter = meter
         self._is_async = is_async
-        self._has_reported_loop = False
+        self._has_warned_of_cycle = False
 
     async def check(self) -> None:
         """Raise if the topic is missing, so that the problem surfaces before the first message fails."""
@@ -46,8 +46,8 @@ class DeadLetters:
     async def write(self, message: Message, group_id: str, deliveries: int, reason: Exception | str) -> None:
         """Write a message with its origin and failure reason, omitting parts if the record is too large."""
         origin = location(message)
-        if message.topic == self._topic and not self._has_reported_loop:
-            self._has_reported_loop = True
+        if message.topic == self._topic and not self._has_warned_of_cycle:
+            self._has_warned_of_cycle = True
             LOG.warning(
                 "dead_letter=%r is also an input topic, so %s is redelivered for as long as it fails: "
                 "use a separate dead-letter topic",
@@ -55,7 +55,7 @@ class DeadLetters:
                 origin,
             )
 
-        *larger, smallest = _letters(message, group_id, deliveries, reason)
+        *larger, smallest = _records_largest_first(message, group_id, deliveries, reason)
         for letter in larger:
             try:
                 return await self._send_keyed(letter, origin)
@@ -97,7 +97,9 @@ class DeadLetters:
             await closing
 
 
-def _letters(message: Message, group_id: str, deliveries: int, reason: Exception | str) -> Iterator[dict[str, Any]]:
+def _records_largest_first(
+    message: Message, group_id: str, deliveries: int, reason: Exception | str
+) -> Iterator[dict[str, Any]]:
     """Yield `Producer.send` arguments for the full dead-letter record, then for progressively smaller versions."""
     details = {
         "topic": message.topic,

@@ -28,7 +28,7 @@ COMMIT_TIMEOUT = 1.0
 SUSPEND_TIMEOUT = 5 * TICK
 
 # The calls that have neither returned nor been suspended, and the event loop of each asyncio call.
-_running: dict[Control, asyncio.AbstractEventLoop | None] = {}
+_running_calls: dict[Control, asyncio.AbstractEventLoop | None] = {}
 _has_given_up = threading.Event()
 
 
@@ -42,20 +42,20 @@ class RunningCall:
 
     def __enter__(self) -> None:
         """Register the call, and stop it if the interpreter is already exiting."""
-        _running[self._control] = self._event_loop
+        _running_calls[self._control] = self._event_loop
         if not exit_hooks.is_exiting_elsewhere():
             return
 
         if self._event_loop is None:
-            _suspend(self._control)
+            _suspend_forever(self._control)
         self._control.stop()
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         """Unregister the call."""
         if self._event_loop is None and exit_hooks.is_exiting_elsewhere():
             _log_failure(error)
-            _suspend(self._control)
-        _running.pop(self._control, None)
+            _suspend_forever(self._control)
+        _running_calls.pop(self._control, None)
 
 
 async def suspend_task_if_exiting(control: Control) -> None:
@@ -67,16 +67,20 @@ async def suspend_task_if_exiting(control: Control) -> None:
 
 def suspend_if_overdue(control: Control) -> None:
     """Suspend the thread that is waiting for a loop, if the exit hook has given up on that loop."""
-    if _has_given_up.is_set() and control.caller == threading.get_ident() and exit_hooks.is_exiting_elsewhere():
-        control.caller = None
-        _suspend(control)
+    if (
+        _has_given_up.is_set()
+        and control.caller_thread_id == threading.get_ident()
+        and exit_hooks.is_exiting_elsewhere()
+    ):
+        control.caller_thread_id = None
+        _suspend_forever(control)
 
 
-def _suspend(control: Control) -> None:
+def _suspend_forever(control: Control) -> None:
     """Block this thread forever, without ever acquiring the GIL again."""
     never_released = threading.Lock()
     never_released.acquire()
-    _running.pop(control, None)
+    _running_calls.pop(control, None)
     never_released.acquire()
 
 
@@ -85,24 +89,24 @@ def _log_failure(error: BaseException | None) -> None:
         LOG.warning("process() failed at exit, so messages may be delivered again: %r", error)
 
 
-def _stoppable() -> list[Control]:
+def _stoppable_calls() -> list[Control]:
     """Return the calls that can still make progress, which excludes those whose event loop has stopped."""
-    return [control for control, loop in _running.copy().items() if loop is None or loop.is_running()]
+    return [control for control, loop in _running_calls.copy().items() if loop is None or loop.is_running()]
 
 
-def _wait(timeout: float) -> bool:
+def _wait_for_calls(timeout: float) -> bool:
     """Wait for the calls to end, and return whether they did."""
     deadline = monotonic() + timeout
-    while _stoppable() and monotonic() < deadline:
+    while _stoppable_calls() and monotonic() < deadline:
         time.sleep(TICK / 10)
-    return not _stoppable()
+    return not _stoppable_calls()
 
 
 def _stop_all() -> None:
     try:
-        for control in _stoppable():
+        for control in _stoppable_calls():
             control.stop()
-        if _wait(HANDLER_TIMEOUT):
+        if _wait_for_calls(HANDLER_TIMEOUT):
             return
 
         LOG.warning(
@@ -110,13 +114,13 @@ def _stop_all() -> None:
             "delivered again: call close() before exiting to wait longer",
             HANDLER_TIMEOUT,
         )
-        for control in _stoppable():
+        for control in _stoppable_calls():
             control.abandon()
-        _wait(COMMIT_TIMEOUT)
+        _wait_for_calls(COMMIT_TIMEOUT)
     finally:
         _has_given_up.set()
-        _wait(SUSPEND_TIMEOUT)
+        _wait_for_calls(SUSPEND_TIMEOUT)
 
 
 exit_hooks.register_before_close(_stop_all)
-after_fork(_running.clear)
+after_fork(_running_calls.clear)

@@ -45,12 +45,12 @@ class FailureClassifier:
 
     def __init__(self, reject_on: ExceptionClasses | None, pause_on: ExceptionClasses | None) -> None:
         """Check the arguments."""
-        self._kinds = dict.fromkeys(_exception_classes("reject_on", reject_on), FailureKind.BAD_MESSAGE)
+        self._kinds_by_class = dict.fromkeys(_exception_classes("reject_on", reject_on), FailureKind.BAD_MESSAGE)
         for exception_class in _exception_classes("pause_on", pause_on):
-            if self._kinds.get(exception_class) is FailureKind.BAD_MESSAGE:
+            if self._kinds_by_class.get(exception_class) is FailureKind.BAD_MESSAGE:
                 error_message = f"{exception_class.__name__} is in both reject_on and pause_on: remove it from one"
                 raise ValueError(error_message)
-            self._kinds[exception_class] = FailureKind.OUTAGE
+            self._kinds_by_class[exception_class] = FailureKind.OUTAGE
 
     def classify(self, error: BaseException) -> FailureKind:
         """Return the meaning of an exception. If both arguments match it, the more specific class decides."""
@@ -60,8 +60,8 @@ class FailureClassifier:
             return FailureKind.OUTAGE
 
         for exception_class in type(error).__mro__:
-            if exception_class in self._kinds:
-                return self._kinds[exception_class]
+            if exception_class in self._kinds_by_class:
+                return self._kinds_by_class[exception_class]
         return FailureKind.UNKNOWN
 
 

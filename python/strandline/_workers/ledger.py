@@ -45,24 +45,24 @@ MAX_METADATA_LENGTH = 4000
 MAX_INFLATED_BYTES = 1 << 20
 
 
-class _Progress:
-    """The progress of one partition: every offset before `next` is done, unless it is in `open`."""
+class _PartitionProgress:
+    """The progress of one partition: every offset before `next_offset` is done, unless it is in `open_offsets`."""
 
-    __slots__ = ("epoch", "inherited", "next", "open", "open_bytes")
+    __slots__ = ("inherited_done_ranges", "leader_epoch", "next_offset", "open_bytes", "open_offsets")
 
     def __init__(self, first: int, inherited: list[Range]) -> None:
-        self.next = first
-        self.epoch: int | None = None
-        self.open = OffsetSet()
+        self.next_offset = first
+        self.leader_epoch: int | None = None
+        self.open_offsets = OffsetSet()
         self.open_bytes = 0
         # Ranges completed before this member was assigned the partition, in reverse order.
-        self.inherited = inherited[::-1]
+        self.inherited_done_ranges = inherited[::-1]
 
-    def commit(self, also_done: Iterable[tuple[int, int]] = ()) -> CommittedOffset:
+    def offset_to_commit(self, also_done: Iterable[tuple[int, int]] = ()) -> CommittedOffset:
         # Other threads admit and finish messages concurrently. Reading in this order ensures that no message appears
         # done early.
-        inherited, end, epoch = self.inherited[::-1], self.next, self.epoch
-        holes = self.open.copy()
+        inherited, end, epoch = self.inherited_done_ranges[::-1], self.next_offset, self.leader_epoch
+        holes = self.open_offsets.copy()
         for first, after in [*also_done, (end, MAX_OFFSET)]:
             holes.remove(first, after)
 
@@ -70,11 +70,11 @@ class _Progress:
         done = [(first, after - 1) for (_, first), (after, _) in pairwise(unfinished) if after > first]
         done += [(max(first, end), last) for first, last in inherited if last >= end]
         offset = unfinished[0][0]
-        return CommittedOffset(offset, listing(offset, done), None if holes else epoch)
+        return CommittedOffset(offset, encode_done_ranges(offset, done), None if holes else epoch)
 
     def without_inherited(self, messages: list[Message]) -> list[Message]:
         """Return the messages, which are in offset order, that an earlier owner has not completed."""
-        inherited = self.inherited
+        inherited = self.inherited_done_ranges
         index = len(inherited) - 1
         remaining = []
         for message in messages:
@@ -87,9 +87,9 @@ class _Progress:
     def advance(self, offset: int, epoch: int | None) -> None:
         """Record that every message before `offset` has been admitted."""
         # One statement, so that an interrupt cannot separate the offset from its epoch.
-        self.next, self.epoch = offset, epoch
-        while self.inherited and self.inherited[-1][1] < offset:
-            self.inherited.pop()
+        self.next_offset, self.leader_epoch = offset, epoch
+        while self.inherited_done_ranges and self.inherited_done_ranges[-1][1] < offset:
+            self.inherited_done_ranges.pop()
 
 
 class Ledger:
@@ -100,9 +100,9 @@ class Ledger:
         self._lock = lock or nullcontext()
         # Messages that the consumer has returned but that have not been admitted yet.
         self.inbox: list[Message] = []
-        self._partitions: dict[Partition, _Progress] = {}
+        self._partitions: dict[Partition, _PartitionProgress] = {}
         # Partitions that the application has repositioned with a seek. Messages already done there are reprocessed.
-        self.sought: set[Partition] = set()
+        self.sought_partitions: set[Partition] = set()
 
     def __contains__(self, partition: Partition) -> bool:
         """Return whether the partition is being tracked."""
@@ -118,15 +118,17 @@ class Ledger:
 
     def begin(self, partition: Partition, first: int, committed: CommittedOffset | None) -> None:
         """Start tracking a partition at `first`, with the last commit's done ranges unless the consumer rewound."""
-        inherited = listed(committed) if committed is not None and committed.offset <= first else []
-        self._partitions[partition] = _Progress(first, [] if partition in self.sought else inherited)
+        inherited = decode_done_ranges(committed) if committed is not None and committed.offset <= first else []
+        self._partitions[partition] = _PartitionProgress(
+            first, [] if partition in self.sought_partitions else inherited
+        )
 
     def seek(self, partitions: Iterable[Partition]) -> None:
         """Record a seek by the application in these partitions, so that no message is skipped as already done."""
         for name in partitions:
-            self.sought.add(name)
+            self.sought_partitions.add(name)
             if progress := self._partitions.get(name):
-                progress.inherited.clear()
+                progress.inherited_done_ranges.clear()
 
     def admit(self) -> list[Message]:
         """Drain the inbox, and return the messages that are not already done."""
@@ -136,17 +138,17 @@ class Ledger:
             progress = self._partitions[name]
             messages = self.inbox[index : index + end - first]
             index += end - first
-            if first < progress.next:
+            if first < progress.next_offset:
                 # The consumer has rewound to reprocess these messages.
-                progress.inherited.clear()
+                progress.inherited_done_ranges.clear()
 
             opened = [(name, first, end, size, epoch)]
-            if progress.inherited:
+            if progress.inherited_done_ranges:
                 messages = progress.without_inherited(messages)
                 opened = _offset_ranges(messages)
             with self._lock:
                 for _, opened_first, opened_end, opened_size, _ in opened:
-                    progress.open.add(opened_first, opened_end)
+                    progress.open_offsets.add(opened_first, opened_end)
                     progress.open_bytes += opened_size
             progress.advance(end, epoch)
             admitted += messages
@@ -160,7 +162,7 @@ class Ledger:
             return
         for name, position in positions.items():
             progress = self._partitions.get(name)
-            if progress is not None and position.offset > progress.next:
+            if progress is not None and position.offset > progress.next_offset:
                 progress.advance(position.offset, position.leader_epoch)
 
     def finish(self, messages: list[Message]) -> None:
@@ -169,12 +171,14 @@ class Ledger:
             for name, first, end, size, _ in _offset_ranges(messages):
                 # An untracked partition has been reassigned to another member.
                 progress = self._partitions.get(name)
-                if progress is not None and progress.open.remove(first, end):
-                    progress.open_bytes = progress.open_bytes - size if progress.open else 0
+                if progress is not None and progress.open_offsets.remove(first, end):
+                    progress.open_bytes = progress.open_bytes - size if progress.open_offsets else 0
 
     def offsets(self) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets to commit."""
-        return {TopicPartition(*name): progress.commit() for name, progress in self._partitions.copy().items()}
+        return {
+            TopicPartition(*name): progress.offset_to_commit() for name, progress in self._partitions.copy().items()
+        }
 
     def offsets_with(self, messages: list[Message]) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets to commit for the partitions of these messages, treating the messages as done."""
@@ -185,26 +189,28 @@ class Ledger:
         offsets = {}
         for name, ranges in done.items():
             if progress := self._partitions.get(name):
-                offsets[TopicPartition(*name)] = progress.commit(ranges)
+                offsets[TopicPartition(*name)] = progress.offset_to_commit(ranges)
         return offsets
 
     def is_open(self, message: Message) -> bool:
         """Return whether a message is admitted and not done."""
         progress = self._partitions.get((message.topic, message.partition))
-        return progress is not None and message.offset in progress.open
+        return progress is not None and message.offset in progress.open_offsets
 
     def full_partitions(self, max_messages: int, max_bytes: int) -> list[Partition]:
         """Return the partitions whose open messages have reached either limit."""
         full = []
         for name, progress in self._partitions.items():
-            if progress.open and (progress.open_bytes >= max_bytes or len(progress.open) >= max_messages):
+            if progress.open_offsets and (
+                progress.open_bytes >= max_bytes or len(progress.open_offsets) >= max_messages
+            ):
                 full.append(name)
         return full
 
     def count_unfinished(self, excluded: list[Message]) -> dict[Partition, int]:
         """Count the messages that are in the inbox or open, except for `excluded`. Safe to call from any thread."""
         inbox = self.inbox.copy()
-        offsets = {name: progress.open.copy() for name, progress in self._partitions.copy().items()}
+        offsets = {name: progress.open_offsets.copy() for name, progress in self._partitions.copy().items()}
         for name, first, end, _, _ in _offset_ranges(inbox):
             offsets.setdefault(name, OffsetSet()).add(first, end)
         for name, first, end, _, _ in _offset_ranges(excluded):
@@ -216,8 +222,8 @@ class Ledger:
         """Return the offsets at which to resume, for partitions where the consumer has read past unfinished work."""
         positions = {(message.topic, message.partition): message.offset for message in reversed(self.inbox)}
         for name, progress in self._partitions.items():
-            if progress.open or progress.inherited or name in positions:
-                offset = progress.commit().offset
+            if progress.open_offsets or progress.inherited_done_ranges or name in positions:
+                offset = progress.offset_to_commit().offset
                 positions[name] = min(offset, positions.get(name, offset))
         return positions
 
@@ -225,17 +231,17 @@ class Ledger:
         """Stop tracking partitions that were reassigned to another member."""
         names = set(partitions)
         self.inbox[:] = [message for message in self.inbox if (message.topic, message.partition) not in names]
-        self.sought -= names
+        self.sought_partitions -= names
         for name in names:
             self._partitions.pop(name, None)
 
 
 def covers(committed: CommittedOffset, offset: int) -> bool:
     """Return whether a commit marks the message at this offset as done."""
-    return committed.offset > offset or any(first <= offset <= last for first, last in listed(committed))
+    return committed.offset > offset or any(first <= offset <= last for first, last in decode_done_ranges(committed))
 
 
-def listing(offset: int, done: list[Range]) -> str:
+def encode_done_ranges(offset: int, done: list[Range]) -> str:
     """Encode the done ranges as metadata for a commit of `offset`. Ranges that do not fit will be reprocessed."""
     ranges = [(first - offset, last - offset) for first, last in done]
     text = ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
@@ -249,7 +255,7 @@ def listing(offset: int, done: list[Range]) -> str:
     return text
 
 
-def listed(committed: CommittedOffset) -> list[Range]:
+def decode_done_ranges(committed: CommittedOffset) -> list[Range]:
     """Decode the done ranges from commit metadata. Return an empty list if another application wrote the metadata."""
     text = committed.metadata
     bounds: list[int] = []

@@ -22,7 +22,7 @@ class Overdue:
         """Start without any messages."""
         self.tasks: dict[Message, Task[Message]] = {}
         # The ordering keys for which only overdue messages have been redelivered so far.
-        self._keys: set[OrderingKey] = set()
+        self._claimable_keys: set[OrderingKey] = set()
 
     def add(self, task: Task[Message]) -> None:
         """Track the dropped messages of a task."""
@@ -31,18 +31,18 @@ class Overdue:
         for message, key in zip(task.messages, task.keys, strict=True):
             if message in dropped:
                 self.tasks[message] = task
-                self._keys.add(key)
+                self._claimable_keys.add(key)
 
     def claim(self, message: Message, ordering_key: OrderingKey) -> Task[Message] | None:
         """Record the arrival of a message, and return the task whose result counts for it, if there is one."""
         task = self.tasks.pop(message, None)
         if task is None:
             # If an earlier message is repeated, the later ones must be too, or the key would end out of order.
-            self._keys.discard(ordering_key)
+            self._claimable_keys.discard(ordering_key)
             return None
-        return task if ordering_key is None or ordering_key in self._keys else None
+        return task if ordering_key is None or ordering_key in self._claimable_keys else None
 
     def retain(self, which: Callable[[Message, Task[Message]], bool]) -> None:
         """Stop tracking all other messages."""
         self.tasks = {message: task for message, task in self.tasks.items() if which(message, task)}
-        self._keys &= {key for task in set(self.tasks.values()) for key in task.keys}
+        self._claimable_keys &= {key for task in set(self.tasks.values()) for key in task.keys}

@@ -34,7 +34,7 @@ class Pause:
         """Begin a pause, because `first_task` has failed."""
         self.began_at = now
         self._first_task = first_task
-        self._probe: object | None = None
+        self._running_probe: object | None = None
         self.failed_probes = 0
         self._next_probe_at = now
         self._new_probes_in_a_row = 0
@@ -46,7 +46,7 @@ class Pause:
 
     def delay(self, now: float) -> float | None:
         """Return the seconds until the next probe may start, or `None` while a probe is running."""
-        if self._probe is not None:
+        if self._running_probe is not None:
             return None
         return max(self._next_probe_at - now, 0.0)
 
@@ -55,14 +55,14 @@ class Pause:
         self._new_probes_in_a_row = self._new_probes_in_a_row + 1 if is_new else 0
         # Until another task fails too, the first one may be at fault. Its own backoff paces it, and it delays nothing.
         if task is not self._first_task or self.failed_probes:
-            self._probe = task
+            self._running_probe = task
 
     def record_failure(self, task: object, now: float, *, is_bad_message: bool) -> None:
         """Record that a task has failed. A bad message reveals nothing about the dependency."""
-        if task is not self._probe:
+        if task is not self._running_probe:
             return
 
-        self._probe = None
+        self._running_probe = None
         if not is_bad_message:
             delay = FIRST_PROBE_DELAY * PROBE_DELAY_GROWTH ** min(self.failed_probes, MAX_EXPONENT)
             self._next_probe_at = now + min(delay, MAX_PROBE_DELAY)

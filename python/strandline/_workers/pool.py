@@ -92,10 +92,10 @@ class Pool(Generic[M]):
         self._pause: Pause | None = None
         self.read_ahead = ReadAhead(self.schedule, self._streak, rules, ahead)
 
-        self.done = 0
-        self.failed = 0
-        # Called with the `done` and `failed` counts after each message or batch.
-        self.report: Callable[[int, int], object] | None = None
+        self.done_count = 0
+        self.failed_count = 0
+        # Called with `done_count` and `failed_count` after each message or batch.
+        self.on_progress: Callable[[int, int], object] | None = None
 
     @property
     def is_paused(self) -> bool:
@@ -120,10 +120,10 @@ class Pool(Generic[M]):
             self.schedule.add(messages)
             self._wake(len(messages))
 
-    def add_alone(self, message: M) -> None:
+    def add_isolated(self, message: M) -> None:
         """Add a message whose first attempt must run in isolation."""
         with self._lock:
-            self.schedule.add_alone(message)
+            self.schedule.add_isolated(message)
             self._wake(1)
 
     def flush(self) -> None:
@@ -142,7 +142,7 @@ class Pool(Generic[M]):
                 if not task.messages:
                     self._streak.forget(task)
             if not self.schedule.size:
-                self._resume()
+                self._end_pause()
 
             # A dropped message may have blocked a message of another partition.
             self._wake(self.rules.workers)
@@ -159,8 +159,8 @@ class Pool(Generic[M]):
     def count_failed(self) -> None:
         """Count a message that failed without any attempt."""
         with self._lock:
-            self.failed += 1
-            self._report()
+            self.failed_count += 1
+            self._report_progress()
 
     async def wait(self, condition: Callable[[], object], seconds: float = TICK) -> bool:
         """Wait until the condition holds, or until the timeout. Return whether it holds."""
@@ -191,7 +191,7 @@ class Pool(Generic[M]):
         schedule = self.schedule
         return not schedule.size or (control.is_stopping and not schedule.running) or control.is_abandoned
 
-    def _start_next(self, now: float) -> Task[M] | None:
+    def _start_next_task(self, now: float) -> Task[M] | None:
         """Return the next task for an idle worker. The caller holds the lock."""
         pause = self._pause
         if pause is None:
@@ -210,7 +210,7 @@ class Pool(Generic[M]):
         """Return how long a worker without a task may wait, or `None` if it must wait to be woken."""
         if self._pause is not None and (delay := self._pause.delay(now)) != 0:
             return delay
-        return self.schedule.rest(now)
+        return self.schedule.seconds_until_due(now)
 
     async def _after_failure(self, task: Task[M], raised: BaseException) -> bool | None:
         """Handle a handler's exception.
@@ -227,18 +227,18 @@ class Pool(Generic[M]):
         if await self.outcomes.is_committed(messages):
             text = "%s was committed by its handler's transaction, and the handler then raised: %r"
             LOG.warning(text, location, error, exc_info=error)
-            await self._finish(messages, task)
+            await self._finish_messages(messages, task)
             return True
 
         acknowledged = [message for message in messages if self.outcomes.is_decided(message)]
         if len(acknowledged) == len(messages):
             LOG.warning("%s was acknowledged by its handler, which then raised: %r", location, error, exc_info=error)
             if self._is_batched:
-                await self._finish(messages, task)
+                await self._finish_messages(messages, task)
                 return True
         else:
-            await self._finish(acknowledged, task)
-            task.settled = acknowledged
+            await self._finish_messages(acknowledged, task)
+            task.acknowledged_messages = acknowledged
             self.log.log_failure(task, failure)
             if self._has_another_attempt(task, failure.kind):
                 return None
@@ -283,40 +283,40 @@ class Pool(Generic[M]):
             return True
         return kind is FailureKind.UNKNOWN and task.failures < self.rules.retries
 
-    async def _finish(self, messages: list[M], task: Task[M]) -> None:
+    async def _finish_messages(self, messages: list[M], task: Task[M]) -> None:
         for message in self.outcomes.finish(messages):
             await self.outcomes.give_up(message, None, task.failures + 1)
 
-    def _end(self, task: Task[M], is_done: bool | None) -> bool:
+    def _end_attempt(self, task: Task[M], is_done: bool | None) -> bool:
         """Record the result of an attempt: done (`True`), failed permanently (`False`) or to be retried (`None`).
 
         Return whether the idle workers must recompute when their next task is due.
         """
-        affects_idle_workers = is_done is None or task is self.schedule.alone or self._pause is not None
+        affects_idle_workers = is_done is None or task is self.schedule.isolated_task or self._pause is not None
         failure = task.failure
         if failure is not None:
             task.failure = None
             self._record_failure(task, failure)
         elif is_done and (self._pause is not None or self._streak.failed_calls):
             self._streak.record_success()
-            self._resume()
+            self._end_pause()
 
         if is_done is None:
-            self._count(list(task.settled), is_done=True)
-            self._retry(task, FailureKind.FATAL if failure is None else failure.kind)
+            self._count_outcomes(list(task.acknowledged_messages), is_done=True)
+            self._schedule_retry(task, FailureKind.FATAL if failure is None else failure.kind)
         else:
             if task.is_reclaimed:
                 # The worker may have reported these messages just before they were reclaimed.
                 self.outcomes.finish(task.messages)
             self.schedule.end(task)
-            self._count(task.messages, is_done=is_done)
+            self._count_outcomes(task.messages, is_done=is_done)
 
         if failure is not None:
             if is_done is not None or not task.messages:
                 self._streak.forget(task)
             if not self.schedule.size:
                 # No message is left to probe with.
-                self._resume()
+                self._end_pause()
         return affects_idle_workers
 
     def _record_failure(self, task: Task[M], failure: Failure) -> None:
@@ -335,45 +335,45 @@ class Pool(Generic[M]):
             if self._streak.is_long:
                 self.log.log_long_streak(self._streak.failed_calls, failure.error)
 
-    def _resume(self) -> None:
+    def _end_pause(self) -> None:
         """End the pause, if there is one."""
         if self._pause is not None:
             self.log.log_resume(monotonic() - self._pause.began_at)
             self._pause = None
             self._meter.set_paused(False)
 
-    def _retry(self, task: Task[M], kind: FailureKind) -> None:
+    def _schedule_retry(self, task: Task[M], kind: FailureKind) -> None:
         """Split a failed batch, or schedule the task's next attempt."""
         now = monotonic()
         if len(task.messages) > 1 and not self._must_back_off_whole(task, kind):
             self._streak.forget(task)
-            self.schedule.again(task, now, split=True)
+            self.schedule.schedule_retry(task, now, split=True)
         elif kind is FailureKind.UNKNOWN:
             task.failures += 1
-            self.schedule.again(task, now + self.rules.retry_delay(task.failures))
+            self.schedule.schedule_retry(task, now + self.rules.retry_delay(task.failures))
             if task.failures == 1:
                 self._streak.record_first_retry(task)
             if self._streak.limits_reading:
                 self.log.log_limited_reading(self._streak.max_retrying)
         else:
             task.outage_failures += 1
-            self.schedule.again(task, now + outage_retry_delay(task.outage_failures))
+            self.schedule.schedule_retry(task, now + outage_retry_delay(task.outage_failures))
 
     def _must_back_off_whole(self, batch: Task[M], kind: FailureKind) -> bool:
         """Return whether splitting a batch further is pointless for now, because every call fails."""
         is_suspected_outage = kind is FailureKind.UNKNOWN and self._streak.is_long
         return is_suspected_outage and batch.is_part and batch.failures < self.rules.retries
 
-    def _count(self, messages: list[M], *, is_done: bool) -> None:
+    def _count_outcomes(self, messages: list[M], *, is_done: bool) -> None:
         done, failed = self.outcomes.count(messages, is_done=is_done)
-        self.done += done
-        self.failed += failed
-        if self.report is not None and (done or failed):
-            self._report()
+        self.done_count += done
+        self.failed_count += failed
+        if self.on_progress is not None and (done or failed):
+            self._report_progress()
 
-    def _report(self) -> None:
-        if self.report is not None:
+    def _report_progress(self) -> None:
+        if self.on_progress is not None:
             try:
-                self.report(self.done, self.failed)
+                self.on_progress(self.done_count, self.failed_count)
             except BaseException as error:  # the caller raises it
                 self.control.stop(error)

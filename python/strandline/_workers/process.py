@@ -15,7 +15,7 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._strandline import AsyncConsumer, Message, _key_hashes, _partition_hashes
 from strandline._workers.control import CURRENT, TICK, Control, complete
-from strandline._workers.ledger import Ledger, covers, listed
+from strandline._workers.ledger import Ledger, covers, decode_done_ranges
 from strandline._workers.overdue import Overdue
 from strandline._workers.pool import CURRENT_MESSAGES
 from strandline._workers.reporting import (
@@ -94,21 +94,21 @@ class Processor(Runner[Message]):
         self.ledger = Ledger(None if is_async else threading.Lock())
         self.overdue = Overdue()
         # The partitions that polls skip, because they have used up their share of the read-ahead.
-        self.throttled: list[Partition] = []
-        self.next_stall_check = 0.0
+        self.throttled_partitions: list[Partition] = []
+        self.next_stall_check_at = 0.0
 
         self.group_id: str | None = None
-        self.committed: dict[TopicPartition, CommittedOffset] = {}
+        self.committed_offsets: dict[TopicPartition, CommittedOffset] = {}
         # The committed offsets of assigned partitions that had delivered no message when they were looked up.
         self.initial_offsets: dict[TopicPartition, CommittedOffset] = {}
-        self.next_commit = monotonic() + COMMIT_INTERVAL
+        self.next_commit_at = monotonic() + COMMIT_INTERVAL
 
         self.has_begun = False
         self.must_close = False
         # The messages of the last handler that has sent offsets to a transaction, by partition.
-        self.transacted: dict[tuple[str, int], list[Message]] = {}
+        self.transaction_messages: dict[tuple[str, int], list[Message]] = {}
         # The offsets that those handlers sent to their transactions.
-        self.sent: dict[TopicPartition, CommittedOffset] = {}
+        self.sent_offsets: dict[TopicPartition, CommittedOffset] = {}
         self.has_concurrent_transactions = rules.workers > 1 and order != "partition"
 
     async def feed(self) -> None:
@@ -120,13 +120,13 @@ class Processor(Runner[Message]):
 
         while not self.control.is_stopping:
             if ledger.inbox or pool.is_full():
-                await self._wait(pool.has_room)
+                await self._wait_and_keep_alive(pool.has_room)
             elif await self._poll():
                 if pool.is_idle():
                     return
                 pool.flush()
-                await self._wait(pool.is_idle)
-            await self._admit()
+                await self._wait_and_keep_alive(pool.is_idle)
+            await self._admit_inbox()
             await self._commit_if_due()
 
     async def drain(self) -> None:
@@ -142,11 +142,11 @@ class Processor(Runner[Message]):
                 self.fail(keep_alive_error)
 
         # A handler may have been cancelled after its transaction.
-        for messages in list(self.transacted.values()):
-            if self._has_open(messages) and not self.control.is_abandoned and await self.is_committed(messages):
+        for messages in list(self.transaction_messages.values()):
+            if self._has_open_message(messages) and not self.control.is_abandoned and await self.is_committed(messages):
                 self.finish(messages)
         if not self.control.is_abandoned:
-            self._skip_markers()
+            self._skip_transaction_markers()
 
         deadline = monotonic() + FINAL_COMMIT_TIMEOUT
         warn_at = monotonic() + FIRST_WARNING
@@ -161,7 +161,7 @@ class Processor(Runner[Message]):
                     FINAL_COMMIT_TIMEOUT,
                     error,
                 )
-            await self._wait(lambda: False)
+            await self._wait_and_keep_alive(lambda: False)
 
         await self._preserve_done_ranges()
 
@@ -183,7 +183,7 @@ class Processor(Runner[Message]):
         """Stop, and close the consumer afterwards. Returns whether the caller can wait for that."""
         self.must_close = True
         self.control.stop()
-        return not self.control.is_inside
+        return not self.control.would_deadlock
 
     def offsets(self) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets for `commit()` without arguments."""
@@ -213,16 +213,16 @@ class Processor(Runner[Message]):
                 raise errors.IllegalGenerationError(error_message)
 
         for message in messages:
-            self.transacted[message.topic, message.partition] = messages
+            self.transaction_messages[message.topic, message.partition] = messages
         # Postpone the periodic commit, which could otherwise overwrite the transaction's offsets.
-        self.next_commit = monotonic() + COMMIT_INTERVAL
+        self.next_commit_at = monotonic() + COMMIT_INTERVAL
         offsets = self.ledger.offsets_with(messages)
-        self.sent.update(offsets)
+        self.sent_offsets.update(offsets)
         return offsets
 
     def waiting_counts(self) -> dict[tuple[str, int], int]:
         """Return how many messages of each partition no handler has received yet. Safe to call from any thread."""
-        return self.ledger.count_unfinished(excluded=self.pool.schedule.started())
+        return self.ledger.count_unfinished(excluded=self.pool.schedule.started_messages())
 
     def sought(self, partitions: list[TopicPartition]) -> None:
         """Record a seek by the application in these partitions."""
@@ -230,12 +230,12 @@ class Processor(Runner[Message]):
 
     def rebalanced(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> object:
         """Handle a change of the assignment, and call the user's callback. Returns an awaitable for asyncio."""
-        handling = self._rebalanced(change, partitions, callback)
+        handling = self._handle_rebalance(change, partitions, callback)
         return handling if self.pool.is_async else complete(handling)
 
-    async def _rebalanced(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> None:
+    async def _handle_rebalance(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> None:
         if change == "assigned":
-            await self._call(callback, partitions)
+            await self._run_callback(callback, partitions)
             return
 
         names = set(partitions)
@@ -252,14 +252,16 @@ class Processor(Runner[Message]):
                 LOG.warning(
                     "could not commit before partitions were revoked, so messages will be redelivered: %s", error
                 )
-            await self._call(callback, partitions)
+            await self._run_callback(callback, partitions)
         finally:
             for task in overdue:
                 self.overdue.add(task)
             self.ledger.forget(names)
             for name in names:
                 self.initial_offsets.pop(name, None)
-            self.committed = {name: offset for name, offset in self.committed.items() if name not in names}
+            self.committed_offsets = {
+                name: offset for name, offset in self.committed_offsets.items() if name not in names
+            }
 
     async def _wait_for_revoked(self, tasks: list[Task[Message]]) -> list[Task[Message]]:
         """Wait for the handlers of revoked partitions while the group allows it. Return the tasks that still run."""
@@ -299,7 +301,7 @@ class Processor(Runner[Message]):
         running = self.pool.schedule.running
         self.overdue.retain(lambda message, task: task in running or (message.topic, message.partition) in unread)
 
-    async def _call(self, callback: Any, partitions: list[TopicPartition]) -> None:
+    async def _run_callback(self, callback: Any, partitions: list[TopicPartition]) -> None:
         """Run the user's callback in the thread or task that called `process`."""
         if callback is None:
             return
@@ -321,9 +323,9 @@ class Processor(Runner[Message]):
         throttled = []
         if read_ahead.is_extended():
             throttled = self.ledger.full_partitions(read_ahead.capacity, read_ahead.partition_bytes)
-        if throttled or self.throttled:
+        if throttled or self.throttled_partitions:
             self.consumer._throttle(throttled)
-            self.throttled = throttled
+            self.throttled_partitions = throttled
 
         # A poll that waits would not notice that a throttled partition needs messages again.
         timeout = 0.0 if throttled else TICK
@@ -335,11 +337,11 @@ class Processor(Runner[Message]):
 
     def _log_stalled_partitions(self) -> None:
         """Warn if a partition is throttled while one of its messages waits for a retry."""
-        if monotonic() < self.next_stall_check or self.pool.is_paused:
+        if monotonic() < self.next_stall_check_at or self.pool.is_paused:
             return
-        self.next_stall_check = monotonic() + COMMIT_INTERVAL
+        self.next_stall_check_at = monotonic() + COMMIT_INTERVAL
 
-        throttled = set(self.throttled)
+        throttled = set(self.throttled_partitions)
         blocking = []
         for _, _, task in self.pool.schedule.retries.copy():
             if any((message.topic, message.partition) in throttled for message in task.messages):
@@ -353,7 +355,7 @@ class Processor(Runner[Message]):
                 FAIL_SOONER,
             )
 
-    async def _wait(self, condition: Callable[[], object]) -> None:
+    async def _wait_and_keep_alive(self, condition: Callable[[], object]) -> None:
         await self.pool.wait(condition)
         await self._keep_alive()
 
@@ -361,7 +363,7 @@ class Processor(Runner[Message]):
         """Poll without fetching messages, so that the member stays alive and takes part in rebalances."""
         await self.pool.result(self.consumer._poll(None, 0.0))
 
-    async def _admit(self) -> None:
+    async def _admit_inbox(self) -> None:
         """Move the inbox's messages to the pool. They stay in the inbox if the committed offsets cannot be read yet."""
         if untracked := self.ledger.new_partitions():
             try:
@@ -370,26 +372,26 @@ class Processor(Runner[Message]):
                 if not error.retriable:
                     raise
                 LOG.warning("could not read the offsets of group %s, trying again: %s", self.group_id, error)
-                await self._wait(lambda: False)
+                await self._wait_and_keep_alive(lambda: False)
                 return
             for partition, first in untracked.items():
                 self.ledger.begin(partition, first, committed.get(partition))
 
         messages = self.ledger.admit()
         if self.overdue.tasks:
-            messages = [message for message in messages if not self._reclaim(message)]
+            messages = [message for message in messages if not self._reclaim_overdue(message)]
         if messages:
             self.pool.add(messages)
 
-    def _reclaim(self, message: Message) -> bool:
+    def _reclaim_overdue(self, message: Message) -> bool:
         """Return whether a handler that outlasted a rebalance has processed this message, or still does."""
         [ordering_key] = self.pool.rules.ordering_keys([message])
         task = self.overdue.claim(message, ordering_key)
-        if task is None or (message.topic, message.partition) in self.ledger.sought:
+        if task is None or (message.topic, message.partition) in self.ledger.sought_partitions:
             return False
         return self.pool.reclaim(task, message)
 
-    def _has_open(self, messages: Sequence[Message]) -> bool:
+    def _has_open_message(self, messages: Sequence[Message]) -> bool:
         return any(map(self.ledger.is_open, messages))
 
     async def _preserve_done_ranges(self) -> None:
@@ -397,21 +399,23 @@ class Processor(Runner[Message]):
         unread = [name for name in self.consumer.assignment() if name not in self.ledger] if self.group_id else []
         if unread and not self.control.is_abandoned:
             for name, known in (await self.pool.result(self.consumer.committed(unread))).items():
-                if listed(known) and name not in self.ledger.sought:
+                if decode_done_ranges(known) and name not in self.ledger.sought_partitions:
                     self.ledger.begin(name, known.offset, known)
             await self._commit()
 
     async def _commit_if_due(self) -> None:
-        if monotonic() >= self.next_commit:
-            self._skip_markers()
+        if monotonic() >= self.next_commit_at:
+            self._skip_transaction_markers()
             # A transaction may have committed a message whose handler has not returned yet.
-            in_transaction = {name for name, messages in self.transacted.copy().items() if self._has_open(messages)}
+            in_transaction = {
+                name for name, messages in self.transaction_messages.copy().items() if self._has_open_message(messages)
+            }
             error = await self._commit(in_transaction) or await self._commit_quiet_partitions()
-            self.next_commit = monotonic() + COMMIT_INTERVAL
+            self.next_commit_at = monotonic() + COMMIT_INTERVAL
             if error is not None:
                 LOG.warning("could not commit for group %s, trying again: %s", self.group_id, error)
 
-    def _skip_markers(self) -> None:
+    def _skip_transaction_markers(self) -> None:
         """Let commits pass trailing transaction markers and aborted records, which would otherwise count as lag."""
         if self.group_id is None or self.ledger.inbox:
             return
@@ -448,7 +452,7 @@ class Processor(Runner[Message]):
     async def _commit(self, without: Container[tuple[str, int]] = ()) -> errors.KafkaError | None:
         """Commit finished work, except in the `without` partitions. Return the error if it is transient."""
         offsets = {name: offset for name, offset in self.ledger.offsets().items() if name not in without}
-        offsets = {name: offset for name, offset in offsets.items() if offset != self.committed.get(name)}
+        offsets = {name: offset for name, offset in offsets.items() if offset != self.committed_offsets.get(name)}
         if self.group_id is None or not offsets:
             return None
 
@@ -464,7 +468,7 @@ class Processor(Runner[Message]):
                 raise
             return error
 
-        self.committed.update(offsets)
+        self.committed_offsets.update(offsets)
         return None
 
     def is_decided(self, _message: Message) -> bool:
@@ -481,14 +485,14 @@ class Processor(Runner[Message]):
 
     async def is_committed(self, messages: list[Message]) -> bool:
         """Return whether the offsets that the handler of these messages sent to a transaction were committed."""
-        if not self.transacted:
+        if not self.transaction_messages:
             return False
 
         # A transaction is atomic, so any one of its messages shows whether all are committed.
         samples = {TopicPartition(message.topic, message.partition): message for message in messages}
-        names = [name for name in samples if self.transacted.get(name) is messages]
+        names = [name for name in samples if self.transaction_messages.get(name) is messages]
         # After a seek, the committed offsets may come from an earlier pass.
-        names = [name for name in names if name in self.sent and name not in self.ledger.sought]
+        names = [name for name in names if name in self.sent_offsets and name not in self.ledger.sought_partitions]
         if not names:
             return False
 
@@ -499,7 +503,7 @@ class Processor(Runner[Message]):
             return False
 
         return any(
-            known[:2] == self.sent[name][:2] and covers(known, samples[name].offset)
+            known[:2] == self.sent_offsets[name][:2] and covers(known, samples[name].offset)
             for name, known in committed.items()
         )
 

@@ -65,7 +65,7 @@ class ReadAhead(Generic[M]):
         return not self._can_extend() and self._has_starved_worker()
 
     def _accepts_messages(self, limit: int, now: float) -> bool:
-        if self._schedule.alone is not None:
+        if self._schedule.isolated_task is not None:
             return False
         if self._streak.limits_reading:
             return self._streak.is_read_due(now) and self._has_starved_worker() and self._can_extend()

@@ -61,10 +61,10 @@ class FailureLog:
 
     def __init__(self, attempts: int) -> None:
         """Create the log for a pool that calls the handler up to `attempts` times per message."""
-        self._attempts = attempts
+        self._max_attempts = attempts
         self._lock = threading.Lock()
         self._window_end = monotonic() + WINDOW
-        self._counts: Counter[type[Exception]] = Counter()
+        self._error_counts: Counter[type[Exception]] = Counter()
         # The earliest time of the next warning about each subject.
         self._quiet_until: dict[str, float] = {}
         self._has_logged_pause = False
@@ -84,8 +84,8 @@ class FailureLog:
         if failure.kind is FailureKind.BAD_MESSAGE:
             text += " (not retried, because of reject_on)"
         else:
-            text += f" (attempt {task.failures + 1} of {self._attempts})"
-        if task.failures or (count := self._count(error)) > MAX_TRACEBACKS:
+            text += f" (attempt {task.failures + 1} of {self._max_attempts})"
+        if task.failures or (count := self._count_error(error)) > MAX_TRACEBACKS:
             LOG.info("%s: %s", text, describe(error))
             return
 
@@ -105,7 +105,7 @@ class FailureLog:
         elif self._has_logged_pause and self.is_due("pause"):
             text = "still paused after %d s, because the handler failed on %s: %s"
             LOG.warning(text, paused_seconds, location, describe(error))
-        elif not self._has_logged_pause and self._count(error) <= MAX_TRACEBACKS:
+        elif not self._has_logged_pause and self._count_error(error) <= MAX_TRACEBACKS:
             self._has_logged_pause = True
             self._quiet_until["pause"] = monotonic() + WINDOW
             text = "paused until a handler call succeeds, because the handler failed on %s (pause_on): %s"
@@ -159,13 +159,13 @@ class FailureLog:
         self._quiet_until[subject] = now + WINDOW
         return True
 
-    def _count(self, error: Exception) -> int:
+    def _count_error(self, error: Exception) -> int:
         with self._lock:
             if monotonic() >= self._window_end:
                 self._window_end = monotonic() + WINDOW
-                self._counts.clear()
-            self._counts[type(error)] += 1
-            return self._counts[type(error)]
+                self._error_counts.clear()
+            self._error_counts[type(error)] += 1
+            return self._error_counts[type(error)]
 
 
 def describe(error: Exception) -> str:
@@ -182,29 +182,29 @@ class HandlerWait:
     def __init__(self, waiter: str) -> None:
         """Start the clock. `waiter` names what is delayed, such as "shutdown"."""
         self._waiter = waiter
-        self._began = monotonic()
-        self._last_busy = self._began
-        self._next_warning = self._began + FIRST_WARNING
+        self._began_at = monotonic()
+        self._last_busy_at = self._began_at
+        self._next_warning_at = self._began_at + FIRST_WARNING
 
     @property
     def idle_seconds(self) -> float:
         """The time since `warn_if_due` last saw a running handler."""
-        return monotonic() - self._last_busy
+        return monotonic() - self._last_busy_at
 
     def warn_if_due(self, schedule: Schedule[M]) -> None:
         """Log what is being waited for, if a warning is due."""
         now = monotonic()
         running = list(schedule.running)
         if running:
-            self._last_busy = now
+            self._last_busy_at = now
 
-        if now < self._next_warning:
+        if now < self._next_warning_at:
             return
-        self._next_warning = now + WARNING_INTERVAL
+        self._next_warning_at = now + WARNING_INTERVAL
 
         if not running:
             text = "%s has been waiting %d s for the cluster to confirm finished work"
-            LOG.warning(text, self._waiter, now - self._began)
+            LOG.warning(text, self._waiter, now - self._began_at)
             return
         text = "%s has been waiting %d s for %d running handler(s), including the one for %s"
-        LOG.warning(text, self._waiter, now - self._began, len(running), batch_location(running[0].messages))
+        LOG.warning(text, self._waiter, now - self._began_at, len(running), batch_location(running[0].messages))

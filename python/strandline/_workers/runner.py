@@ -12,8 +12,8 @@ from strandline._workers.exiting import RunningCall, suspend_if_overdue, suspend
 from strandline._workers.reporting import HandlerWait
 from strandline._workers.schedule import M
 from strandline._workers.sigterm_exit import exit_hooks_after_sigterm
-from strandline._workers.task_pool import Tasks
-from strandline._workers.thread_pool import Threads
+from strandline._workers.task_pool import TaskPool
+from strandline._workers.thread_pool import ThreadPool
 from strandline.types import ProcessResult
 
 if TYPE_CHECKING:
@@ -36,11 +36,11 @@ class Runner(Generic[M]):
         self.meter = meter
 
         outcomes: Any = self
-        self.pool: Pool[M] = (Tasks if is_async else Threads)(rules, ahead, outcomes, control, meter)
-        self.supervisor = None if is_async else Supervisor(control, self._watch)
+        self.pool: Pool[M] = (TaskPool if is_async else ThreadPool)(rules, ahead, outcomes, control, meter)
+        self.supervisor = None if is_async else Supervisor(control, self._watch_shutdown)
 
-        self._shutdown: HandlerWait | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._shutdown_wait: HandlerWait | None = None
+        self._watch_timer: asyncio.TimerHandle | None = None
         self.dead_letters: DeadLetters | None = None
 
     async def feed(self) -> None:
@@ -63,15 +63,15 @@ class Runner(Generic[M]):
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
     ) -> ProcessResult:
         """Run the loop with threads. `names` are the progress bar's label and unit."""
-        supervisor = self.supervisor or Supervisor(self.control, self._watch)
+        supervisor = self.supervisor or Supervisor(self.control, self._watch_shutdown)
         with terminable(self.control), exit_hooks_after_sigterm(self.control), RunningCall(self.control):
             try:
-                complete(self._prepare(dead_letter, producer))
-                with counted(progress, *names) as self.pool.report:
-                    supervisor.run(self._loop)
+                complete(self._open_dead_letters(dead_letter, producer))
+                with counted(progress, *names) as self.pool.on_progress:
+                    supervisor.run(self._run_loop)
             finally:
-                complete(self._close())
-        return ProcessResult(self.pool.done, self.pool.failed)
+                complete(self._close_clients())
+        return ProcessResult(self.pool.done_count, self.pool.failed_count)
 
     async def run_later(
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
@@ -83,49 +83,49 @@ class Runner(Generic[M]):
             RunningCall(self.control, asyncio.get_running_loop()),
         ):
             try:
-                await self._prepare(dead_letter, producer)
-                with counted(progress, *names) as self.pool.report:
-                    self._watch_later()
-                    await self._loop()
+                await self._open_dead_letters(dead_letter, producer)
+                with counted(progress, *names) as self.pool.on_progress:
+                    self._watch_shutdown_later()
+                    await self._run_loop()
             finally:
-                if self._timer is not None:
-                    self._timer.cancel()
-                await self._close()
+                if self._watch_timer is not None:
+                    self._watch_timer.cancel()
+                await self._close_clients()
 
         await suspend_task_if_exiting(self.control)
         if self.control.error is not None:
             raise self.control.error
-        return ProcessResult(self.pool.done, self.pool.failed)
+        return ProcessResult(self.pool.done_count, self.pool.failed_count)
 
-    def _watch(self) -> None:
+    def _watch_shutdown(self) -> None:
         """Log a slow shutdown. This runs outside the loop, which may be blocked in a request."""
         control = self.control
         suspend_if_overdue(control)
         if not control.is_stopping or control.is_abandoned:
             return
 
-        if self._shutdown is None:
-            self._shutdown = HandlerWait("shutdown")
-        self._shutdown.warn_if_due(self.pool.schedule)
+        if self._shutdown_wait is None:
+            self._shutdown_wait = HandlerWait("shutdown")
+        self._shutdown_wait.warn_if_due(self.pool.schedule)
 
         # In asyncio, Ctrl-C cancels the pending request instead.
         is_interrupted = isinstance(control.error, KeyboardInterrupt) and not self.pool.is_async
-        if is_interrupted and self._shutdown.idle_seconds > DEADLINE:
+        if is_interrupted and self._shutdown_wait.idle_seconds > DEADLINE:
             LOG.warning("giving up on the cluster after %g s: uncommitted work will be redelivered", DEADLINE)
             raise KeyboardInterrupt
 
-    def _watch_later(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(TICK, self._watch_later)
-        self._watch()
+    def _watch_shutdown_later(self) -> None:
+        self._watch_timer = asyncio.get_running_loop().call_later(TICK, self._watch_shutdown_later)
+        self._watch_shutdown()
 
-    async def _prepare(self, dead_letter: str | None, producer: Callable[[], Any]) -> None:
+    async def _open_dead_letters(self, dead_letter: str | None, producer: Callable[[], Any]) -> None:
         if dead_letter is not None:
             self.dead_letters = DeadLetters(
                 dead_letter, producer(), self.control, self.meter, is_async=self.pool.is_async
             )
             await self.dead_letters.check()
 
-    async def _loop(self) -> None:
+    async def _run_loop(self) -> None:
         """Run the loop, recording any error on the `Control`.
 
         In an event loop, `KeyboardInterrupt` can occur at any line and cancellation at any `await`, so each shutdown
@@ -149,9 +149,9 @@ class Runner(Generic[M]):
                         raise
         finally:
             try:
-                self._end()
+                self._close_pool_and_detach()
             finally:
-                self._end()
+                self._close_pool_and_detach()
 
     def fail(self, error: BaseException) -> None:
         """Stop because of an error in the loop. An interrupt or cancellation also cancels the worker tasks."""
@@ -162,12 +162,12 @@ class Runner(Generic[M]):
         if not isinstance(error, Exception):
             self.pool.close()
 
-    def _end(self) -> None:
+    def _close_pool_and_detach(self) -> None:
         self.pool.close()
         self.meter.set_paused(False)
         self.detach()
 
-    async def _close(self) -> None:
+    async def _close_clients(self) -> None:
         try:
             await self.close()
         finally:

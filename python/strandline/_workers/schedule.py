@@ -7,7 +7,7 @@ and different keys concurrently. A failed task keeps its keys until its retries 
 ```text
 add --> incoming --key is free--> next batch --next--> running --end--> finished
            |                          ^                 |   ^
-           +--> blocked --------------+           again v   | next
+           +--> blocked --------------+  schedule_retry v   | next
                        (the key is released)      awaiting a retry, whole or split in two
 ```
 Messages move as slices of a list. A slice is examined message by message only if another task has one of its keys.
@@ -32,8 +32,8 @@ M = TypeVar("M", bound="Message")
 # Messages with the same ordering key run in order. A message whose key is `None` waits for no other message.
 OrderingKey: TypeAlias = int | None
 
-# The longest wait that `rest` returns, in seconds. `max_wait` may be longer than a lock's timeout can be.
-MAX_REST = 60.0
+# The longest wait that `seconds_until_due` returns, in seconds. `max_wait` may be longer than a lock's timeout can be.
+MAX_IDLE_WAIT = 60.0
 # The byte budget of one batch, and of the messages that wait for busy workers. The last message may exceed it.
 MAX_BYTES = 32 << 20
 
@@ -53,7 +53,7 @@ class Task(Generic[M]):
     is_part = False
     # Set after a failed call: its cause, and the messages that its handler acknowledged.
     failure: Failure | None = None
-    settled: Sequence[M] = ()
+    acknowledged_messages: Sequence[M] = ()
     # The messages that were dropped during the current attempt. They are not retried.
     dropped: frozenset[M] = frozenset()
     # Whether a rebalance stopped waiting for the current attempt, and whether a dropped message then came back.
@@ -91,17 +91,17 @@ class Schedule(Generic[M]):
         self._incoming_start = 0
         # The keys of running and failed tasks, and the keys with blocked messages.
         self._busy_keys: set[OrderingKey] = set()
-        self._blocked: dict[OrderingKey, deque[M]] = {}
+        self._blocked_by_key: dict[OrderingKey, deque[M]] = {}
         # The keys whose blocked messages wait only for a worker.
         self._released_keys: deque[OrderingKey] = deque()
-        self._batch: Task[M] = Task([], [], 0)
+        self._next_batch: Task[M] = Task([], [], 0)
 
         # A min-heap of pending retries: the due time, a unique tiebreaker and the task.
         self.retries: list[tuple[float, int, Task[M]]] = []
         self._retry_count = 0
         self.running: set[Task[M]] = set()
         # The task whose first attempt must run in isolation. Cleared when that attempt ends.
-        self.alone: Task[M] | None = None
+        self.isolated_task: Task[M] | None = None
 
         # The number of unfinished messages.
         self.size = 0
@@ -116,7 +116,7 @@ class Schedule(Generic[M]):
     @property
     def has_new_messages(self) -> bool:
         """Whether there are messages that have never run, and are not known to be blocked."""
-        return bool(self._incoming_start < len(self._incoming) or self._released_keys or self._batch.messages)
+        return bool(self._incoming_start < len(self._incoming) or self._released_keys or self._next_batch.messages)
 
     @property
     def needs_messages(self) -> bool:
@@ -132,21 +132,21 @@ class Schedule(Generic[M]):
         self._incoming_start = 0
         self._incoming += messages
 
-    def add_alone(self, message: M) -> None:
+    def add_isolated(self, message: M) -> None:
         """Add a message that has no ordering key, and whose first attempt must run in isolation."""
-        self.alone = _task_of([message], [None])
+        self.isolated_task = _task_of([message], [None])
         self.size += 1
-        self.waiting_bytes += self.alone.size
+        self.waiting_bytes += self.isolated_task.size
 
     def next(self, now: float, *, prefer_new: bool = False) -> Task[M] | None:
         """Return the next task that is ready to run. Retries come first, unless `prefer_new` is set."""
-        is_retry_due = bool(self.retries) and self.retries[0][0] <= now and self.alone is None
+        is_retry_due = bool(self.retries) and self.retries[0][0] <= now and self.isolated_task is None
         task = None if is_retry_due and not prefer_new else self._take_batch(now)
         if task is None:
             if is_retry_due:
                 task = heapq.heappop(self.retries)[2]
-            elif self.alone is not None and not self.running:
-                task = self.alone
+            elif self.isolated_task is not None and not self.running:
+                task = self.isolated_task
             else:
                 return None
 
@@ -157,7 +157,7 @@ class Schedule(Generic[M]):
     def promote_newest(self) -> None:
         """Move a batch of the newest incoming messages to the front, if they need not wait for an earlier message."""
         incoming = self._incoming[self._incoming_start :]
-        earlier_keys = self._busy_keys | set(self._batch.keys)
+        earlier_keys = self._busy_keys | set(self._next_batch.keys)
         movable = []
         for index, key in enumerate(self._ordering_keys(incoming)):
             if key is None or key not in earlier_keys:
@@ -169,35 +169,35 @@ class Schedule(Generic[M]):
         self._incoming = [incoming[index] for index in order]
         self._incoming_start = 0
 
-    def started(self) -> list[M]:
+    def started_messages(self) -> list[M]:
         """Return the messages that are running or await a retry. Any thread can call this method."""
         tasks = [*self.running.copy(), *(task for _, _, task in self.retries.copy())]
         return [message for task in tasks for message in task.messages]
 
-    def rest(self, now: float) -> float | None:
+    def seconds_until_due(self, now: float) -> float | None:
         """Return the seconds until a retry or a partial batch is due, or `None` if neither is pending."""
         due_times = []
-        if self.retries and self.alone is None:
+        if self.retries and self.isolated_task is None:
             due_times.append(self.retries[0][0])
         if self._batch_deadline is not None:
-            due_times.append(min(self._batch_deadline, now + MAX_REST))
+            due_times.append(min(self._batch_deadline, now + MAX_IDLE_WAIT))
         return max(min(due_times) - now, 0.0) if due_times else None
 
     def end(self, task: Task[M]) -> None:
         """Remove a running task whose messages are finished."""
-        self._stop(task)
+        self._remove_from_running(task)
         self.size -= len(task.messages)
-        self._release(task.keys)
+        self._release_keys(task.keys)
 
-    def again(self, task: Task[M], due: float, *, split: bool = False) -> None:
-        """Schedule a retry of a failed task or of its two halves, without its settled and dropped messages."""
-        self._stop(task)
+    def schedule_retry(self, task: Task[M], due: float, *, split: bool = False) -> None:
+        """Schedule a retry of a failed task or of its two halves, without its acknowledged and dropped messages."""
+        self._remove_from_running(task)
 
-        if task.settled or task.dropped:
+        if task.acknowledged_messages or task.dropped:
             # A queue can deliver a message again while its earlier delivery is unfinished, and the two are equal.
-            settled_ids = {id(message) for message in task.settled}
-            self._remove(task, lambda message: id(message) in settled_ids or message in task.dropped)
-        task.settled = ()
+            acknowledged_ids = {id(message) for message in task.acknowledged_messages}
+            self._remove_messages(task, lambda message: id(message) in acknowledged_ids or message in task.dropped)
+        task.acknowledged_messages = ()
         task.dropped = frozenset()
         task.is_overdue = False
         if not task.messages:
@@ -210,23 +210,23 @@ class Schedule(Generic[M]):
 
     def drop(self, which: Callable[[M], bool]) -> list[Task[M]]:
         """Drop the matching messages. Return the running tasks that this affects, which finish their attempt."""
-        self._incoming = self._without(self._incoming[self._incoming_start :], which)
+        self._incoming = self._drop_waiting(self._incoming[self._incoming_start :], which)
         self._incoming_start = 0
 
-        for key, blocked in list(self._blocked.items()):
-            self._blocked[key] = deque(self._without(blocked, which))
-            if not self._blocked[key]:
-                del self._blocked[key]
-        self._busy_keys.difference_update(key for key in self._released_keys if key not in self._blocked)
-        self._released_keys = deque(key for key in self._released_keys if key in self._blocked)
+        for key, blocked in list(self._blocked_by_key.items()):
+            self._blocked_by_key[key] = deque(self._drop_waiting(blocked, which))
+            if not self._blocked_by_key[key]:
+                del self._blocked_by_key[key]
+        self._busy_keys.difference_update(key for key in self._released_keys if key not in self._blocked_by_key)
+        self._released_keys = deque(key for key in self._released_keys if key in self._blocked_by_key)
         # The next batch claims its keys only when it starts, unless they have blocked messages.
-        self._busy_keys.difference_update(key for key in self._batch.keys if key not in self._blocked)
+        self._busy_keys.difference_update(key for key in self._next_batch.keys if key not in self._blocked_by_key)
 
-        for task in [self._batch, *(task for _, _, task in self.retries)]:
-            self.waiting_bytes -= self._remove(task, which)
+        for task in [self._next_batch, *(task for _, _, task in self.retries)]:
+            self.waiting_bytes -= self._remove_messages(task, which)
         self.retries = [retry for retry in self.retries if retry[2].messages]
         heapq.heapify(self.retries)
-        if not self._batch.messages:
+        if not self._next_batch.messages:
             self._batch_deadline = None
 
         affected = []
@@ -244,10 +244,10 @@ class Schedule(Generic[M]):
         task.is_reclaimed = True
         return True
 
-    def _stop(self, task: Task[M]) -> None:
+    def _remove_from_running(self, task: Task[M]) -> None:
         self.running.discard(task)
-        if task is self.alone:
-            self.alone = None
+        if task is self.isolated_task:
+            self.isolated_task = None
 
     def _take_batch(self, now: float) -> Task[M] | None:
         """Fill the next batch, and return it if it should start."""
@@ -259,22 +259,22 @@ class Schedule(Generic[M]):
                 self._take_incoming()
             is_full = self._is_batch_full()
 
-        batch = self._batch
+        batch = self._next_batch
         if not is_full and not (batch.messages and self._is_partial_batch_due(now)):
             return None
 
         self._busy_keys.update(batch.keys)
         self._busy_keys.discard(None)
-        self._batch = Task([], [], 0)
+        self._next_batch = Task([], [], 0)
         self._batch_deadline = None
         return batch
 
     def _is_batch_full(self) -> bool:
-        return len(self._batch.messages) >= self._max_records or self._batch.size >= MAX_BYTES
+        return len(self._next_batch.messages) >= self._max_records or self._next_batch.size >= MAX_BYTES
 
     def _is_partial_batch_due(self, now: float) -> bool:
         """Return whether a partial batch should start. If not, begin the wait for more messages."""
-        if self.is_flushing or self.alone is not None or self.waiting_bytes >= MAX_BYTES:
+        if self.is_flushing or self.isolated_task is not None or self.waiting_bytes >= MAX_BYTES:
             return True
 
         if self._batch_deadline is None:
@@ -283,12 +283,12 @@ class Schedule(Generic[M]):
 
     def _take_released(self) -> None:
         """Move the blocked messages of the first released key to the next batch, as far as they fit."""
-        batch = self._batch
+        batch = self._next_batch
         key = self._released_keys.popleft()
-        blocked = self._blocked[key]
+        blocked = self._blocked_by_key[key]
 
         while blocked and not self._is_batch_full():
-            messages, size = self._fitting(list(islice(blocked, self._max_records - len(batch.messages))))
+            messages, size = self._fitting_messages(list(islice(blocked, self._max_records - len(batch.messages))))
             for _ in messages:
                 blocked.popleft()
             batch.messages += messages
@@ -296,14 +296,14 @@ class Schedule(Generic[M]):
             batch.size += size
 
         if not blocked:
-            del self._blocked[key]
+            del self._blocked_by_key[key]
             self._busy_keys.discard(key)
 
     def _take_incoming(self) -> None:
         """Move a slice of the incoming messages to the next batch, except for those that must wait for their key."""
-        batch = self._batch
+        batch = self._next_batch
         start = self._incoming_start
-        messages, size = self._fitting(self._incoming[start : start + self._max_records - len(batch.messages)])
+        messages, size = self._fitting_messages(self._incoming[start : start + self._max_records - len(batch.messages)])
         keys = self._ordering_keys(messages)
 
         # Do not keep finished messages alive until the next `add`.
@@ -322,16 +322,16 @@ class Schedule(Generic[M]):
             if key not in self._busy_keys:
                 batch.messages.append(message)
                 batch.keys.append(key)
-            elif key in self._blocked:
-                self._blocked[key].append(message)
+            elif key in self._blocked_by_key:
+                self._blocked_by_key[key].append(message)
             else:
-                self._blocked[key] = deque([message])
+                self._blocked_by_key[key] = deque([message])
         batch.size = _total_size(batch.messages)
 
-    def _fitting(self, messages: list[M]) -> tuple[list[M], int]:
+    def _fitting_messages(self, messages: list[M]) -> tuple[list[M], int]:
         """Return at least one of the first messages, and their size. Only a single message may fill the byte budget."""
         size = _total_size(messages)
-        while self._batch.size + size >= MAX_BYTES and len(messages) > 1:
+        while self._next_batch.size + size >= MAX_BYTES and len(messages) > 1:
             messages = messages[: len(messages) // 2]
             size = _total_size(messages)
         return messages, size
@@ -346,34 +346,34 @@ class Schedule(Generic[M]):
             return [_part_of(task, task.messages[half], keys[half]) for half in halves if keys[half]]
 
         if keys.count(keys[0]) == len(keys):
-            self._blocked.setdefault(keys[0], deque()).extendleft(reversed(task.messages[middle:]))
+            self._blocked_by_key.setdefault(keys[0], deque()).extendleft(reversed(task.messages[middle:]))
             return [_part_of(task, task.messages[:middle], keys[:middle])]
 
         is_first = _first_half_by_key(keys)
         is_second = [not selected for selected in is_first]
         return [_selection_of(task, is_first), _selection_of(task, is_second)]
 
-    def _release(self, keys: Collection[OrderingKey]) -> None:
+    def _release_keys(self, keys: Collection[OrderingKey]) -> None:
         """Free the keys of a task, and make their blocked messages available."""
         self._busy_keys.difference_update(keys)
-        if self._blocked:
-            waiting_keys = dict.fromkeys(filter(self._blocked.__contains__, keys))
+        if self._blocked_by_key:
+            waiting_keys = dict.fromkeys(filter(self._blocked_by_key.__contains__, keys))
             self._busy_keys.update(waiting_keys)
             self._released_keys.extend(waiting_keys)
 
-    def _remove(self, task: Task[M], which: Callable[[M], bool]) -> int:
+    def _remove_messages(self, task: Task[M], which: Callable[[M], bool]) -> int:
         """Remove the matching messages from a task that is not running, and return their size in bytes."""
         remainder = _selection_of(task, [not which(message) for message in task.messages])
         removed_size = task.size - remainder.size
         self.size -= len(task.messages) - len(remainder.messages)
-        self._release(set(task.keys).difference(remainder.keys))
+        self._release_keys(set(task.keys).difference(remainder.keys))
 
         task.messages = remainder.messages
         task.keys = remainder.keys
         task.size = remainder.size
         return removed_size
 
-    def _without(self, messages: Collection[M], which: Callable[[M], bool]) -> list[M]:
+    def _drop_waiting(self, messages: Collection[M], which: Callable[[M], bool]) -> list[M]:
         """Return the waiting messages that do not match. The others stop counting as unfinished."""
         kept = [message for message in messages if not which(message)]
         self.size -= len(messages) - len(kept)

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from strandline._strandline import _at_exit
-from strandline._workers.control import LOG, _Termination
+from strandline._workers.control import LOG, _SigtermHandler
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,8 +32,8 @@ def exit_hooks_after_sigterm(control: Control) -> Iterator[None]:
         handler: object = signal.getsignal(signal.SIGTERM)
         # The default SIGTERM action does not terminate PID 1 in a container.
         if (
-            isinstance(handler, _Termination)
-            and handler.has_arrived
+            isinstance(handler, _SigtermHandler)
+            and handler.has_received_sigterm
             and handler.controls == [control]
             and os.getpid() != 1
         ):

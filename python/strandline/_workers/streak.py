@@ -28,7 +28,7 @@ class FailureStreak(Generic[M]):
         """Start without failures."""
         self.failed_calls = 0
         self.max_retrying = MAX_RETRYING_PER_WORKER * workers
-        self._retrying: set[Task[M]] = set()
+        self._retrying_tasks: set[Task[M]] = set()
         self._next_read_at = 0.0
 
     @property
@@ -39,7 +39,7 @@ class FailureStreak(Generic[M]):
     @property
     def limits_reading(self) -> bool:
         """Whether only one message may be read per `PROBE_INTERVAL`."""
-        return len(self._retrying) >= self.max_retrying
+        return len(self._retrying_tasks) >= self.max_retrying
 
     def is_read_due(self, now: float) -> bool:
         """Return whether the next message may be read, while reading is limited."""
@@ -52,7 +52,7 @@ class FailureStreak(Generic[M]):
     def record_success(self) -> None:
         """End the streak."""
         self.failed_calls = 0
-        self._retrying.clear()
+        self._retrying_tasks.clear()
 
     def record_failure(self) -> None:
         """Record a call that raised an undeclared exception."""
@@ -61,8 +61,8 @@ class FailureStreak(Generic[M]):
     def record_first_retry(self, task: Task[M]) -> None:
         """Record that a task awaits its first retry. Beyond the limit it is not counted, or probes would prolong it."""
         if not self.limits_reading:
-            self._retrying.add(task)
+            self._retrying_tasks.add(task)
 
     def forget(self, task: Task[M]) -> None:
         """Record that a task has no further retry."""
-        self._retrying.discard(task)
+        self._retrying_tasks.discard(task)

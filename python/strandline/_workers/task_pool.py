@@ -30,41 +30,41 @@ class _AsyncCondition:
     """A minimal condition variable for tasks in one event loop."""
 
     def __init__(self) -> None:
-        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._waiters: deque[asyncio.Future[None]] = deque()
 
     async def wait(self, seconds: float | None = None) -> None:
         loop = asyncio.get_running_loop()
-        waiting: asyncio.Future[None] = loop.create_future()
-        self._waiting.append(waiting)
-        timer = None if seconds is None else loop.call_later(seconds, self._expire, waiting)
+        waiter: asyncio.Future[None] = loop.create_future()
+        self._waiters.append(waiter)
+        timer = None if seconds is None else loop.call_later(seconds, self._expire, waiter)
         try:
-            await waiting
+            await waiter
         finally:
             if timer is not None:
                 timer.cancel()
 
     def notify(self) -> None:
-        while self._waiting:
-            if self._wake(self._waiting.popleft()):
+        while self._waiters:
+            if self._wake(self._waiters.popleft()):
                 return
 
     def notify_all(self) -> None:
-        while self._waiting:
-            self._wake(self._waiting.popleft())
+        while self._waiters:
+            self._wake(self._waiters.popleft())
 
-    def _expire(self, waiting: asyncio.Future[None]) -> None:
-        if self._wake(waiting):
-            self._waiting.remove(waiting)
+    def _expire(self, waiter: asyncio.Future[None]) -> None:
+        if self._wake(waiter):
+            self._waiters.remove(waiter)
 
     @staticmethod
-    def _wake(waiting: asyncio.Future[None]) -> bool:
-        if waiting.done():
+    def _wake(waiter: asyncio.Future[None]) -> bool:
+        if waiter.done():
             return False
-        waiting.set_result(None)
+        waiter.set_result(None)
         return True
 
 
-class Tasks(Pool[M]):
+class TaskPool(Pool[M]):
     """A pool of tasks in the running event loop."""
 
     is_async = True
@@ -73,53 +73,53 @@ class Tasks(Pool[M]):
         """Create a pool in which `ahead` messages may wait for a worker."""
         super().__init__(rules, ahead, outcomes, control, meter)
         self._lock = nullcontext()
-        self._idle = _AsyncCondition()
-        self._loop = _AsyncCondition()
-        self._awaited: Callable[[], object] | None = None
-        self._tasks: list[asyncio.Task[None]] = []
+        self._worker_wakeup = _AsyncCondition()
+        self._loop_wakeup = _AsyncCondition()
+        self._awaited_condition: Callable[[], object] | None = None
+        self._worker_tasks: list[asyncio.Task[None]] = []
         self._is_closed = False
 
     def start(self) -> None:
         """Start the tasks."""
         for _ in range(self.rules.workers):
-            self._tasks.append(asyncio.create_task(self._work()))
-            self._tasks[-1].add_done_callback(self._ended)
+            self._worker_tasks.append(asyncio.create_task(self._run_worker()))
+            self._worker_tasks[-1].add_done_callback(self._on_worker_exit)
 
     def _wake(self, count: int) -> None:
         for _ in range(min(count, self.rules.workers)):
-            self._idle.notify()
+            self._worker_wakeup.notify()
 
     async def wait(self, condition: Callable[[], object], seconds: float = TICK) -> bool:
         """Wait until the condition holds, or until the timeout."""
         if not condition():
-            self._awaited = condition
-            await self._loop.wait(seconds)
-            self._awaited = None
+            self._awaited_condition = condition
+            await self._loop_wakeup.wait(seconds)
+            self._awaited_condition = None
         return bool(condition())
 
     def is_idle(self) -> bool:
         """Return whether the pool is finished, allowing for cancelled handlers that are still cleaning up."""
         if self._is_closed:
-            return all(task.done() for task in self._tasks) or self.control.is_abandoned
+            return all(task.done() for task in self._worker_tasks) or self.control.is_abandoned
         return super().is_idle()
 
     def close(self) -> None:
         """Cancel the tasks."""
         self.control.stop()
         if not self._is_closed:
-            for task in self._tasks:
+            for task in self._worker_tasks:
                 task.cancel()
             self._is_closed = True
 
-    def _ended(self, worker: asyncio.Task[None]) -> None:
+    def _on_worker_exit(self, worker: asyncio.Task[None]) -> None:
         # This also runs for a task that was cancelled before it started. An interrupt in the task's last step has
         # already propagated out of the event loop, so its exception is only retrieved here.
         if not worker.cancelled():
             worker.exception()
         self.control.stop()
-        self._loop.notify()
+        self._loop_wakeup.notify()
 
-    async def _work(self) -> None:
+    async def _run_worker(self) -> None:
         task = None
         try:
             CURRENT.set(self.control)
@@ -136,20 +136,20 @@ class Tasks(Pool[M]):
                     last_yield = monotonic()
                     continue
 
-                task = self._start_next(now)
+                task = self._start_next_task(now)
                 # Both the end of an attempt and the start of one can make room.
                 self._wake_loop()
                 if task is None:
-                    await self._idle.wait(self._idle_timeout(now))
+                    await self._worker_wakeup.wait(self._idle_timeout(now))
                     last_yield = monotonic()
                     continue
                 if self._is_batched and schedule.has_new_messages:
                     # The end of a batch can unblock more messages than this worker has taken.
-                    self._idle.notify()
+                    self._worker_wakeup.notify()
 
-                is_done = await self._try(task, handler)
-                if self._end(task, is_done):
-                    self._idle.notify_all()
+                is_done = await self._run_attempt(task, handler)
+                if self._end_attempt(task, is_done):
+                    self._worker_wakeup.notify_all()
         except BaseException as error:  # the caller raises it
             self.control.stop(None if self._is_closed and isinstance(error, asyncio.CancelledError) else error)
             if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
@@ -159,14 +159,14 @@ class Tasks(Pool[M]):
 
     def _wake_loop(self) -> None:
         """Wake the loop if the condition that it awaits holds."""
-        if self._awaited is not None and self._awaited():
-            self._awaited = None
-            self._loop.notify()
+        if self._awaited_condition is not None and self._awaited_condition():
+            self._awaited_condition = None
+            self._loop_wakeup.notify()
 
-    async def _try(self, task: Task[M], handler: Callable[[Any], object]) -> bool | None:
+    async def _run_attempt(self, task: Task[M], handler: Callable[[Any], object]) -> bool | None:
         messages = task.messages
         CURRENT_MESSAGES.set(messages)
-        if task is self.schedule.alone:
+        if task is self.schedule.isolated_task:
             await self.outcomes.isolate()
 
         call = self._meter.begin(messages)
@@ -182,7 +182,7 @@ class Tasks(Pool[M]):
             return await self._after_failure(task, error)
 
         self._meter.end(call, False)
-        await self._finish(messages, task)
+        await self._finish_messages(messages, task)
         return True
 
     async def _after_cancellation(self) -> None:

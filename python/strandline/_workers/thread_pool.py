@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from strandline._workers.schedule import Task
 
 
-class Threads(Pool[M]):
+class ThreadPool(Pool[M]):
     """A pool of threads."""
 
     is_async = False
@@ -30,45 +30,45 @@ class Threads(Pool[M]):
         """Create a pool in which `ahead` messages may wait for a worker."""
         super().__init__(rules, ahead, outcomes, control, meter)
         self._lock = lock = threading.Lock()
-        self._idle = threading.Condition(lock)
-        self._loop = threading.Condition(lock)
+        self._worker_wakeup = threading.Condition(lock)
+        self._loop_wakeup = threading.Condition(lock)
         # The condition that the loop is waiting for. Workers wake the loop only when it holds.
-        self._awaited: Callable[[], object] | None = None
+        self._awaited_condition: Callable[[], object] | None = None
 
     def start(self) -> None:
         """Start the threads."""
         for number in range(self.rules.workers):
-            threading.Thread(target=self._work, name=f"strandline-worker-{number}", daemon=True).start()
+            threading.Thread(target=self._run_worker, name=f"strandline-worker-{number}", daemon=True).start()
 
     def _wake(self, count: int) -> None:
-        self._idle.notify(count)
+        self._worker_wakeup.notify(count)
 
     async def wait(self, condition: Callable[[], object], seconds: float = TICK) -> bool:
         """Block until the condition holds, or until the timeout."""
         with self._lock:
-            self._awaited = condition
-            holds = self._loop.wait_for(condition, seconds)
-            self._awaited = None
+            self._awaited_condition = condition
+            holds = self._loop_wakeup.wait_for(condition, seconds)
+            self._awaited_condition = None
             return bool(holds)
 
     def close(self) -> None:
         """Stop the threads after their current attempt."""
         self.control.stop()
         with self._lock:
-            self._idle.notify_all()
+            self._worker_wakeup.notify_all()
 
-    def _work(self) -> None:
+    def _run_worker(self) -> None:
         CURRENT.set(self.control)
         handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=False)
         outcomes = self.outcomes
 
         task: Task[M] | None = None
         is_done: bool | None = None
-        while (task := self._next(task, is_done)) is not None:
+        while (task := self._end_attempt_and_start_next(task, is_done)) is not None:
             messages = task.messages
             CURRENT_MESSAGES.set(messages)
             try:
-                if task is self.schedule.alone:
+                if task is self.schedule.isolated_task:
                     complete(outcomes.isolate())
 
                 call = self._meter.begin(messages)
@@ -89,23 +89,23 @@ class Threads(Pool[M]):
                 self.control.stop(error)
                 is_done = None
 
-    def _next(self, ended: Task[M] | None, is_done: bool | None) -> Task[M] | None:
+    def _end_attempt_and_start_next(self, ended: Task[M] | None, is_done: bool | None) -> Task[M] | None:
         """Record the result of the previous attempt, and return the next task, or `None` if the pool is stopping."""
         schedule = self.schedule
         with self._lock:
-            if ended is not None and self._end(ended, is_done):
-                self._idle.notify_all()
+            if ended is not None and self._end_attempt(ended, is_done):
+                self._worker_wakeup.notify_all()
 
             while True:
                 is_stopping = self.control.is_stopping
                 now = monotonic()
-                task = None if is_stopping else self._start_next(now)
+                task = None if is_stopping else self._start_next_task(now)
                 # Both the end of an attempt and the start of one can make room.
-                if self._awaited is not None and self._awaited():
-                    self._loop.notify()
+                if self._awaited_condition is not None and self._awaited_condition():
+                    self._loop_wakeup.notify()
                 if task is not None or is_stopping:
                     break
-                self._idle.wait(self._idle_timeout(now))
+                self._worker_wakeup.wait(self._idle_timeout(now))
 
             if self._is_batched and schedule.has_new_messages:
                 # The end of a batch can unblock more messages than this worker has taken.

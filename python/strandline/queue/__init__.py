@@ -122,13 +122,13 @@ class _Base:
         if self._runner is not None:
             self._runner.control.stop()
 
-    def _begin(self, handler: Callable[[Any], object], *settings: Any, is_async: bool) -> QueueRunner:
+    def _new_runner(self, handler: Callable[[Any], object], *settings: Any, is_async: bool) -> QueueRunner:
         """Create the runner for `process` or `process_batches`. `settings` are the next fields of `Rules`."""
         # Import lazily, because the worker modules take longer to load than the rest of the package.
         from strandline._workers.rules import Rules
         from strandline.queue._runner import QueueRunner
 
-        if self._runner is not None and self._runner.has_begun and not self._runner.ended.is_set():
+        if self._runner is not None and self._runner.has_begun and not self._runner.detached_event.is_set():
             error_message = (
                 f"process is already running on {self!r}: give that call more workers, or create another queue"
             )
@@ -136,7 +136,7 @@ class _Base:
         self._runner = QueueRunner(self._native, Rules(handler, *settings), is_async=is_async)
         return self._runner
 
-    def _hand_back(self) -> None:
+    def _return_unacknowledged(self) -> None:
         """Return unacknowledged messages to the group before `close`.
 
         Skip this while an `Exception` is being handled, because one of the messages may have caused it.
@@ -266,7 +266,7 @@ class Queue(_Base):
         """
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         backoff = convert.seconds("backoff", backoff)
-        runner = self._begin(handler, workers, retries, backoff, reject_on, pause_on, is_async=False)
+        runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, is_async=False)
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     run = process
@@ -342,7 +342,7 @@ class Queue(_Base):
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         backoff = convert.seconds("backoff", backoff)
         batching = _batching(max_records, max_wait)
-        runner = self._begin(handler, workers, retries, backoff, reject_on, pause_on, *batching, is_async=False)
+        runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, *batching, is_async=False)
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
 
     def close(self) -> None:
@@ -353,10 +353,10 @@ class Queue(_Base):
         """
         if (runner := self._runner) is not None and runner.has_begun:
             runner.control.stop()
-            if runner.control.is_inside and not runner.ended.is_set():
+            if runner.control.would_deadlock and not runner.detached_event.is_set():
                 return
-            runner.ended.wait(_CLOSE_TIMEOUT)
-        self._hand_back()
+            runner.detached_event.wait(_CLOSE_TIMEOUT)
+        self._return_unacknowledged()
         self._native.close()
 
     def __enter__(self) -> Self:
@@ -465,7 +465,7 @@ class AsyncQueue(_Base):
         """
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         backoff = convert.seconds("backoff", backoff)
-        runner = self._begin(handler, workers, retries, backoff, reject_on, pause_on, is_async=True)
+        runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, is_async=True)
         return await runner.run_later(
             dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
         )
@@ -527,7 +527,7 @@ class AsyncQueue(_Base):
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         backoff = convert.seconds("backoff", backoff)
         batching = _batching(max_records, max_wait)
-        runner = self._begin(handler, workers, retries, backoff, reject_on, pause_on, *batching, is_async=True)
+        runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, *batching, is_async=True)
         return await runner.run_later(
             dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
         )
@@ -540,10 +540,10 @@ class AsyncQueue(_Base):
         """
         if (runner := self._runner) is not None and runner.has_begun:
             runner.control.stop()
-            if runner.control.is_inside and not runner.ended.is_set():
+            if runner.control.would_deadlock and not runner.detached_event.is_set():
                 return
             await runner.wait_later(_CLOSE_TIMEOUT)
-        self._hand_back()
+        self._return_unacknowledged()
         await self._native.close_later()
 
     async def __aenter__(self) -> Self:

@@ -69,14 +69,14 @@ class Loop:
         """Record the instructions that are waiting for the message."""
         self._callers: list[_Caller] = []
         is_hidden = False
-        for frame in _chain(sys._getframe().f_back) if IS_TESTED else ():
+        for frame in _consuming_frames(sys._getframe().f_back) if IS_TESTED else ():
             self._callers.append(_Caller(frame.f_code, frame.f_lasti, is_hidden))
             is_hidden = is_hidden or bool(frame.f_code.co_flags & _GENERATORS)
 
     def has_finished(self, job: QueueMessage) -> bool:
         """Return whether the iterator is being dropped by a `break`, a `return`, or the next iteration."""
-        for frame in _chain(sys._getframe().f_back) if self._callers else ():
-            instructions, current = _at(frame.f_code, frame.f_lasti)
+        for frame in _consuming_frames(sys._getframe().f_back) if self._callers else ():
+            instructions, current = _locate_instruction(frame.f_code, frame.f_lasti)
             # If a generator is being closed, the reason is found in its caller's frame.
             if not frame.f_code.co_flags & _GENERATORS or instructions[current].opname not in _YIELDS:
                 return any(_has_finished(caller, frame, job) for caller in self._callers if caller.code is frame.f_code)
@@ -87,11 +87,14 @@ class Loop:
         frame = sys._getframe().f_back
         if frame is None or not self._callers or self._callers[0].code is not frame.f_code:
             return False
-        instructions, request_index = _at(frame.f_code, self._callers[0].offset)
-        return "CALL" in instructions[request_index].opname and request_index == _at(frame.f_code, frame.f_lasti)[1]
+        instructions, request_index = _locate_instruction(frame.f_code, self._callers[0].offset)
+        return (
+            "CALL" in instructions[request_index].opname
+            and request_index == _locate_instruction(frame.f_code, frame.f_lasti)[1]
+        )
 
 
-def _chain(frame: FrameType | None) -> Iterator[FrameType]:
+def _consuming_frames(frame: FrameType | None) -> Iterator[FrameType]:
     """Yield a frame, then each caller that consumes it as a generator or iterator."""
     while frame is not None:
         yield frame
@@ -102,19 +105,23 @@ def _chain(frame: FrameType | None) -> Iterator[FrameType]:
 
 def _has_finished(caller: _Caller, frame: FrameType, job: QueueMessage) -> bool:
     """Return whether the frame is at a `break` or `return` in the caller's loop, or at its next iteration."""
-    instructions, request_index = _at(caller.code, caller.offset)
-    _, current_index = _at(caller.code, frame.f_lasti)
+    instructions, request_index = _locate_instruction(caller.code, caller.offset)
+    _, current_index = _locate_instruction(caller.code, frame.f_lasti)
 
     if instructions[request_index].opname == "FOR_ITER":
         # Since Python 3.12, an exhausted loop jumps to an `END_FOR`, and may drop its iterator after that.
         loop_ends = [
-            step.offset for step in instructions[current_index - 1 : current_index + 1] if step.opname == "END_FOR"
+            instruction.offset
+            for instruction in instructions[current_index - 1 : current_index + 1]
+            if instruction.opname == "END_FOR"
         ]
         if current_index == request_index or instructions[request_index].argval in loop_ends:
             # A wrapper ended the loop. `islice` does so after the message was processed, but `takewhile` does so before
             # the body receives the message.
-            return not caller.is_hidden and _has_variable(frame, job) and not _is_collecting()
-    elif not any(step.opname == "GET_ANEXT" for step in instructions[max(request_index - 3, 0) : request_index]):
+            return not caller.is_hidden and _is_in_local_variable(frame, job) and not _is_gc_running()
+    elif not any(
+        instruction.opname == "GET_ANEXT" for instruction in instructions[max(request_index - 3, 0) : request_index]
+    ):
         return False
 
     # Dropping a call's result, or leaving a `with` around the loop, may free a traceback that owns the iterator.
@@ -122,16 +129,16 @@ def _has_finished(caller: _Caller, frame: FrameType, job: QueueMessage) -> bool:
         current_index - 1
     ].opname.startswith(("CALL", "YIELD_FROM")):
         return False
-    return _line(caller.code, frame.f_lasti) >= _line(caller.code, caller.offset)
+    return _line_number(caller.code, frame.f_lasti) >= _line_number(caller.code, caller.offset)
 
 
-def _has_variable(frame: FrameType, job: QueueMessage) -> bool:
+def _is_in_local_variable(frame: FrameType, job: QueueMessage) -> bool:
     """Return whether a local variable of the frame holds the message, directly or in a tuple."""
     values = list(frame.f_locals.values())
     return any(item is job for value in values for item in (value if type(value) is tuple else (value,)))
 
 
-def _is_collecting() -> bool:
+def _is_gc_running() -> bool:
     """Return whether the garbage collector is running. It can drop a failed loop's iterator at any instruction."""
     before = gc.get_stats()
     gc.collect(0)
@@ -139,17 +146,17 @@ def _is_collecting() -> bool:
 
 
 @lru_cache(maxsize=64)
-def _steps(code: CodeType) -> list[dis.Instruction]:
+def _instructions(code: CodeType) -> list[dis.Instruction]:
     return [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]
 
 
-def _at(code: CodeType, offset: int) -> tuple[list[dis.Instruction], int]:
+def _locate_instruction(code: CodeType, offset: int) -> tuple[list[dis.Instruction], int]:
     """Return the code's instructions, and the index of the one whose bytes or inline cache contain this offset."""
-    instructions = _steps(code)
+    instructions = _instructions(code)
     while code.co_code[offset] == dis.EXTENDED_ARG:
         offset += 2
     return instructions, bisect_right(instructions, offset, key=lambda instruction: instruction.offset) - 1
 
 
-def _line(code: CodeType, offset: int) -> int:
+def _line_number(code: CodeType, offset: int) -> int:
     return next((line or 0 for start, end, line in code.co_lines() if start <= offset < end), 0)

@@ -41,9 +41,9 @@ class QueueRunner(Runner[QueueMessage]):
         self.has_begun = False
         # Outcomes of messages that their handlers released (`None`) or rejected (`False`), keyed by `id(job)` until
         # they are counted.
-        self._declined: dict[int, bool | None] = {}
+        self._declined_outcomes: dict[int, bool | None] = {}
         # Set when no messages are in flight anymore.
-        self.ended = threading.Event()
+        self.detached_event = threading.Event()
 
     async def feed(self) -> None:
         """Feed messages to the pool until the queue is idle and all messages are done."""
@@ -61,7 +61,7 @@ class QueueRunner(Runner[QueueMessage]):
             timeout = TICK if is_past_idle_timeout else None
             if pool.is_full():
                 if not await pool.wait(pool.has_room):
-                    await self._rescue()
+                    await self._dead_letter_last_deliveries()
                     if native.ended:
                         break
             elif (job := await native.next_later(timeout) if pool.is_async else native.next(timeout)) is None:
@@ -73,25 +73,25 @@ class QueueRunner(Runner[QueueMessage]):
             elif job._is_last and self.dead_letters is not None:
                 await self._give_up_untried(job)
             elif job._is_suspect:
-                pool.add_alone(job)
-                await self._wait_for(job)
+                pool.add_isolated(job)
+                await self._wait_until_acknowledged(job)
             else:
                 pool.add([job])
                 is_past_idle_timeout = False
 
         while not native.ended and not await pool.wait(pool.is_idle):
-            await self._rescue()
+            await self._dead_letter_last_deliveries()
 
     async def drain(self) -> None:
         """Wait for the in-flight attempts."""
         while not await self.pool.wait(self.pool.is_idle):
-            await self._rescue()
-        await self._rescue()
+            await self._dead_letter_last_deliveries()
+        await self._dead_letter_last_deliveries()
 
     def detach(self) -> None:
         """Return the unacknowledged messages to the group."""
         self.native.hand_back()
-        self.ended.set()
+        self.detached_event.set()
 
     async def close(self) -> None:
         """Close the queue."""
@@ -104,26 +104,26 @@ class QueueRunner(Runner[QueueMessage]):
     async def wait_later(self, seconds: float) -> None:
         """Wait until no messages are in flight. Can be awaited from any event loop."""
         deadline = monotonic() + seconds
-        while not self.ended.is_set() and monotonic() < deadline:
+        while not self.detached_event.is_set() and monotonic() < deadline:
             await asyncio.sleep(TICK / 10)
 
-    async def _wait_for(self, job: QueueMessage) -> None:
+    async def _wait_until_acknowledged(self, job: QueueMessage) -> None:
         """Fetch nothing until this message is acknowledged. A crash during its backoff would cost it a delivery."""
         while not self.native.ended and not await self.pool.wait(lambda: job.decided or self.control.is_stopping):
-            await self._rescue()
+            await self._dead_letter_last_deliveries()
 
-    async def _rescue(self) -> None:
+    async def _dead_letter_last_deliveries(self) -> None:
         """Dead-letter any prefetched messages that are on their last delivery."""
         while self.dead_letters is not None and not self.control.is_abandoned and (job := self.native.take_last()):
             await self._give_up_untried(job)
 
     async def _give_up_untried(self, job: QueueMessage) -> None:
         reason = f"delivered {job.deliveries} times: its workers have crashed, lost its lock, or released it"
-        await self._write_letter(job, reason)
+        await self._write_dead_letter(job, reason)
         LOG.warning("%s-%s at offset %s was dead-lettered after being %s", job.topic, job.partition, job.offset, reason)
         self.pool.count_failed()
 
-    async def _write_letter(self, job: QueueMessage, reason: Exception | str) -> None:
+    async def _write_dead_letter(self, job: QueueMessage, reason: Exception | str) -> None:
         if self.dead_letters is not None:
             await self.dead_letters.write(job, self.group_id, job.deliveries, reason)
             job._dead_lettered()
@@ -138,7 +138,7 @@ class QueueRunner(Runner[QueueMessage]):
 
     def count(self, jobs: list[QueueMessage], *, is_done: bool) -> tuple[int, int]:
         """Return how many messages count as done, and how many as failed. Released messages count as neither."""
-        outcomes = [self._declined.pop(id(job), is_done) for job in jobs]
+        outcomes = [self._declined_outcomes.pop(id(job), is_done) for job in jobs]
         return outcomes.count(True), outcomes.count(False)
 
     def _note_decision(self, job: QueueMessage) -> None:
@@ -152,9 +152,9 @@ class QueueRunner(Runner[QueueMessage]):
         try:
             job.reject()
         except InvalidRequestError:
-            self._declined[id(job)] = None
+            self._declined_outcomes[id(job)] = None
         else:
-            self._declined[id(job)] = False
+            self._declined_outcomes[id(job)] = False
 
     async def is_committed(self, _jobs: list[QueueMessage]) -> bool:
         """Return `False`, because messages are never acknowledged in a transaction."""
@@ -180,7 +180,7 @@ class QueueRunner(Runner[QueueMessage]):
             return
 
         if self.dead_letters is not None:
-            await self._write_letter(job, "rejected by its handler" if error is None else error)
+            await self._write_dead_letter(job, "rejected by its handler" if error is None else error)
             return
         job.reject()
         location = f"{job.topic}-{job.partition} at offset {job.offset}"

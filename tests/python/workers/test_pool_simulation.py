@@ -110,7 +110,7 @@ class Simulation(pool.Pool[sl.Message]):
     def _start_call(self) -> bool:
         if len(self.in_flight) == self.rules.workers or self.control.is_stopping:
             return False
-        task = self._start_next(self.now)
+        task = self._start_next_task(self.now)
         if task is None:
             return False
 
@@ -131,7 +131,7 @@ class Simulation(pool.Pool[sl.Message]):
             _, _, task, error = heapq.heappop(self.in_flight)
             if error is None:
                 self.finish(task.messages)
-            self._end(task, error is None or complete(self._after_failure(task, error)))
+            self._end_attempt(task, error is None or complete(self._after_failure(task, error)))
 
 
 @pytest.fixture(autouse=True)

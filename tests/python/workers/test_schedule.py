@@ -84,11 +84,11 @@ class Model:
         if self.running:
             task = self.running.pop(self.random.randrange(len(self.running)))
             is_split = self.random.random() < 0.6
-            task.settled = [member for member in task.messages if self.random.random() < 0.1]
+            task.acknowledged_messages = [member for member in task.messages if self.random.random() < 0.1]
             for member in task.messages:
-                if member in task.settled or member in self.dropped:
+                if member in task.acknowledged_messages or member in self.dropped:
                     del self.unfinished[member]
-            self.schedule.again(task, self.now + self.random.choice([0, 30]), split=is_split)
+            self.schedule.schedule_retry(task, self.now + self.random.choice([0, 30]), split=is_split)
 
     def revoke(self) -> None:
         partition = self.random.randrange(3)
@@ -129,9 +129,9 @@ def test_partial_batch_waits_from_the_time_that_a_worker_asks() -> None:
 
     schedule.add([message(1)])
     assert schedule.next(11.0) is None
-    assert schedule.rest(11.0) == 1.0
+    assert schedule.seconds_until_due(11.0) == 1.0
     assert offsets(schedule.next(12.0)) == [0, 1]
-    assert schedule.rest(12.0) is None
+    assert schedule.seconds_until_due(12.0) is None
 
 
 def test_messages_of_a_running_key_do_not_fill_a_batch() -> None:

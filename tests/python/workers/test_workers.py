@@ -13,7 +13,7 @@ from typing import Any, Literal
 import pytest
 
 import strandline as sl
-from strandline._workers.ledger import Ledger, listed, listing
+from strandline._workers.ledger import Ledger, decode_done_ranges, encode_done_ranges
 from strandline.types import CommittedOffset
 from support.waiting import async_until, until
 
@@ -183,10 +183,10 @@ def test_process_rejects_invalid_options(cluster: sl.Cluster, topic: sl.Topic) -
 
 def test_commit_metadata_lists_completed_offsets() -> None:
     done = [(101, 103), (107, 107), (110, 111)]
-    assert listing(100, done) == "done:1-3,7,10-11"
-    assert listed(CommittedOffset(100, "done:1-3,7,10-11")) == done
+    assert encode_done_ranges(100, done) == "done:1-3,7,10-11"
+    assert decode_done_ranges(CommittedOffset(100, "done:1-3,7,10-11")) == done
     for other in ("", "done:", "done:x", "done:1-", "done:7,1-3", "done64:", "done64:AAAA", "another program's"):
-        assert listed(CommittedOffset(100, other)) == []
+        assert decode_done_ranges(CommittedOffset(100, other)) == []
     assert Ledger().offsets() == {}
 
 
@@ -194,7 +194,7 @@ def test_commit_metadata_lists_completed_offsets() -> None:
 def test_long_list_of_completed_offsets_is_compressed(holes: int, fits: bool) -> None:
     offsets = sorted(random.Random(1).sample(range(0, 1000 * holes, 2), holes))
     done = [(hole + 1, after - 1) for hole, after in itertools.pairwise(offsets)]
-    text = listing(offsets[0], done)
-    found = listed(CommittedOffset(offsets[0], text))
+    text = encode_done_ranges(offsets[0], done)
+    found = decode_done_ranges(CommittedOffset(offsets[0], text))
     assert len(text) <= 4096
     assert found == (done if fits else done[: max(len(found), 500)])
