@@ -16,7 +16,7 @@ import re
 import time
 from contextlib import ExitStack
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
@@ -156,6 +156,20 @@ class _Runner(BaseRunner[MirrorStatus]):
             native.end()
 
 
+class _CopiedMetadata(NamedTuple):
+    """What a mirror copies in addition to records."""
+
+    groups: bool
+    schemas: bool
+    acls: bool
+
+
+class _MirrorOptions(NamedTuple):
+    start: Any
+    config: dict[str, Any] | None
+    metadata: _CopiedMetadata
+
+
 class Mirror(BaseJob[MirrorStatus]):
     """A live copy of any Kafka cluster's topics that preserves offsets; see `Cluster.mirror` and `Client.mirror`.
 
@@ -210,11 +224,7 @@ class Mirror(BaseJob[MirrorStatus]):
         self._source = source
         self._address = source if isinstance(source, str) else source.bootstrap_servers
         self._topics = None if topics is None else convert.topics("topics", topics)
-        self._options: tuple[Any, Any, tuple[bool, bool, bool]] = (
-            start,
-            overrides,
-            (groups, schemas, acls),
-        )
+        self._options = _MirrorOptions(start, overrides, _CopiedMetadata(groups, schemas, acls))
 
     @property
     def name(self) -> str:
@@ -232,14 +242,14 @@ class Mirror(BaseJob[MirrorStatus]):
         return _Runner(self, until)
 
     def _native(self) -> NativeMirror:
-        start, *options = self._options
+        start, config, metadata = self._options
         if isinstance(start, timedelta) or (isinstance(start, str) and re.fullmatch(r"[\d.]+ ?[a-z]+", start)):
             started_at = time.time() - convert.duration("start", start)
             start = round(started_at * 1000)
 
         with ExitStack() as stack:
             source = stack.enter_context(connect(self._source)) if isinstance(self._source, str) else self._source
-            return NativeMirror((_handle(source), _handle(self._target)), self._topics, start, *options)
+            return NativeMirror((_handle(source), _handle(self._target)), self._topics, start, config, metadata)
 
     def run(self, until: Literal["latest", "end"] | None = None) -> MirrorStatus:
         """Copy until Ctrl-C, or until every topic is writable. Topic failures are logged and do not stop other topics.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._sql import syntax
 from strandline._sql.query_columns import HEADER_PREFIXES
@@ -48,6 +48,15 @@ def warn_of_times_as_text(duckdb: Any, query: str, params: Any, scans: Iterable[
             warnings.warn(compared_as_text(column, scan.topic), stacklevel=3)
 
 
+class _Alias(NamedTuple):
+    """A name that a query introduces with AS."""
+
+    name: str
+    # `None` if the alias stands for an expression other than a column.
+    column: Name | None
+    scope: _Scope
+
+
 def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -> set[Name]:
     """Return the columns that a query compares with a string literal, including through an alias, `min` or `max`.
 
@@ -55,7 +64,7 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
     """
     terms = _terms(duckdb, query, has_text_params)
     compared: list[tuple[Name, _Scope]] = []
-    aliases: list[tuple[str, Name | None, _Scope]] = []
+    aliases: list[_Alias] = []
 
     for index, (term, scope) in enumerate(terms):
         before = [neighbor for neighbor, _ in terms[max(0, index - 2) : index]][::-1]
@@ -63,7 +72,7 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
         match term, before, after:
             case ("as",), [source, *outer], [(alias,), *_]:
                 is_column = isinstance(source, tuple) and outer != ["::"] and source != ("end",)
-                aliases.append((alias, (*source,) if is_column else None, scope))
+                aliases.append(_Alias(alias, (*source,) if is_column else None, scope))
             case _, ["::", *_], _:
                 pass
             case _, _, ["::", *_]:
@@ -81,12 +90,12 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
     return columns
 
 
-def _sources(name: Name, scope: _Scope, aliases: list[tuple[str, Name | None, _Scope]]) -> Iterator[Name]:
+def _sources(name: Name, scope: _Scope, aliases: list[_Alias]) -> Iterator[Name]:
     """Yield the columns that a name may refer to. An alias in another subquery shadows the column of the same name."""
-    matching = [alias for alias in aliases if alias[0] == name[-1]]
+    matching = [alias for alias in aliases if alias.name == name[-1]]
     if all(scope[: len(alias_scope)] == alias_scope for _, _, alias_scope in matching):
         yield name
-    others = [alias for alias in aliases if alias[0] != name[-1]]
+    others = [alias for alias in aliases if alias.name != name[-1]]
     for _, source, alias_scope in matching:
         if source is not None:
             yield from _sources(source, alias_scope, others)

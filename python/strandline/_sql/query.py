@@ -7,7 +7,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, SupportsIndex
+from typing import TYPE_CHECKING, Any, NamedTuple, SupportsIndex
 
 from strandline._base.optional import needs
 from strandline._sql import changelogs, hints, job_tables, names, query_columns, stale, syntax
@@ -108,7 +108,12 @@ def sql(
             raise
 
 
-def _connect_and_parse(duckdb: Any, query: str) -> tuple[Any, syntax.Reads]:
+class _ParsedQuery(NamedTuple):
+    connection: Any
+    reads: syntax.Reads
+
+
+def _connect_and_parse(duckdb: Any, query: str) -> _ParsedQuery:
     """Return a connection on which the query can register its tables, and what the query reads."""
     if os.getpid() not in _SHARED:
         _SHARED[os.getpid()] = _database(duckdb)
@@ -120,7 +125,7 @@ def _connect_and_parse(duckdb: Any, query: str) -> tuple[Any, syntax.Reads]:
         # query's schemas and tables.
         connection = _database(duckdb)
     connection.execute("SET TimeZone = 'UTC'")
-    return connection, read
+    return _ParsedQuery(connection, read)
 
 
 def options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:

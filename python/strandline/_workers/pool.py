@@ -136,7 +136,7 @@ class Pool(Generic[M]):
     def drop(self, which: Callable[[M], bool]) -> list[Task[M]]:
         """Drop the matching messages. Return the running tasks that this affects, which finish their attempt."""
         with self._lock:
-            retrying = [task for _, _, task in self.schedule.retries]
+            retrying = [retry.task for retry in self.schedule.retries]
             running = self.schedule.drop(which)
             for task in retrying:
                 if not task.messages:
@@ -326,7 +326,7 @@ class Pool(Generic[M]):
             self._pause.record_failure(task, now, is_bad_message=failure.kind is FailureKind.BAD_MESSAGE)
         elif failure.kind is FailureKind.OUTAGE:
             self._pause = Pause(task, now)
-            self._meter.set_paused(True)
+            self._meter.set_paused(is_paused=True)
 
         if failure.kind is FailureKind.OUTAGE and self._pause is not None:
             self.log.log_pause(task, failure.error, now - self._pause.began_at)
@@ -340,7 +340,7 @@ class Pool(Generic[M]):
         if self._pause is not None:
             self.log.log_resume(monotonic() - self._pause.began_at)
             self._pause = None
-            self._meter.set_paused(False)
+            self._meter.set_paused(is_paused=False)
 
     def _schedule_retry(self, task: Task[M], kind: FailureKind) -> None:
         """Split a failed batch, or schedule the task's next attempt."""

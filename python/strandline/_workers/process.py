@@ -106,7 +106,7 @@ class Processor(Runner[Message]):
         self.has_begun = False
         self.must_close = False
         # The messages of the last handler that has sent offsets to a transaction, by partition.
-        self.transaction_messages: dict[tuple[str, int], list[Message]] = {}
+        self.transaction_messages: dict[Partition, list[Message]] = {}
         # The offsets that those handlers sent to their transactions.
         self.sent_offsets: dict[TopicPartition, CommittedOffset] = {}
         self.has_concurrent_transactions = rules.workers > 1 and order != "partition"
@@ -220,7 +220,7 @@ class Processor(Runner[Message]):
         self.sent_offsets.update(offsets)
         return offsets
 
-    def waiting_counts(self) -> dict[tuple[str, int], int]:
+    def waiting_counts(self) -> dict[Partition, int]:
         """Return how many messages of each partition no handler has received yet. Safe to call from any thread."""
         return self.ledger.count_unfinished(excluded=self.pool.schedule.started_messages())
 
@@ -343,9 +343,9 @@ class Processor(Runner[Message]):
 
         throttled = set(self.throttled_partitions)
         blocking = []
-        for _, _, task in self.pool.schedule.retries.copy():
-            if any((message.topic, message.partition) in throttled for message in task.messages):
-                blocking.append(task)
+        for retry in self.pool.schedule.retries.copy():
+            if any((message.topic, message.partition) in throttled for message in retry.task.messages):
+                blocking.append(retry.task)
 
         if blocking and self.pool.log.is_due("stalled partition"):
             LOG.warning(
@@ -449,7 +449,7 @@ class Processor(Runner[Message]):
         self.initial_offsets.update({name: CommittedOffset(offset) for name, offset in offsets.items()})
         return None
 
-    async def _commit(self, without: Container[tuple[str, int]] = ()) -> errors.KafkaError | None:
+    async def _commit(self, without: Container[Partition] = ()) -> errors.KafkaError | None:
         """Commit finished work, except in the `without` partitions. Return the error if it is transient."""
         offsets = {name: offset for name, offset in self.ledger.offsets().items() if name not in without}
         offsets = {name: offset for name, offset in offsets.items() if offset != self.committed_offsets.get(name)}

@@ -147,7 +147,7 @@ class FailureLog:
                 "including the retry of %s. %s",
                 schedule.size,
                 schedule.waiting_bytes >> 20,
-                batch_location(most_retried(task for _, _, task in schedule.retries).messages),
+                batch_location(most_retried(retry.task for retry in schedule.retries).messages),
                 FAIL_SOONER,
             )
 

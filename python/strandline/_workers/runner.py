@@ -164,7 +164,7 @@ class Runner(Generic[M]):
 
     def _close_pool_and_detach(self) -> None:
         self.pool.close()
-        self.meter.set_paused(False)
+        self.meter.set_paused(is_paused=False)
         self.detach()
 
     async def _close_clients(self) -> None:

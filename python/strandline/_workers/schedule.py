@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, deque
+from dataclasses import dataclass, field
 from itertools import accumulate, compress, islice
 from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
@@ -72,6 +73,15 @@ class Task(Generic[M]):
         return not (self.failures or self.outage_failures or self.is_part)
 
 
+@dataclass(frozen=True, order=True)
+class Retry(Generic[M]):
+    """A failed task's next attempt. Retries that are due at the same time run in the order of their `sequence`."""
+
+    due_at: float
+    sequence: int
+    task: Task[M] = field(compare=False)
+
+
 class Schedule(Generic[M]):
     """Chooses the next messages to process. Not thread-safe."""
 
@@ -96,8 +106,8 @@ class Schedule(Generic[M]):
         self._released_keys: deque[OrderingKey] = deque()
         self._next_batch: Task[M] = Task([], [], 0)
 
-        # A min-heap of pending retries: the due time, a unique tiebreaker and the task.
-        self.retries: list[tuple[float, int, Task[M]]] = []
+        # A min-heap of pending retries.
+        self.retries: list[Retry[M]] = []
         self._retry_count = 0
         self.running: set[Task[M]] = set()
         # The task whose first attempt must run in isolation. Cleared when that attempt ends.
@@ -140,11 +150,11 @@ class Schedule(Generic[M]):
 
     def next(self, now: float, *, prefer_new: bool = False) -> Task[M] | None:
         """Return the next task that is ready to run. Retries come first, unless `prefer_new` is set."""
-        is_retry_due = bool(self.retries) and self.retries[0][0] <= now and self.isolated_task is None
+        is_retry_due = bool(self.retries) and self.retries[0].due_at <= now and self.isolated_task is None
         task = None if is_retry_due and not prefer_new else self._take_batch(now)
         if task is None:
             if is_retry_due:
-                task = heapq.heappop(self.retries)[2]
+                task = heapq.heappop(self.retries).task
             elif self.isolated_task is not None and not self.running:
                 task = self.isolated_task
             else:
@@ -171,14 +181,14 @@ class Schedule(Generic[M]):
 
     def started_messages(self) -> list[M]:
         """Return the messages that are running or await a retry. Any thread can call this method."""
-        tasks = [*self.running.copy(), *(task for _, _, task in self.retries.copy())]
+        tasks = [*self.running.copy(), *(retry.task for retry in self.retries.copy())]
         return [message for task in tasks for message in task.messages]
 
     def seconds_until_due(self, now: float) -> float | None:
         """Return the seconds until a retry or a partial batch is due, or `None` if neither is pending."""
         due_times = []
         if self.retries and self.isolated_task is None:
-            due_times.append(self.retries[0][0])
+            due_times.append(self.retries[0].due_at)
         if self._batch_deadline is not None:
             due_times.append(min(self._batch_deadline, now + MAX_IDLE_WAIT))
         return max(min(due_times) - now, 0.0) if due_times else None
@@ -206,7 +216,7 @@ class Schedule(Generic[M]):
         self.waiting_bytes += task.size
         for retried in self._split(task) if split else [task]:
             self._retry_count += 1
-            heapq.heappush(self.retries, (due, self._retry_count, retried))
+            heapq.heappush(self.retries, Retry(due, self._retry_count, retried))
 
     def drop(self, which: Callable[[M], bool]) -> list[Task[M]]:
         """Drop the matching messages. Return the running tasks that this affects, which finish their attempt."""
@@ -222,9 +232,9 @@ class Schedule(Generic[M]):
         # The next batch claims its keys only when it starts, unless they have blocked messages.
         self._busy_keys.difference_update(key for key in self._next_batch.keys if key not in self._blocked_by_key)
 
-        for task in [self._next_batch, *(task for _, _, task in self.retries)]:
+        for task in [self._next_batch, *(retry.task for retry in self.retries)]:
             self.waiting_bytes -= self._remove_messages(task, which)
-        self.retries = [retry for retry in self.retries if retry[2].messages]
+        self.retries = [retry for retry in self.retries if retry.task.messages]
         heapq.heapify(self.retries)
         if not self._next_batch.messages:
             self._batch_deadline = None

@@ -173,7 +173,7 @@ class TaskPool(Pool[M]):
         try:
             await await_for(handler(messages[:] if self._is_batched else messages[0]))
         except BaseException as error:  # it may belong to the message
-            self._meter.end(call, True)
+            self._meter.end(call, has_failed=True)
             if isinstance(error, asyncio.CancelledError):
                 await self._after_cancellation()
             if self._is_closed or isinstance(error, GeneratorExit):
@@ -181,7 +181,7 @@ class TaskPool(Pool[M]):
                 raise asyncio.CancelledError from error
             return await self._after_failure(task, error)
 
-        self._meter.end(call, False)
+        self._meter.end(call, has_failed=False)
         await self._finish_messages(messages, task)
         return True
 

@@ -77,11 +77,11 @@ class ThreadPool(Pool[M]):
                     if (result := handler(messages[:] if self._is_batched else messages[0])) is not None:
                         wait_for(result)
                 except BaseException as error:  # it may belong to the message
-                    self._meter.end(call, True)
+                    self._meter.end(call, has_failed=True)
                     is_done = complete(self._after_failure(task, error))
                     continue
 
-                self._meter.end(call, False)
+                self._meter.end(call, has_failed=False)
                 for message in outcomes.finish(messages):
                     complete(outcomes.give_up(message, None, task.failures + 1))
                 is_done = True

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -14,8 +16,15 @@ def is_read_as_text(data_type: pa.DataType) -> bool:
     return data_type in (pa.binary(), pa.large_binary(), pa.float32(), pa.float64())
 
 
-def decode(texts: pa.ChunkedArray, data_type: pa.DataType) -> tuple[pa.ChunkedArray, pa.ChunkedArray]:
-    """Return the values in their declared type, and a mask of those that do not match it."""
+class DecodedColumn(NamedTuple):
+    """A column's values in their declared type, and a mask of those that do not match it."""
+
+    values: pa.ChunkedArray
+    is_invalid: pa.ChunkedArray
+
+
+def decode(texts: pa.ChunkedArray, data_type: pa.DataType) -> DecodedColumn:
+    """Convert the text of floats or bytes to the declared type."""
     is_float = pa.types.is_floating(data_type)
     texts = texts.cast(pa.string())
     is_valid = pc.match_substring_regex(texts, _FLOAT if is_float else _HEX)
@@ -28,4 +37,4 @@ def decode(texts: pa.ChunkedArray, data_type: pa.DataType) -> tuple[pa.ChunkedAr
     else:
         cells = [None if text is None else bytes.fromhex(text.removeprefix("\\x")) for text in texts.to_pylist()]
         values = pa.chunked_array([pa.array(cells, data_type)])
-    return values, pc.invert(is_valid).fill_null(False)
+    return DecodedColumn(values, pc.invert(is_valid).fill_null(False))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._base.clock import monotonic
 from strandline._jobs.cursor import InputCursor, to_saved
@@ -25,6 +25,13 @@ if TYPE_CHECKING:
 # Polling intervals in seconds while waiting for `every`: first for `catch_up`, then for backlog size and takeovers.
 _TICK = 0.1
 _HOUSEKEEPING_INTERVAL = 1.0
+
+
+class StartingState(NamedTuple):
+    """The checkpoint that a topic export starts from, and the kind of startup."""
+
+    state: ExportState
+    startup: Startup
 
 
 class ExportContext:
@@ -75,13 +82,13 @@ class ExportContext:
         """Return a reader for the source topic. `decided_format` is what "auto" resolved to for earlier records."""
         return Reader(self.spec, self._runner, decided_format)
 
-    def state_to_resume(self, saved: ExportState | None) -> tuple[ExportState, Startup]:
-        """Return the checkpoint that a topic export starts from, and the kind of startup."""
+    def state_to_resume(self, saved: ExportState | None) -> StartingState:
+        """Return the saved checkpoint if a topic export can resume from it, and otherwise a new one."""
         if saved is not None and "offsets" in saved and saved["settings"]["topic"] == self.spec.topic:
-            return saved, "position" if saved.get("is_reset") else "checkpoint"
+            return StartingState(saved, "position" if saved.get("is_reset") else "checkpoint")
 
         was_reset = saved is not None and "run" not in saved
-        return self.first_state(self.start_position), "reset" if was_reset else "new"
+        return StartingState(self.first_state(self.start_position), "reset" if was_reset else "new")
 
     def first_state(self, start: Any) -> ExportState:
         """Return the checkpoint of a topic export that has written nothing, and begins at `start`."""

@@ -64,6 +64,11 @@ class _ScanResult(NamedTuple):
     has_gaps: bool
 
 
+class _ChangeEventRows(NamedTuple):
+    rows: pa.Table
+    is_deletion: pa.ChunkedArray
+
+
 class Reader:
     """Reads an export's source topic."""
 
@@ -411,14 +416,14 @@ class Reader:
                 reasons.append(deletions.reason(key, spec.key, key_types, spec.key_format, has_schema))
         return pa.array(reasons, pa.string())
 
-    def _change_event_rows(self, rows: pa.Table, records: NativeScan) -> tuple[pa.Table, pa.ChunkedArray]:
+    def _change_event_rows(self, rows: pa.Table, records: NativeScan) -> _ChangeEventRows:
         """Return Debezium events as table rows, and a mask of the events that delete their key."""
         operations = self._change_operations(records, rows.num_rows)
         # Debezium's JSON converter may write a tombstone as `null`.
         is_tombstone = pc.and_(operations.is_null(), rows[_REASON].is_null())
         rows = rows.set_column(rows.column_names.index(DELETED), DELETED, is_tombstone)
         is_deletion = pc.or_(is_tombstone, pc.equal(operations, "d").fill_null(False))
-        return self._without_change_columns(rows), is_deletion
+        return _ChangeEventRows(self._without_change_columns(rows), is_deletion)
 
     def _without_change_columns(self, rows: pa.Table) -> pa.Table:
         """Drop the columns that describe a change event rather than its row, unless `columns` selects them."""
@@ -454,14 +459,19 @@ def _as_text(data: bytes | None) -> str | None:
     return None if data is None or len(data) > _MAX_REJECTED_BYTES else data.decode(errors="backslashreplace")
 
 
-def _key_columns(keys: list[list[Any] | None], key_types: list[pa.DataType]) -> tuple[list[pa.Array], pa.Array]:
-    """Return the tombstones' key columns cast to `kinds`, and a mask of the keys that could be converted."""
+class _KeyColumns(NamedTuple):
+    columns: list[pa.Array]
+    is_converted: pa.Array
+
+
+def _key_columns(keys: list[list[Any] | None], key_types: list[pa.DataType]) -> _KeyColumns:
+    """Return the tombstones' key columns cast to `key_types`, and a mask of the keys that could be converted."""
 
     def converted(subset: list[list[Any] | None]) -> list[pa.Array]:
         return [deletions.as_type([key and key[index] for key in subset], kind) for index, kind in enumerate(key_types)]
 
     with suppress(ValueError):
-        return converted(keys), pa.array([key is not None for key in keys])
+        return _KeyColumns(converted(keys), pa.array([key is not None for key in keys]))
 
     parts = []
     is_valid = []
@@ -472,10 +482,15 @@ def _key_columns(keys: list[list[Any] | None], key_types: list[pa.DataType]) -> 
         except ValueError:
             parts.append(converted([None]))
             is_valid.append(False)
-    return [pa.concat_arrays(cells) for cells in zip(*parts, strict=True)], pa.array(is_valid)
+    return _KeyColumns([pa.concat_arrays(cells) for cells in zip(*parts, strict=True)], pa.array(is_valid))
 
 
-def _split_invalid(rows: pa.Table) -> tuple[pa.Table, pa.Table]:
+class _ValidatedRows(NamedTuple):
+    valid: pa.Table
+    misfits: pa.Table
+
+
+def _split_invalid(rows: pa.Table) -> _ValidatedRows:
     """Return the valid rows, and the `partition`, `offset` and `reason` of the others."""
     is_invalid = rows[_REASON].is_valid()
     invalid = rows.select([PARTITION, OFFSET, _REASON]).filter(is_invalid)
@@ -483,7 +498,7 @@ def _split_invalid(rows: pa.Table) -> tuple[pa.Table, pa.Table]:
     valid = rows.drop_columns(_REASON)
     if invalid.num_rows:
         valid = valid.filter(pc.invert(is_invalid))
-    return valid, invalid.rename_columns(["partition", "offset", "reason"])
+    return _ValidatedRows(valid, invalid.rename_columns(["partition", "offset", "reason"]))
 
 
 def _with_reason(rows: pa.Table, mask: Any, reason: str) -> pa.Table:

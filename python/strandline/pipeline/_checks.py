@@ -86,7 +86,7 @@ def _window_slices(query: Query, call: Call, count: int) -> list[Call]:
 
 def _distinct_ordering_times(spec: Spec, call: Call, tables: list[pa.Table]) -> pa.Array:
     """Return the distinct ordering times of these rows, in ascending order."""
-    times = [pc.unique(ordering_times(spec, call, table)[1]) for table in tables]
+    times = [pc.unique(ordering_times(spec, call, table).times) for table in tables]
     return pa.concat_arrays(times).unique().sort()
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -101,13 +101,17 @@ def _with_session_key(name: str, table: pa.Table, sources: list[str], lacks_fiel
     return table.append_column(KEY, keys)
 
 
-def _with_event_time(
-    name: str, rows: Rows, table: pa.Table, path_columns: list[str], lacks_fields: bool
-) -> tuple[pa.Table, dict[str, Any]]:
-    """Add `TIME` for a windowed pipeline. Also return the time column's original strings, if it was parsed."""
+class _TimedRows(NamedTuple):
+    rows: pa.Table
+    # The time column's original strings, by column name, if it was parsed.
+    time_texts: dict[str, Any]
+
+
+def _with_event_time(name: str, rows: Rows, table: pa.Table, path_columns: list[str], lacks_fields: bool) -> _TimedRows:
+    """Add `TIME` for a windowed pipeline."""
     column = _required_column(name, table, rows.time_source, "to use as its event time", lacks_fields)
     if column is None:
-        return table.append_column(TIME, _times(name, table, None, rows.unit)), {}
+        return _TimedRows(table.append_column(TIME, _times(name, table, None, rows.unit)), {})
 
     texts = {}
     if is_text(table[column].type):
@@ -121,7 +125,7 @@ def _with_event_time(
     table = table.append_column(TIME, _times(name, table, column, rows.unit))
     if rows.unit is not None or column in path_columns:
         table = table.append_column(EXACT, table[column])
-    return table, texts
+    return _TimedRows(table, texts)
 
 
 def _with_merge_time(name: str, rows: Rows, table: pa.Table, lacks_fields: bool) -> pa.Table:
@@ -184,7 +188,12 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
             warnings.warn(f'{message}: refer to the field as "{field}", or rename it with columns=', stacklevel=1)
 
 
-def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Table, Any]:
+class _KeyedRows(NamedTuple):
+    rows: pa.Table
+    encoded_keys: Any
+
+
+def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> _KeyedRows:
     """Return a `table` input's rows with the key column filled in, and each row's key as bytes.
 
     If a value has no key field, the record key is used.
@@ -202,12 +211,12 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
             raise PipelineError(
                 f"the keys of topic {table_spec.topic} are not text, and its values lack {column!r}: {advice}"
             )
-        return table.append_column(column, values), identity
+        return _KeyedRows(table.append_column(column, values), identity)
 
     identity = pc.coalesce(identity, as_bytes(table[column])) if identity.null_count else identity
     is_missing = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
     if not pc.any(is_missing).as_py():
-        return table, identity
+        return _KeyedRows(table, identity)
 
     keys = pc.if_else(is_missing, keys, None)
     kind = table[column].type
@@ -218,7 +227,8 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> tuple[pa.Tabl
             )
         # With `errors="null"`, convert the keys one at a time, so that only the invalid keys become null.
         values = _each_key_as(keys, kind)
-    return table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values)), identity
+    table = table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values))
+    return _KeyedRows(table, identity)
 
 
 def _each_key_as(keys: Any, kind: pa.DataType) -> Any:

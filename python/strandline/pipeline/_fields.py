@@ -5,7 +5,7 @@ from __future__ import annotations
 import warnings
 from contextlib import suppress
 from functools import reduce
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -119,8 +119,15 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
     return pa.string()
 
 
-def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> tuple[pa.StructType, list[str]]:
-    """Return the `joined` struct, subject to the limits on new fields, and the reasons for omitting any fields."""
+class GrownStruct(NamedTuple):
+    """A struct type with new fields, and the reasons for omitting any others."""
+
+    struct: pa.StructType
+    omission_reasons: list[str]
+
+
+def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> GrownStruct:
+    """Return the `joined` struct, subject to the limits on new fields."""
     first_counts = {field.name: len([*paths([field])]) for field in fixed}
 
     def added_count(column: pa.Field) -> int:
@@ -135,8 +142,8 @@ def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> t
 
     limited = pa.struct([full_columns.get(field.name, field) for field in with_new_fields])
     if sum(map(added_count, limited)) > MAX_ADDED_IN_ALL:
-        return without_new_fields, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"]
-    return limited, [f"{name} has more than {MAX_ADDED} new fields" for name in full_columns]
+        return GrownStruct(without_new_fields, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"])
+    return GrownStruct(limited, [f"{name} has more than {MAX_ADDED} new fields" for name in full_columns])
 
 
 def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:

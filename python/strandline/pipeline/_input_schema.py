@@ -6,7 +6,7 @@ import base64
 import logging
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -82,6 +82,12 @@ def _encode_schema(fields: pa.Schema | None) -> str | None:
     return base64.b64encode(fields.serialize()).decode() if fields else None
 
 
+class _ReferencedColumns(NamedTuple):
+    named: set[str]
+    # `None` means all columns.
+    wanted: set[str] | None
+
+
 class InputSchema:
     """The formats and value fields of one pipeline input.
 
@@ -134,7 +140,7 @@ class InputSchema:
         is_strict = bool(saved.get("fields")) and not saved.get("fractions") and self.options["errors"] != "raise"
         self._accepts_fractions = not is_strict
 
-    def _referenced_columns(self, selection: dict[str, str] | None) -> tuple[set[str], set[str] | None]:
+    def _referenced_columns(self, selection: dict[str, str] | None) -> _ReferencedColumns:
         """Return the columns that the input names, and those that it must read given its `columns=` selection."""
         named = {*(selection or {}).values(), *self.spec.session_sources(self.name)}
         if isinstance(self.input, Rows):
@@ -143,10 +149,10 @@ class InputSchema:
         else:
             main_column = source_of(self.input.options, self.input.key)
         if selection is None:
-            return named, None
+            return _ReferencedColumns(named, wanted=None)
 
         parents = {path[:index] for path in named for index, char in enumerate(path) if char == "."}
-        return named, {main_column, *named, *parents}
+        return _ReferencedColumns(named, wanted={main_column, *named, *parents})
 
     def _restore_formats(self, saved: dict[str, Any]) -> None:
         """Restore the formats detected in an earlier run. Undetected parts use a placeholder format for now."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -69,6 +69,13 @@ def _fully_sampled_pieces(ranges: Ranges) -> Iterator[Ranges]:
     for partition, (start, end) in sorted(ranges.items()):
         for offset in range(start, end, _SAMPLE_RECORDS):
             yield {partition: (offset, min(end, offset + _SAMPLE_RECORDS))}
+
+
+class RowsRead(NamedTuple):
+    """The rows of one read, and the offset ranges that they cover."""
+
+    rows: pa.Table
+    ranges: Ranges
 
 
 class Reader:
@@ -135,16 +142,16 @@ class Reader:
             self._empty_revision = schema.revision
         return self._empty
 
-    def read_within(self, ranges: Ranges, max_bytes: int) -> tuple[pa.Table, Ranges]:
-        """Return the first rows of these ranges that fit in about `max_bytes`, and the ranges that they cover.
+    def read_within(self, ranges: Ranges, max_bytes: int) -> RowsRead:
+        """Return the first rows of these ranges that fit in about `max_bytes`.
 
         The result covers at least one offset, however large its record is.
         """
         if sum(end - start for start, end in ranges.values()) > 1:
             with suppress(_MayNotFit):
-                return self._read(ranges, max_bytes), ranges
+                return RowsRead(self._read(ranges, max_bytes), ranges)
             ranges = self._ranges_within_limit(ranges, max_bytes)
-        return self.read(ranges), ranges
+        return RowsRead(self.read(ranges), ranges)
 
     def _ranges_within_limit(self, ranges: Ranges, max_bytes: int) -> Ranges:
         """Shorten the ranges to the first records whose decompressed bytes fit in `max_bytes`, and at least one."""

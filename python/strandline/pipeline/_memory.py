@@ -48,6 +48,13 @@ class _CallState(NamedTuple):
     key_spans: pa.Table
 
 
+class StateSamples(NamedTuple):
+    """The state rows that a call receives, without and with some rows of other keys."""
+
+    given: Tables
+    with_hidden: Tables
+
+
 class StateStore:
     """The current rows of a pipeline's `state` inputs."""
 
@@ -92,7 +99,7 @@ class StateStore:
             self._apply_result(name, call, rows, spans, result)
         return results
 
-    def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> tuple[Tables, Tables]:
+    def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> StateSamples:
         """Return the state rows that a call receives, without and with up to `limit` rows of other keys per state."""
         given = {}
         with_hidden = {}
@@ -107,7 +114,7 @@ class StateStore:
                 with_hidden[name] = pa.concat_tables(
                     [given[name], others.filter(pc.invert(pc.or_(is_in_call, is_expired)))]
                 )
-        return given, with_hidden
+        return StateSamples(given, with_hidden)
 
     def current(self) -> Tables:
         """Return all rows that have not expired."""

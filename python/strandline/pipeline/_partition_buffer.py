@@ -86,6 +86,15 @@ class PublishedWatermarks(NamedTuple):
     moves: list[ClockMove]
 
 
+class CheckedRows(NamedTuple):
+    """The result of checking one partition's rows for lateness."""
+
+    # Null for accepted rows.
+    rejection_reasons: Any
+    # The partition's clock just before each row.
+    clocks_before: Any
+
+
 def visible(table: pa.Table) -> pa.Table:
     """Return a table without its internal columns."""
     return table.select([name for name in table.column_names if not name.startswith(INTERNAL_PREFIX)])
@@ -260,8 +269,8 @@ class PartitionBuffer:
     def _is_in_span(self, rows: pa.Table) -> Any:
         return is_within(rows[OFFSET].combine_chunks(), *self.watermark_span)
 
-    def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[ClockMove]) -> tuple[Any, Any]:
-        """Advance the clock. Return each row's rejection reason (null if accepted), and the clock before each row.
+    def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[ClockMove]) -> CheckedRows:
+        """Advance the clock, and find the rows to reject.
 
         `rows` must be a single chunk. `marks` are the new upstream watermarks, in ascending order.
         """
@@ -285,7 +294,7 @@ class PartitionBuffer:
             is_late = self._check_moves(rows, grid, lateness, marks)
             reason = pc.if_else(self._is_in_span(rows), text(AFTER_WATERMARK), text(AFTER_MOVE))
             reasons = _rejected(reasons, is_late, reason)
-        return reasons, clocks_before
+        return CheckedRows(reasons, clocks_before)
 
     def _check_moves(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[ClockMove]) -> Any:
         """Return a mask of the rows that are late after a clock move or a watermark, and add the `marks` to `moves`."""

@@ -57,8 +57,16 @@ def _assign_sessions(rule: Sessions, keys: Any, times: Any) -> _RowSessions:
     return _RowSessions(starts.take(session), ends.take(session), pc.less(ends, uncut).take(session))
 
 
-def _firsts_and_lasts(is_first: Any, times: Any) -> tuple[Any, Any]:
-    return times.filter(is_first), times.filter(pa.concat_arrays([is_first[1:], pa.array([True])]))
+class _SessionTimes(NamedTuple):
+    """The event times of each session's first and last row."""
+
+    firsts: Any
+    lasts: Any
+
+
+def _firsts_and_lasts(is_first: Any, times: Any) -> _SessionTimes:
+    is_last = pa.concat_arrays([is_first[1:], pa.array([True])])
+    return _SessionTimes(times.filter(is_first), times.filter(is_last))
 
 
 def _with_cuts(is_first: Any, times: Any, longest: int) -> Any:

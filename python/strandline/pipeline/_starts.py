@@ -6,7 +6,7 @@ import datetime as dt
 import operator
 import warnings
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._jobs.origins import lineage_of_topic
 from strandline.pipeline._partition_buffer import NEVER
@@ -133,10 +133,17 @@ def _labeled_settings(settings: dict[str, Any], times: dict[str, str]) -> dict[s
     }
 
 
+class FirstRanges(NamedTuple):
+    """A new pipeline's start, and the offset ranges to read for each `rows` input."""
+
+    start: Start
+    ranges_by_input: dict[str, Ranges]
+
+
 def first_ranges(
     spec: Spec, client: Connected, readers: Mapping[str, Reader], saved: Mapping[str, Any], end: Any = "latest"
-) -> tuple[Start, dict[str, Ranges]]:
-    """Return the `Start`, and the offset ranges to read for each `rows` input. `saved` comes from `resolve_start`.
+) -> FirstRanges:
+    """Look up the offsets of a start position. `saved` comes from `resolve_start`.
 
     Offsets can be looked up only by record timestamp. If that is the event time, the ranges are extended to cover the
     whole first window and its margin.
@@ -147,7 +154,7 @@ def first_ranges(
         ranges = {
             name: readers[name].bounds(_to_datetime(begin - rows.before), end) for name, rows in spec.rows.items()
         }
-        return Start(begin=begin), ranges
+        return FirstRanges(Start(begin=begin), ranges)
 
     if "start" in saved:
         start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
@@ -162,7 +169,7 @@ def first_ranges(
             ranges[name] = {index: (firsts.get(str(index), first), last) for index, (first, last) in bounds.items()}
 
     _warn_of_skipped(spec, readers, start, ranges)
-    return start, ranges
+    return FirstRanges(start, ranges)
 
 
 def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, ranges: Mapping[str, Ranges]) -> None:

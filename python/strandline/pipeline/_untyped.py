@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
 
@@ -41,11 +41,15 @@ def with_type(inputs: Tables, parts: list[Path], kind: pa.DataType) -> Tables:
     }
 
 
-def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | None]) -> tuple[list[Path], Tables] | None:
-    """Find a minimal set of fields that the query needs as strings.
+class TextCasts(NamedTuple):
+    """The fields that a query needs as strings, and the query's results with those casts."""
 
-    Return those fields and the query's results, or `None` if every attempt fails.
-    """
+    paths: list[Path]
+    results: Tables
+
+
+def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | None]) -> TextCasts | None:
+    """Find a minimal set of fields that the query needs as strings. Return `None` if every attempt fails."""
     columns: dict[Path, list[Path]] = {}
     for path in parts:
         columns.setdefault(path[:2], []).append(path)
@@ -65,7 +69,7 @@ def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | Non
             results = fewer_results
         elif len(group) > 1:
             pending += [group[len(group) // 2 :], group[: len(group) // 2]]
-    return texts, results
+    return TextCasts(texts, results)
 
 
 def default_types(result: pa.Table, parts: list[Path], has_nan: bool) -> set[str]:

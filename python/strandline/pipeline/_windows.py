@@ -116,12 +116,19 @@ class Call:
         return sum(between(table, self.start, self.end).num_rows for table in tables)
 
 
-def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
+class RowsWithTimes(NamedTuple):
+    """Rows, and one time for each row."""
+
+    rows: pa.Table
+    times: Any
+
+
+def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> RowsWithTimes:
     """Repeat each row once per window of the call that contains it. Return the rows and their window starts."""
     if spec.grid is None or spec.sessions is not None:
-        return rows, rows[START] if rows.num_rows else pa.array([], pa.int64())
+        return RowsWithTimes(rows, rows[START] if rows.num_rows else pa.array([], pa.int64()))
     if not spec.overlap:
-        return rows, floor(rows[TIME], spec.grid)
+        return RowsWithTimes(rows, floor(rows[TIME], spec.grid))
 
     times = rows[TIME].combine_chunks()
     every = spec.grid.size
@@ -135,18 +142,20 @@ def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, 
 
     window_numbers = pc.subtract(copies, offsets.take(source_rows))
     starts = pc.add(firsts.take(source_rows), pc.multiply(window_numbers, every))
-    return rows.take(source_rows), starts
+    return RowsWithTimes(rows.take(source_rows), starts)
 
 
-def ordering_times(spec: Spec, call: Call, rows: pa.Table) -> tuple[pa.Table, Any]:
+def ordering_times(spec: Spec, call: Call, rows: pa.Table) -> RowsWithTimes:
     """Return a call's rows, and the time that determines which call each row belongs to.
 
     This *ordering time* is the row's rank if there is no window, and otherwise the start of its window or the last
     millisecond of its session.
     """
     if spec.grid is None:
-        return rows, rows[RANK]
-    return in_their_windows(spec, call, rows) if spec.sessions is None else (rows, pc.subtract(rows[END], 1))
+        return RowsWithTimes(rows, rows[RANK])
+    if spec.sessions is None:
+        return in_their_windows(spec, call, rows)
+    return RowsWithTimes(rows, pc.subtract(rows[END], 1))
 
 
 class Windows:

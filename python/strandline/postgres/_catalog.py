@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import psycopg
 from psycopg import sql
@@ -184,15 +184,22 @@ def describe(db: Connection, spec: CaptureSpec, given: str) -> Table:
     return _table(db, spec, given, rows)
 
 
-def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements: str) -> tuple[Table, list[Any]]:
-    """Lock and describe a table, run `statements` under the lock, and also return the last statement's rows.
+class LockedDescription(NamedTuple):
+    """A table's definition, and the rows of the last statement that ran under the same lock."""
+
+    table: Table
+    last_rows: list[Any]
+
+
+def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements: str) -> LockedDescription:
+    """Lock and describe a table, and run `statements` under the lock.
 
     Everything is sent as one message and runs in one transaction, so the server never waits for this process while
     holding the lock. Raises one of `LOCK_ERRORS` if the table cannot be locked.
     """
     lock = [f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'", f"LOCK {table.sql} IN ACCESS SHARE MODE"]
     result_sets = results(db, *lock, _query(db, spec, table.given_name), *statements)
-    return _table(db, spec, table.given_name, result_sets[0]), result_sets[-1]
+    return LockedDescription(_table(db, spec, table.given_name, result_sets[0]), result_sets[-1])
 
 
 def _query(db: Connection, spec: CaptureSpec, given: str) -> str:

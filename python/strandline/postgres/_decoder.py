@@ -263,7 +263,7 @@ class Decoder:
         """
         spec = self._writer.context.spec
         try:
-            locked, _ = catalog.describe_locked(self._db, spec, table)
+            locked = catalog.describe_locked(self._db, spec, table).table
         except catalog.LOCK_ERRORS:
             locked = None
 

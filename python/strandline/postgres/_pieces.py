@@ -6,7 +6,7 @@ network nor a frozen process can block a migration, or the application statement
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import psycopg
 
@@ -31,6 +31,14 @@ _SMALLEST_ROW = 28
 _SETTINGS = [f"SET LOCAL {name} = off" for name in ("row_security", "enable_seqscan", "jit")]
 
 
+class Piece(NamedTuple):
+    """A table's current definition, and some of its rows in the format that `events.of_piece` accepts."""
+
+    table: Table
+    # `None` if the piece must be retried, because it timed out or the table's shape has changed.
+    rows: bytes | None
+
+
 class Pieces:
     """One pass over a table in pieces, up to the table's size when the first piece was read.
 
@@ -53,21 +61,17 @@ class Pieces:
         """Whether the last piece has been returned."""
         return self._end_slot is not None and self._next_slot >= self._end_slot
 
-    def read(self, table: Table) -> tuple[Table, bytes | None]:
-        """Return the table's current definition, and the next rows in the format that `events.of_piece` accepts.
-
-        The rows are `None` if the piece must be retried, because it timed out or the table's shape has changed. Raises
-        one of `catalog.LOCK_ERRORS` if the table cannot be locked.
-        """
+    def read(self, table: Table) -> Piece:
+        """Read the next piece. Raises one of `catalog.LOCK_ERRORS` if the table cannot be locked."""
         try:
             described, [(table_bytes,)] = catalog.describe_locked(self._db, self._spec, table, *self._statements(table))
         except psycopg.errors.QueryCanceled:
             self._piece_slots = max(1, self._piece_slots // 4)
-            return table, None
+            return Piece(table, rows=None)
 
         fetched = self._db.execute("FETCH FIRST FROM piece; CLOSE piece").pgresult
         if described.shape != table.shape or fetched is None:
-            return described, None
+            return Piece(described, rows=None)
         rows = bytes(fetched.get_value(0, 0) or b"")
 
         if self._end_slot is None:
@@ -76,7 +80,7 @@ class Pieces:
 
         ideal_length = self._piece_slots * PIECE_BYTES // max(1, len(rows))
         self._piece_slots = max(1, min(ideal_length, 2 * self._piece_slots, MOST_PAGES * self._slots_per_page))
-        return described, rows
+        return Piece(described, rows)
 
     def _ctid(self, position: int) -> str:
         page, slot = divmod(position, self._slots_per_page)

@@ -193,7 +193,7 @@ class Read:
         since = monotonic()
         while True:
             try:
-                self.table, _ = catalog.describe_locked(self._db, self._context.spec, self.table)
+                self.table = catalog.describe_locked(self._db, self._context.spec, self.table).table
                 break
             except catalog.LOCK_ERRORS:
                 yield self._wait_for_lock(since)

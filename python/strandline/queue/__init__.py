@@ -63,12 +63,17 @@ class Counts(NamedTuple):
     late: int
 
 
-def _batching(max_records: int, max_wait: Duration) -> tuple[int, float]:
+class _Batching(NamedTuple):
+    max_records: int
+    max_wait_seconds: float
+
+
+def _batching(max_records: int, max_wait: Duration) -> _Batching:
     """Convert the arguments that `process_batches` adds to those of `process`."""
     if not hasattr(max_records, "__index__"):
         error_message = f"max_records is {max_records!r}: it must be an integer"
         raise TypeError(error_message)
-    return operator.index(max_records), convert.seconds("max_wait", max_wait)
+    return _Batching(operator.index(max_records), convert.seconds("max_wait", max_wait))
 
 
 class _Base:

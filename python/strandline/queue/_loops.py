@@ -62,6 +62,13 @@ class _Caller(NamedTuple):
     is_hidden: bool
 
 
+class _CodePosition(NamedTuple):
+    """A code object's instructions, and the index of one of them."""
+
+    instructions: list[dis.Instruction]
+    instruction_index: int
+
+
 class Loop:
     """The code that is requesting messages from a queue's iterator."""
 
@@ -90,7 +97,7 @@ class Loop:
         instructions, request_index = _locate_instruction(frame.f_code, self._callers[0].offset)
         return (
             "CALL" in instructions[request_index].opname
-            and request_index == _locate_instruction(frame.f_code, frame.f_lasti)[1]
+            and request_index == _locate_instruction(frame.f_code, frame.f_lasti).instruction_index
         )
 
 
@@ -150,12 +157,13 @@ def _instructions(code: CodeType) -> list[dis.Instruction]:
     return [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]
 
 
-def _locate_instruction(code: CodeType, offset: int) -> tuple[list[dis.Instruction], int]:
+def _locate_instruction(code: CodeType, offset: int) -> _CodePosition:
     """Return the code's instructions, and the index of the one whose bytes or inline cache contain this offset."""
     instructions = _instructions(code)
     while code.co_code[offset] == dis.EXTENDED_ARG:
         offset += 2
-    return instructions, bisect_right(instructions, offset, key=lambda instruction: instruction.offset) - 1
+    index = bisect_right(instructions, offset, key=lambda instruction: instruction.offset) - 1
+    return _CodePosition(instructions, index)
 
 
 def _line_number(code: CodeType, offset: int) -> int:

@@ -9,7 +9,7 @@ a real `Scanner`. DuckDB and the other dataset methods read on the consumer's th
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.dataset as ds
@@ -26,6 +26,11 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeScan
 
 Columns = list[str] | dict[str, "pc.Expression"] | None
+
+
+class _LazyResult(NamedTuple):
+    schema: pa.Schema
+    batches: Iterator[pa.RecordBatch]
 
 
 class _Guarded:
@@ -74,7 +79,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         self, columns: Columns = None, filter: pc.Expression | None = None, **options: Any
     ) -> Iterator[pa.RecordBatch]:
         """Yield the given columns of the matching rows, one batch at a time."""
-        return self._read(columns, filter, options)[1]
+        return self._read(columns, filter, options).batches
 
     def to_table(self, columns: Columns = None, filter: pc.Expression | None = None, **options: Any) -> pa.Table:
         """Read the given columns of the matching rows into a table."""
@@ -107,9 +112,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
             scan = reading.only(scan, [name for name, _ in scan.columns if name in columns or name in expression])
         return scan if filter is None else narrow(scan, of_pyarrow(filter))
 
-    def _read(
-        self, columns: Columns, filter: pc.Expression | None, options: dict[str, Any]
-    ) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
+    def _read(self, columns: Columns, filter: pc.Expression | None, options: dict[str, Any]) -> _LazyResult:
         """Return the result's schema, and a lazy iterator over its batches."""
         scan = self._scan_with_pushdown(columns, filter)
         scanner_options = {name: value for name, value in options.items() if value is not None}
@@ -122,7 +125,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
                 # Yield an empty batch if no row matches, so that the consumer can stop after any input batch.
                 yield from matching or [pa.RecordBatch.from_pylist([], schema)]
 
-        return schema, batches()
+        return _LazyResult(schema, batches())
 
 
 class DuckDataset(ScanDataset):

@@ -23,14 +23,18 @@ _PREVIEW_ROWS = 5
 _BARS = "▁▂▃▄▅▆▇█"
 
 
+class _RecordCount(NamedTuple):
+    records: int
+    is_exact: bool
+
+
 class _Overview(NamedTuple):
     """The partitions of the topics that a display shows."""
 
     topics: Sequence[TopicDescription]
     starts: dict[TopicPartition, int]
     ends: dict[TopicPartition, int]
-    # Each partition's record count, and whether the count is exact.
-    counts: dict[TopicPartition, tuple[int, bool]]
+    counts: dict[TopicPartition, _RecordCount]
     # Sizes have their own timeout, so that a slow or denied lookup does not hide the other columns.
     wait_for_sizes: Callable[[], dict[TopicPartition, int]]
 
@@ -83,14 +87,15 @@ def _overview(admin: Admin, topics: Sequence[TopicDescription]) -> _Overview:
     ends = admin.latest_offsets(names)
     # A broker answers a connection's requests in order, so an earlier size lookup would delay the offsets.
     wait_for_sizes = start_timed(lambda: _sizes(admin, topics))
-    counts = admin._estimate_records({name: (starts[name], ends[name]) for name in names})
+    estimates = admin._estimate_records({name: (starts[name], ends[name]) for name in names})
+    counts = {name: _RecordCount(*estimate) for name, estimate in estimates.items()}
     return _Overview(topics, starts, ends, counts, wait_for_sizes)
 
 
-def _total_records(counts: Sequence[tuple[int, bool]]) -> int | str:
-    """Sum `(count, is_exact)` pairs, and label the total as approximate if any count is an estimate."""
-    total = sum(records for records, _ in counts)
-    return total if all(is_exact for _, is_exact in counts) else f"about {total:,}"
+def _total_records(counts: Sequence[_RecordCount]) -> int | str:
+    """Sum the counts, and label the total as approximate if any count is an estimate."""
+    total = sum(count.records for count in counts)
+    return total if all(count.is_exact for count in counts) else f"about {total:,}"
 
 
 def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[TopicPartition, int]:
@@ -110,12 +115,17 @@ def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[TopicPartit
     return sizes
 
 
-def _sizes_or_failure(overview: _Overview) -> tuple[dict[TopicPartition, int] | None, str]:
+class _SizeLookup(NamedTuple):
+    sizes: dict[TopicPartition, int] | None
+    failure_html: str
+
+
+def _sizes_or_failure(overview: _Overview) -> _SizeLookup:
     """Return the sizes, or None and the reason as HTML."""
     try:
-        return overview.wait_for_sizes(), ""
+        return _SizeLookup(overview.wait_for_sizes(), failure_html="")
     except KafkaError as error:
-        return None, failure("read the sizes", error)
+        return _SizeLookup(None, failure("read the sizes", error))
 
 
 def _total_size(sizes: dict[TopicPartition, int] | None, names: Sequence[TopicPartition]) -> str:
@@ -144,7 +154,7 @@ def topic(topic: Topic, admin: Admin) -> str:
     heads = ("partition", "from", "to", "records", "size", "leader", "in sync")
     partitions = page(repr(topic), heads, _partition_rows(overview, sizes), timeline) + failures
     records = cells(first_rows.result)
-    is_empty = all(count == (0, True) for count in overview.counts.values())
+    is_empty = all(count == _RecordCount(0, is_exact=True) for count in overview.counts.values())
     return partitions if is_empty else partitions + records
 
 

@@ -35,6 +35,13 @@ class RefreshedGroups(NamedTuple):
     result: Result
 
 
+class WholeAndHalves(NamedTuple):
+    """A query's result for all rows, and its results for two halves of the groups."""
+
+    whole: Result
+    halves: list[Result]
+
+
 class Refresher:
     """Plans and runs the refreshes of one query."""
 
@@ -222,7 +229,7 @@ class Refresher:
         rows = query.database.fetch(self._statement, query.spec.params)
         return Result(self._result_columns, rows.drop_columns(_GROUP), rows[_GROUP])
 
-    def whole_and_halves(self) -> tuple[Result, list[Result]]:
+    def whole_and_halves(self) -> WholeAndHalves:
         """Run the query on all rows, and on each half of the groups of `by`. All three runs see the same `now()`.
 
         The halves are omitted if their columns differ from the full result's, since that always forces a full refresh.
@@ -239,14 +246,14 @@ class Refresher:
         whole, halves, middle = query.on_all_rows(run)
         self.plan(whole)
         if any(half.columns != whole.columns for half in halves):
-            return whole, []
+            return WholeAndHalves(whole, [])
 
         lower, upper = map(self.with_groups, halves)
         signed_middle = middle - 2**64 if middle >= 2**63 else middle
         bound = integer(signed_middle).cast(pa.uint64(), safe=False)
         lower = lower.filter(pc.less_equal(lower.groups, bound))
         upper = upper.filter(pc.greater(upper.groups, bound))
-        return whole, [lower, upper]
+        return WholeAndHalves(whole, [lower, upper])
 
     def _middle_group(self, declared: Grouping) -> int:
         """Return a hash value that splits the groups into two non-empty halves, if there are at least two groups."""
