@@ -50,7 +50,7 @@ class ViewRun(Run[ViewStatus]):
 
     def _repr_html_(self) -> str:
         page = super()._repr_html_()
-        checkpoint = self._runner.checkpoint
+        checkpoint = self._runner.run_state.checkpoint
         if checkpoint is None:
             return page
         return page + self._runner.display.html(checkpoint, is_final=not self.running)

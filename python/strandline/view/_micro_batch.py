@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from strandline._jobs.arrivals import Arrivals
     from strandline._jobs.log import StateLog
     from strandline._sql.view_tables import ViewState
+    from strandline.view._context import ViewContext
     from strandline.view._live_query import LiveQuery
     from strandline.view._results import Changes, Result
-    from strandline.view._runner import ViewRunner
 
 LOG = logging.getLogger("strandline")
 # How often a view verifies that it still owns its topics, in seconds.
@@ -37,62 +37,63 @@ _OWNERSHIP_CHECK_INTERVAL = 1.0
 class MicroBatchLoop:
     """The refresh loop for one producer. Discard it after any failure, because its state may be ahead of the topic."""
 
-    def __init__(self, runner: ViewRunner, log: StateLog[ViewState], query: LiveQuery) -> None:
+    def __init__(self, context: ViewContext, log: StateLog[ViewState], query: LiveQuery) -> None:
         """Save the run's ID, which stops any other run, and load the stored result."""
-        self._runner = runner
-        self._spec = runner.spec
+        self._context = context
+        self._reporter = context.reporter
+        self._spec = context.spec
         self._log = log
         self._query = query
-        self._refresher = Refresher(query, runner.fallback_reason)
+        self._refresher = Refresher(query, context.run_state.fallback_reason)
         self._pace = Pace(self._spec.every, checks_rarely=not self._spec.by)
-        self._manual_clock = follow_manual_clock(runner.client, query.database)
+        self._manual_clock = follow_manual_clock(context.client, query.database)
         self._housekeeping_at = monotonic()
         self._needs_full_refresh = True
         # Whether the next refresh must wait for new records.
         self._lacks_records = False
 
-        self._state: ViewState = runner.ownership.load(log) or {}
+        self._state: ViewState = context.ownership.load(log) or {}
         if not self._state and topics.exists(log.client, self._spec.name):
             # The first checkpoint claims the topic, which allows `delete(outputs=True)` to remove it.
             log.check_compacted(self._spec.name)
-        self._state["run"] = runner.id
+        self._state["run"] = context.run_id
         self._type_changes = view_warnings.TypeChanges(self._state.get("input_types", {}))
 
         log.commit(self._state)
         log.settle_all()
-        runner.note_id_saved()
+        self._reporter.note_id_saved()
         self._load_topic()
 
     def _load_topic(self) -> None:
         self._output = ResultTopic(self._spec, self._log)
         if self._output.lineage.has_failed_over(self._state.get("id")):
-            self._runner.warn_of_failover(self._spec.name)
+            self._reporter.warn_of_failover(self._spec.name)
         self._needs_full_refresh = True
 
     def run(self, arrivals: Arrivals) -> None:
         """Refresh until the run is stopped or reaches `until`."""
-        runner = self._runner
+        context = self._context
         while True:
             try:
                 self.take()
                 self._output.check_readable()
-                runner.note_success()
+                self._reporter.note_success()
             except LacksRecords as missing:
                 self._lacks_records = True
                 self._show_wait(str(missing))
             except NotReady as error:
-                if runner.until is not None:
-                    raise errors.JobError(f"{runner.title} cannot run: {error}") from error
+                if context.until is not None:
+                    raise errors.JobError(f"{self._reporter.title} cannot run: {error}") from error
                 self._show_wait(f"an input: {error}")
 
-            if not runner.begun.is_set() or runner.until is not None:
+            if not context.has_begun() or context.until is not None:
                 self.settle()
-            runner.note_begun()
-            if runner.until is not None:
+            self._reporter.note_begun()
+            if context.until is not None:
                 return
 
             if seconds := self._pace.rest(monotonic()):
-                runner.pause_while_idle(seconds)
+                context.pause_while_idle(seconds)
             else:
                 # Advancing a manual clock sends no record that could end the wait.
                 poll_interval = arrivals.poll_interval if self._manual_clock is None else POLL_INTERVAL
@@ -104,20 +105,20 @@ class MicroBatchLoop:
         self._log.settle_all()
 
     def _show_wait(self, reason: str) -> None:
-        self._runner.show_wait(reason)
+        self._context.show_wait(reason)
         self._needs_full_refresh = True
 
     def _do_housekeeping(self) -> None:
         self._log.heartbeat()
         if monotonic() >= self._housekeeping_at + _OWNERSHIP_CHECK_INTERVAL:
-            self._runner.ownership.check()
+            self._context.ownership.check()
             self._check_topic()
             self._housekeeping_at = monotonic()
 
     def _check_topic(self) -> None:
         if self._output.was_deleted():
             # Another application may have recreated the topic for its own records.
-            self._runner.prepare()
+            self._context.check_name()
             self._load_topic()
 
     def take(self) -> None:
@@ -141,7 +142,7 @@ class MicroBatchLoop:
     def _refresh(self, started_at: float, *, is_full: bool) -> None:
         self._query.update()
         for warning in self._type_changes.detect(self._query):
-            LOG.warning("%s: %s", self._runner.title, warning)
+            LOG.warning("%s: %s", self._reporter.title, warning)
 
         if not is_full and self._refresh_groups():
             self._pace.note_micro_batch(started_at, monotonic(), None)
@@ -169,7 +170,7 @@ class MicroBatchLoop:
             groups, result = refreshed
             changes = self._output.kept_result.changes(results.encoded(result, self._spec.key), groups)
         except (duckdb.Error, ValueError, pa.ArrowException) as error:
-            self._runner.pause(0)
+            self._context.pause(0)
             if self._spec.by:
                 raise
             # If the full query fails too, its error is the one to report.
@@ -184,18 +185,18 @@ class MicroBatchLoop:
 
     def _fall_back_to_full_refresh(self, reason: str, detail: object) -> None:
         """Use full refreshes for the rest of the run, because an optimization must never stop a view."""
-        LOG.warning("%s switches to full refreshes, because %s: %s", self._runner.title, reason, detail)
-        self._runner.fallback_reason = reason
+        LOG.warning("%s switches to full refreshes, because %s: %s", self._reporter.title, reason, detail)
+        self._context.run_state.fallback_reason = reason
         self._refresher.disable(reason)
 
     def _write_full_result(self, result: Result) -> None:
         try:
             self._refresher.plan(result)
-            if self._runner.until is None:
+            if self._context.until is None:
                 self._refresher.take_touched_groups()
                 result = self._refresher.with_groups(result)
         except duckdb.Error as error:
-            self._runner.pause(0)
+            self._context.pause(0)
             if self._spec.by:
                 raise
             self._fall_back_to_full_refresh("its groups could not be computed", error)
@@ -263,19 +264,19 @@ class MicroBatchLoop:
 
     def _commit(self, result: Result, changes: Changes, counter: str) -> None:
         """Commit the open transaction with a new checkpoint, and increment the status counter named `counter`."""
-        runner = self._runner
+        reporter = self._reporter
         refresher = self._refresher
 
         for kind, warning in view_warnings.after_refresh(self._spec, self._query, refresher):
-            runner.log_once(kind, warning)
-        if (runner.status.mode, runner.status.mode_reason) != (refresher.mode, refresher.reason):
-            runner.report(mode=refresher.mode, mode_reason=refresher.reason)
-            runner.publisher.note_change()
+            reporter.log_once(kind, warning)
+        if (reporter.status.mode, reporter.status.mode_reason) != (refresher.mode, refresher.reason):
+            reporter.report(mode=refresher.mode, mode_reason=refresher.reason)
+            self._context.publish_status()
 
         offsets = self._query.read_ends()
         self._state = {
             **self._output.location(),
-            "run": runner.id,
+            "run": self._context.run_id,
             "columns": result.columns,
             "key": [results.column_of(result.rows.column_names, name, "key") for name in self._spec.key],
             "order": list(refresher.ordering.keys),
@@ -287,8 +288,8 @@ class MicroBatchLoop:
         }
         local_offsets = {key: offset for key, offset in offsets.items() if key[0] in self._query.known_topics}
         self._log.commit(self._state, local_offsets)
-        runner.checkpoint = self._state
+        self._context.run_state.checkpoint = self._state
 
-        runner.report(lag=0, waits_for=None)
+        reporter.report(lag=0, waits_for=None)
         written = changes.upserts.num_rows + len(changes.deleted_keys)
-        runner.count(read=self._query.take_read_count(), written=written, **{counter: 1})
+        reporter.count(read=self._query.take_read_count(), written=written, **{counter: 1})
