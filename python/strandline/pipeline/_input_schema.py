@@ -408,3 +408,12 @@ class InputSchema:
         """Return the known value fields, renamed to their column names."""
         fields = list(self.fields or ())
         return pa.schema(map(pa.Field.with_name, fields, column_names([field.name for field in fields])))
+
+
+def search_all(schemas: Iterable[InputSchema]) -> bool:
+    """Search every `rows` input for new fields, and return whether any schema changed.
+
+    `table` inputs are skipped, because they are always read in full.
+    """
+    changes = [schema.search_for_fields() for schema in schemas if isinstance(schema.input, Rows)]
+    return any(changes)

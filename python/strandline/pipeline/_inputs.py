@@ -22,7 +22,7 @@ from strandline.scan import _reading as reading
 from strandline.scan._limited_read import LimitedRead
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from strandline._base.clients import Connected
     from strandline._jobs.cursor import Discontinuity
@@ -250,12 +250,3 @@ class Reader:
         policy = "reject" if isinstance(self.input, Rows) else "null"
         advice = f'give input {self.name!r} a matching schema, or pass errors="{policy}"'
         return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")
-
-
-def search_all(readers: Iterable[Reader]) -> bool:
-    """Search every `rows` input for new fields, and return whether any schema changed.
-
-    `table` inputs are skipped, because they are always read in full.
-    """
-    changes = [reader.schema.search_for_fields() for reader in readers if isinstance(reader.input, Rows)]
-    return any(changes)

@@ -18,7 +18,8 @@ from strandline.pipeline import _failovers as failovers, _topics as topics
 from strandline.pipeline._changelogs import load_changelogs
 from strandline.pipeline._checks import BatchingCheck
 from strandline.pipeline._idle import IdleTracker, upstream_statuses
-from strandline.pipeline._inputs import Reader, search_all
+from strandline.pipeline._input_schema import search_all
+from strandline.pipeline._inputs import Reader
 from strandline.pipeline._memory import StateStore
 from strandline.pipeline._merge import Merge, PartitionRows
 from strandline.pipeline._output_topics import OutputTopics
@@ -536,7 +537,7 @@ class MicroBatchLoop:
             if NO_TOPIC in (results := self.state_store.call(call, empty, run_checked)):
                 raise self.spec.needs_output()
         except BaseException as error:
-            if isinstance(error, column_errors()) and search_all(self.readers.values()):
+            if isinstance(error, column_errors()) and search_all(reader.schema for reader in self.readers.values()):
                 return self._run_piece(call, failure_note)
             error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
@@ -563,7 +564,7 @@ class MicroBatchLoop:
         except errors.KafkaError:
             raise
         except Exception as error:  # only warn: a later record may add the missing column
-            if isinstance(error, column_errors()) and search_all(self.readers.values()):
+            if isinstance(error, column_errors()) and search_all(reader.schema for reader in self.readers.values()):
                 self.has_tried_query = False
                 self._try_query()
                 return

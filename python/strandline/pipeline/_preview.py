@@ -18,7 +18,8 @@ from strandline.pipeline._checks import Tables, batching_error, slices
 from strandline.pipeline._columns import prepare_input
 from strandline.pipeline._duck import narrowed
 from strandline.pipeline._fields import column_names, concat
-from strandline.pipeline._inputs import Reader, by_partition, search_all
+from strandline.pipeline._input_schema import search_all
+from strandline.pipeline._inputs import Reader, by_partition
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._merge import ranked
 from strandline.pipeline._partition_buffer import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
@@ -209,7 +210,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     try:
         results = run(whole)
     except column_errors():
-        if not search_all(inputs.readers.values()):
+        if not search_all(reader.schema for reader in inputs.readers.values()):
             raise
         empty = {name: inputs.readers[name].empty() for name in spec.rows}
         results = run(whole)
