@@ -16,7 +16,8 @@ from strandline._jobs.status import PipelineStatus
 from strandline._jobs.topics import exists, unread_records
 from strandline._sql.missing_inputs import first_missing
 from strandline.pipeline._context import PipelineContext, RunState
-from strandline.pipeline._micro_batch import MicroBatchLoop, QueryFailed
+from strandline.pipeline._micro_batch import MicroBatchLoop
+from strandline.pipeline._query_calls import QueryFailed
 from strandline.pipeline._starts import latest
 from strandline.pipeline._writer import FORMAT, MicroBatchWriter
 
