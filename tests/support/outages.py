@@ -13,8 +13,8 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from unittest import mock
@@ -115,6 +115,28 @@ def outage(times: Sequence[float], failed_at: float, settled_at: float) -> float
     return max(end - start for start, end in gaps)
 
 
+@contextmanager
+def injected(fault: str, node: Node, network: Network, hardware: FaultyHardware) -> Iterator[None]:
+    """Apply one of `FAULTS` to a node. For `hung-disk`, the node must have loaded the hardware's library."""
+    assert node.process is not None
+    with ExitStack() as stack:
+        if fault == "killed":
+            node.kill()
+        elif fault == "unplugged":
+            stack.enter_context(network.unplugged(node.number))
+        elif fault == "cut-off":
+            others = [number for number in range(len(network.places)) if number != node.number]
+            links = [link for other in others for link in both_ways(node.number, other)]
+            stack.enter_context(network.cut(links))
+        elif fault == "frozen":
+            node.pause()
+        elif fault == "hung-disk":
+            stack.enter_context(hardware.fault("hung", node.process.pid))
+        else:
+            raise ValueError(f"unknown fault {fault!r}")
+        yield
+
+
 def measure(
     directory: Path,
     kind: type[Node],
@@ -144,18 +166,7 @@ def measure(
             until(f"{client.name} works", functools.partial(client.has_progressed_since, 0), PATIENCE)
         assert coordinator(followers[0]) == leader.number, "the leader changed before the fault"
 
-        if fault == "killed":
-            leader.kill()
-        elif fault == "unplugged":
-            stack.enter_context(network.unplugged(leader.number))
-        elif fault == "cut-off":
-            links = [link for node in followers for link in both_ways(leader.number, node.number)]
-            stack.enter_context(network.cut(links))
-        elif fault == "frozen":
-            leader.pause()
-        else:
-            assert leader.process is not None
-            stack.enter_context(hardware.fault("hung", leader.process.pid))
+        stack.enter_context(injected(fault, leader, network, hardware))
         failed_at = time.monotonic()
 
         elected_at = time_of(lambda: coordinator(followers[0]) not in (-1, leader.number), failed_at + limit)
