@@ -1,14 +1,21 @@
 """Builds README's performance table from the benchmark pages. As a script, it prints the table."""
 
 import statistics
+from collections import defaultdict
 
-from report import ROOT, published_rows, published_section, table, with_section
+from report import ROOT, published_rows, published_section, shown, table, with_section
 
 CPU_TITLES = {"single": "One broker", "replicated": "Three replicas"}
-THROUGHPUT_WORKLOAD = "Produce 1 KiB records in 1 MB batches"
+CAPACITY_MARKS = ("capacity-single", "capacity-replicated")
+CAPACITY_WORKLOAD = "16 KB batches"
+FAILOVER_FAULTS = ("Killed", "Unplugged", "Hung disk")
+REPLAY_VOLUME = "125 MB/s volume"
 
 STARTUP = "docs/development/failover-benchmarks.md#startup-and-recovery"
 FAILOVER = "docs/development/failover-benchmarks.md#failover"
+SLOW_NODES = "docs/development/failover-benchmarks.md#slow-nodes"
+CAPACITY = "docs/development/benchmarks.md#capacity"
+REPLAY = "docs/development/benchmarks.md#replay-from-a-slow-disk"
 THROUGHPUT = "docs/development/benchmarks.md#throughput-and-cpu-per-record"
 
 
@@ -17,27 +24,64 @@ def median(cell: str) -> str:
     return cell.partition(" (")[0]
 
 
-def startup_row(published: list[str]) -> list[str]:
-    """Return a row of the startup table, without ranges."""
-    label, kafka, ours = published
-    return [f"[{label}]({STARTUP})", median(kafka), median(ours)]
+def millions(cell: str) -> str:
+    """Return a published rate in millions, without its range."""
+    return shown(float(median(cell).replace(",", "")) / 1e6)
+
+
+def startup_row() -> list[str]:
+    """Return each system's startup time and idle memory."""
+    startup, memory, _ = published_rows("startup")
+    cells = [f"{median(time)} / {median(size)}" for time, size in zip(startup[1:], memory[1:], strict=True)]
+    return [f"[Startup time (ms) / idle memory (MiB)]({STARTUP})", *cells]
 
 
 def failover_row() -> list[str]:
-    """Return each system's election time after the leader is killed, and after its machine is unplugged."""
+    """Return each system's election time after three kinds of leader failure."""
     elections = {}
     for fault, broker, election, *_ in published_rows("failover"):
         elections[fault, broker] = election
 
-    cells = [f"{elections['Killed', broker]} / {elections['Unplugged', broker]}" for broker in ("Kafka", "Strandline")]
-    return [f"[Leader failover: killed / unplugged (s)]({FAILOVER})", *cells]
+    cells = [" / ".join(elections[fault, broker] for fault in FAILOVER_FAULTS) for broker in ("Kafka", "Strandline")]
+    return [f"[Leader election: {' / '.join(FAILOVER_FAULTS).lower()} (s)]({FAILOVER})", *cells]
 
 
-def throughput_row() -> list[str]:
-    """Return each system's throughput for replicated writes."""
-    [rates] = [row[4] for row in published_rows("replicated") if row[0] == THROUGHPUT_WORKLOAD]
-    megabytes = [f"{float(thousands) * 1024 / 1000:.0f}" for thousands in rates.split("; ")]
-    return [f"[Producing 1 KiB records to three replicas (MB/s)]({THROUGHPUT})", *megabytes]
+def slow_node_row() -> list[str] | None:
+    """Return the Java producer's median latency with a slow follower and with a slow leader, if it is published."""
+    latencies = {}
+    for fault, layout, *_, java in published_rows("failover-slow"):
+        if layout == "All nodes":
+            latencies[fault] = java.split("; ")
+    if not latencies:
+        return None
+
+    cells = map(" / ".join, zip(latencies["Slow follower"], latencies["Slow leader"], strict=True))
+    return [f"[Median write latency with a slow follower / leader (s)]({SLOW_NODES})", *cells]
+
+
+def capacity_row() -> list[str] | None:
+    """Return each system's records per second on one broker and with three replicas, if they are published."""
+    rates = []
+    for mark in CAPACITY_MARKS:
+        for workload, kafka, ours, *_ in published_rows(mark):
+            if workload == CAPACITY_WORKLOAD:
+                rates.append([millions(kafka), millions(ours)])
+    if len(rates) < len(CAPACITY_MARKS):
+        return None
+
+    cells = map(" / ".join, zip(*rates, strict=True))
+    return [f"[Million 100-byte records/s: one broker / three replicas]({CAPACITY})", *cells]
+
+
+def replay_row() -> list[str]:
+    """Return the latency of live traffic while other consumers replay old records from a slow disk."""
+    p99_by_broker = {}
+    for volume, broker, _, p99, *_ in published_rows("replay", table_index=1):
+        if volume == REPLAY_VOLUME:
+            p99_by_broker[broker] = p99
+
+    kafka = f"{p99_by_broker['Apache Kafka 4.4.0']} ({p99_by_broker['Kafka, tuned']} tuned)"
+    return [f"[p99 latency beside eight replays from a slow disk (ms)]({REPLAY})", kafka, p99_by_broker["Strandline"]]
 
 
 def cpu_row() -> list[str]:
@@ -47,13 +91,26 @@ def cpu_row() -> list[str]:
     return [label, "1", f"{statistics.median_low(factors):.2g} ({min(factors):.2g} to {max(factors):.2g})"]
 
 
+def sources() -> str:
+    """Return one line that names each machine on which the table's figures were measured, with its commits."""
+    commits_by_machine = defaultdict(set)
+    for mark in (*CAPACITY_MARKS, *CPU_TITLES, "replay", "failover", "failover-slow", "startup"):
+        if section := published_section(mark):
+            machine, _, commit = section[-1].strip("*").rpartition(", commit ")
+            commits_by_machine[machine].add(commit)
+
+    descriptions = []
+    for machine, commits in sorted(commits_by_machine.items()):
+        noun = "commit" if len(commits) == 1 else "commits"
+        descriptions.append(f"{machine}, {noun} {', '.join(sorted(commits))}")
+    return f"*{'; '.join(descriptions)}*"
+
+
 def summary() -> str:
     """Return the table, followed by the hardware and commit of its sources."""
-    startup, memory, recovery = map(startup_row, published_rows("startup"))
-    rows = [startup, memory, failover_row(), recovery, throughput_row(), cpu_row()]
+    rows = [capacity_row(), cpu_row(), replay_row(), failover_row(), slow_node_row(), startup_row()]
     heads = [text.strip() for text in published_section("startup")[0][1:-1].split("|")]
-    machines = {published_section(mark)[-1] for mark in ("startup", "failover", *CPU_TITLES)}
-    return "\n\n".join([table(heads, rows), *sorted(machines)])
+    return "\n\n".join([table(heads, filter(None, rows)), sources()])
 
 
 def update_readme() -> None:

@@ -88,9 +88,11 @@ def published_section(mark: str) -> list[str]:
     return section.strip().splitlines()
 
 
-def published_rows(mark: str) -> list[list[str]]:
-    """Return the cells of a published table, without its header."""
-    lines = [line for line in published_section(mark) if line.startswith("|")]
+def published_rows(mark: str, *, table_index: int = 0) -> list[list[str]]:
+    """Return the cells of one of a section's tables, without its header. An empty section has no rows."""
+    paragraphs = "\n".join(published_section(mark)).split("\n\n")
+    tables = [paragraph for paragraph in paragraphs if paragraph.startswith("|")]
+    lines = tables[table_index].splitlines() if tables else []
     return [[text.strip() for text in line[1:-1].split("|")] for line in lines[2:]]
 
 
