@@ -19,6 +19,7 @@ from support.nodes import Nodes, Ours, on_loopback
 from support.waiting import until
 
 SHORT = {"broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500}
+OFFSET_COMMIT = 8
 FIND_COORDINATOR = 10
 NOT_LEADER_OR_FOLLOWER = 6
 HOUR_MS = 3_600_000
@@ -217,6 +218,29 @@ def test_a_connection_that_is_stuck_on_a_hung_disk_is_closed(tmp_path: Path, har
             assert write(address, "orders", 1) == NOT_LEADER_OR_FOLLOWER
             metadata = wire.ask(address, wire.request(wire.METADATA, 1, wire.array([wire.string("orders")])))
             assert wire.Reader(metadata[4:]).i32() == 2, "it lists itself for as long as its peer does"
+
+
+def test_commits_that_queue_behind_a_hung_write_do_not_silence_the_broker(
+    tmp_path: Path, hardware: FaultyHardware
+) -> None:
+    with ExitStack() as stack:
+        settings = {"log.flush.interval.messages": "1", "offsets.topic.num.partitions": "1"}
+        nodes = Nodes(tmp_path, settings | {"offsets.topic.replication.factor": "1"}, places=on_loopback(1))
+        stack.callback(nodes.kill)
+        create(nodes.bootstrap, "orders", [0])
+        wire.ask(nodes.bootstrap, wire.request(FIND_COORDINATOR, 0, wire.string("group")))
+
+        offset = wire.i32(0) + wire.i64(0) + wire.string("")
+        group = wire.string("group") + wire.i32(-1) + wire.string("") + wire.i64(-1)
+        commit = wire.request(OFFSET_COMMIT, 2, group + wire.array([wire.string("orders") + wire.array([offset])]))
+        until("a commit succeeds", lambda: wire.ask(nodes.bootstrap, commit)[-2:] == wire.i16(0))
+
+        with hardware.fault("hung", nodes.all[0].process.pid):
+            # Queue more commits than the broker has threads.
+            for _ in range(2 * (os.cpu_count() or 1) + 1):
+                stack.enter_context(wire.Connection(nodes.bootstrap)).send(commit)
+                metadata = wire.ask(nodes.bootstrap, wire.request(wire.METADATA, 1, wire.array([])), seconds=20)
+                assert isinstance(metadata, bytes)
 
 
 def test_a_hung_disk_blocks_neither_readiness_nor_metrics(tmp_path: Path, hardware: FaultyHardware) -> None:

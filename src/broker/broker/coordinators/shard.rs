@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::Mutex;
+use strandline_common::blocking::DiskMutex;
 use strandline_common::clock::{ClockWorkGuard, SharedClock};
 use strandline_common::ids::Timestamp;
 use strandline_common::shutdown::Shutdown;
@@ -40,7 +40,8 @@ use crate::node::LocalNode;
 
 /// A partition and its coordinator.
 pub struct CoordinatorShard<C: Coordinator> {
-    state: Mutex<CoordinatorShardState<C>>,
+    /// Held during appends.
+    state: DiskMutex<CoordinatorShardState<C>>,
     partition: Arc<Partition>,
     /// Triggered when the shard is unloaded. The shard's tasks then stop, and it writes nothing more.
     unload_signal: Shutdown,
@@ -103,7 +104,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         let (write_sender, writes) = mpsc::unbounded_channel();
         let (calls, call_receiver) = mpsc::unbounded_channel();
 
-        let state = Mutex::new(CoordinatorShardState {
+        let state = DiskMutex::new(CoordinatorShardState {
             machine,
             pending_replies: HashMap::new(),
             unreplicated_writes: 0,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ahash::RandomState;
-use parking_lot::Mutex;
+use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
 use strandline_replica::{ChangedSessionPartitions, FetchSessionPartitionWatch, Partition};
@@ -70,7 +70,8 @@ pub(crate) struct FollowerFetchSession {
 #[derive(Debug, Clone)]
 pub(crate) struct FollowerFetchContext {
     pub(crate) session_id: i32,
-    session: Arc<Mutex<FollowerFetchSession>>,
+    /// Held while the request waits for a partition's lock, which is held during appends.
+    session: Arc<DiskMutex<FollowerFetchSession>>,
     /// Wakes the request when a partition changes.
     pub(crate) changed_partitions: Arc<ChangedSessionPartitions>,
     next_epoch: i32,
@@ -235,19 +236,19 @@ impl FollowerFetchContext {
 #[derive(Debug)]
 pub(crate) struct FollowerFetchSessions {
     max_sessions: usize,
-    sessions: Mutex<HashMap<i32, Arc<Mutex<FollowerFetchSession>>>>,
+    sessions: DiskMutex<HashMap<i32, Arc<DiskMutex<FollowerFetchSession>>>>,
 }
 
 impl FollowerFetchSessions {
     /// Creates a cache of `max_sessions` sessions.
     pub(crate) fn new(max_sessions: usize) -> FollowerFetchSessions {
-        FollowerFetchSessions { max_sessions, sessions: Mutex::default() }
+        FollowerFetchSessions { max_sessions, sessions: DiskMutex::new(HashMap::new()) }
     }
 
     /// Opens a session, or returns `None` if the cache is full.
     pub(crate) fn open(&self, listed: FollowerFetchPartitions, now: Duration) -> Option<FollowerFetchContext> {
         let mut sessions = self.sessions.lock();
-        let is_full = |sessions: &HashMap<i32, Arc<Mutex<FollowerFetchSession>>>| {
+        let is_full = |sessions: &HashMap<i32, Arc<DiskMutex<FollowerFetchSession>>>| {
             let partition_count: usize = sessions.values().map(|session| session.lock().slots_by_key.len()).sum();
             sessions.len() >= self.max_sessions || partition_count + listed.len() > MAX_PARTITIONS
         };
@@ -267,7 +268,7 @@ impl FollowerFetchSessions {
         let mut session = FollowerFetchSession::new(now);
         session.apply_request(listed, &[]);
         let changed_partitions = session.changed_partitions.clone();
-        let session = Arc::new(Mutex::new(session));
+        let session = Arc::new(DiskMutex::new(session));
         sessions.insert(session_id, session.clone());
         Some(FollowerFetchContext { session_id, session, changed_partitions, next_epoch: 1 })
     }
