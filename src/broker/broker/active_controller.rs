@@ -130,7 +130,6 @@ impl ActiveController {
     async fn run_while_active(self: &Arc<Self>) {
         *self.corrupt_replicas.lock() = CorruptReplicaReports::default();
         self.heartbeat_sources.lock().clear();
-        self.slow_brokers.begin_term();
         *self.refresh_schedule.lock() = RefreshSchedule::default();
 
         let timers = BrokerTimers::from_config(&self.node.values());

@@ -287,6 +287,7 @@ impl BrokerLifecycle {
         }
 
         let damaged = self.replicas.damaged();
+        let slowness = self.node.slowness.lock().clone();
         let request = BrokerHeartbeatRequest {
             broker_id: id,
             broker_epoch: epoch,
@@ -303,7 +304,9 @@ impl BrokerLifecycle {
             } else {
                 0
             },
-            slowness: self.node.slowness_reason.lock().clone(),
+            slowness: slowness.cause,
+            has_stuck_write: slowness.has_stuck_write,
+            is_disk_busy: slowness.is_disk_busy,
             ..Default::default()
         };
 
@@ -452,7 +455,7 @@ impl BrokerLifecycle {
     }
 
     fn is_slow(&self) -> bool {
-        self.node.slowness_reason.lock().is_some()
+        self.node.slowness.lock().cause.is_some()
     }
 
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {

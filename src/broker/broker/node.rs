@@ -22,6 +22,7 @@ use tokio::sync::watch;
 
 use super::clock_skew::{ClusterTime, NodeWallClockSample};
 use super::leadership::{LeaderLease, LeaderRedirects};
+use super::slow_brokers::Slowness;
 use super::timers::BrokerTimers;
 use super::{IcebergSinkServiceFactory, Listener};
 
@@ -49,8 +50,8 @@ pub struct LocalNode {
     pub(super) releases_clients: watch::Sender<bool>,
     /// Notified in each of this broker's [turns](crate::client_refresh), with the metadata offset of the fencing.
     pub(super) refresh_turns: watch::Sender<Offset>,
-    /// Why this broker is slow, as of the last check.
-    pub(super) slowness_reason: Mutex<Option<Str>>,
+    /// The result of the last slowness check.
+    pub(super) slowness: Mutex<Slowness>,
     pub(super) lease: LeaderLease,
     pub(super) leader_redirects: Mutex<LeaderRedirects>,
     /// The median time of the cluster's nodes, from the last heartbeat that returned one.

@@ -531,7 +531,7 @@ fn local_node(
         is_disk_hung: watch::Sender::new(false),
         releases_clients: watch::Sender::new(false),
         refresh_turns: watch::Sender::new(0),
-        slowness_reason: Default::default(),
+        slowness: Default::default(),
         lease: LeaderLease::new(config.node_id),
         leader_redirects: Default::default(),
         cluster_time: Default::default(),

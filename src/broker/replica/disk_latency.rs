@@ -1,7 +1,9 @@
-//! Detects a slow disk from write durations. Callers pass in monotonic times.
+//! Detects a busy or slow disk from write durations. Callers pass in monotonic times.
 
 use std::collections::VecDeque;
 use std::time::Duration;
+
+use strandline_metrics::STALL;
 
 /// The duration at which a write counts as slow.
 const SLOW_WRITE: Duration = Duration::from_millis(250);
@@ -11,20 +13,22 @@ const WINDOW: Duration = Duration::from_secs(30);
 const MIN_COUNT: u32 = 3;
 /// The minimum total duration of those slow writes. Both thresholds must be met.
 const MIN_TOTAL: Duration = Duration::from_secs(5);
+/// The total duration of the stalled writes in the window at which the disk counts as busy. It is far below
+/// [`MIN_TOTAL`], so that of several equally loaded disks, all are busy before the first is slow.
+const BUSY_TOTAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct SlowWrite {
+struct StalledWrite {
     ended_at: Duration,
     duration: Duration,
 }
 
-/// The writes in progress, and the recent slow writes.
+/// The writes in progress, and the recent stalled writes.
 #[derive(Debug, Default)]
 pub(super) struct DiskLatency {
     /// The start of each write in progress.
     pending_write_starts: Vec<Duration>,
-    /// The end and the duration of each slow write.
-    slow_writes: VecDeque<SlowWrite>,
+    stalled_writes: VecDeque<StalledWrite>,
 }
 
 impl DiskLatency {
@@ -38,9 +42,9 @@ impl DiskLatency {
         }
 
         let duration = now.saturating_sub(began);
-        if duration >= SLOW_WRITE {
-            self.slow_writes.retain(|write| now < write.ended_at + WINDOW);
-            self.slow_writes.push_back(SlowWrite { ended_at: now, duration });
+        if duration > STALL {
+            while self.stalled_writes.pop_front_if(|write| now >= write.ended_at + WINDOW).is_some() {}
+            self.stalled_writes.push_back(StalledWrite { ended_at: now, duration });
         }
     }
 
@@ -51,16 +55,41 @@ impl DiskLatency {
 
     /// Returns the mean duration of the recent slow writes, if the disk is slow.
     pub(super) fn slow_write_time(&self, now: Duration) -> Option<Duration> {
-        let recent = self.slow_writes.iter().filter(|write| now < write.ended_at + WINDOW);
-        let count = u32::try_from(recent.clone().count()).unwrap_or(u32::MAX);
-        let total: Duration = recent.map(|write| write.duration).sum();
+        let slow_writes = self.recent_stalls(now).filter(|duration| *duration >= SLOW_WRITE);
+        let count = u32::try_from(slow_writes.clone().count()).unwrap_or(u32::MAX);
+        let total: Duration = slow_writes.sum();
         (count >= MIN_COUNT && total >= MIN_TOTAL).then(|| total / count)
+    }
+
+    /// Returns whether the disk is near its limit.
+    pub(super) fn is_busy(&self, now: Duration) -> bool {
+        self.recent_stalls(now).sum::<Duration>() >= BUSY_TOTAL
+    }
+
+    fn recent_stalls(&self, now: Duration) -> impl Iterator<Item = Duration> + Clone {
+        let recent = self.stalled_writes.iter().filter(move |write| now < write.ended_at + WINDOW);
+        recent.map(|write| write.duration)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disk_is_busy_after_a_second_of_stalls_until_window_expires() {
+        for (millis, count, is_busy) in [(100, 10, true), (100, 9, false), (40, 500, false)] {
+            let mut latency = DiskLatency::default();
+            let mut now = Duration::ZERO;
+            for _ in 0..count {
+                let began = now;
+                now += Duration::from_millis(millis);
+                latency.end(began, now);
+            }
+            assert_eq!(latency.is_busy(now), is_busy);
+            assert!(!latency.is_busy(now + WINDOW));
+        }
+    }
 
     #[test]
     fn disk_is_slow_after_repeated_slow_writes_until_window_expires() {

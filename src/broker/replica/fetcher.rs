@@ -369,7 +369,7 @@ impl FetcherTask {
                     self.partitions.remove(&key);
                     if self.partitions.is_empty() {
                         *self.fetcher.unanswered_since.lock() = None;
-                        self.unused_since = Some(self.config.waits.monotonic());
+                        self.unused_since = Some(self.config.socket_clock.monotonic());
                     }
                 }
                 FetcherCommand::Follow(partition) => self.follow(partition).await,

@@ -222,6 +222,11 @@ impl ReplicaManager {
         self.shared_state.stalls.longest_pending_write()
     }
 
+    /// Returns whether the disk is near its limit.
+    pub fn is_disk_busy(&self) -> bool {
+        self.shared_state.stalls.is_disk_busy()
+    }
+
     /// Returns the mean duration of the recent slow writes, if the disk is slow.
     pub fn slow_write_time(&self) -> Option<Duration> {
         self.shared_state.stalls.slow_write_time()

@@ -110,6 +110,10 @@ impl DiskStallMonitor {
         self.latency.lock().longest_pending(self.clock.monotonic())
     }
 
+    pub(super) fn is_disk_busy(&self) -> bool {
+        self.latency.lock().is_busy(self.clock.monotonic())
+    }
+
     pub(super) fn slow_write_time(&self) -> Option<Duration> {
         self.latency.lock().slow_write_time(self.clock.monotonic())
     }

@@ -23,6 +23,7 @@ use super::{ApiHandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
 use crate::clock_skew::CLOCK_ONLY_EPOCH;
 use crate::integrity;
+use crate::slow_brokers::Slowness;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
@@ -82,7 +83,7 @@ pub(super) async fn handle(
             active_controller.clock_skew.lock().report(id, request.time_ms, arrived_at);
             active_controller.metadata.has_applied(id, request.current_metadata_offset);
             active_controller.note_heartbeat(id, &context.connection);
-            active_controller.slow_brokers.note_heartbeat(id, request.slowness.as_deref());
+            active_controller.slow_brokers.note_heartbeat(id, &reported_slowness(&request));
 
             let reports = request.damaged_replicas.iter().map(integrity::decode_report).collect();
             let repairs = active_controller.plan_repairs(id, reports).await;
@@ -106,6 +107,14 @@ pub(super) async fn handle(
             })
         }
         Err(refusal) => refuse(refusal.code),
+    }
+}
+
+fn reported_slowness(request: &BrokerHeartbeatRequest) -> Slowness {
+    Slowness {
+        cause: request.slowness.clone(),
+        has_stuck_write: request.has_stuck_write,
+        is_disk_busy: request.is_disk_busy,
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use strandline_common::ids::{NodeId, Offset};
 use strandline_config::broker as key;
 use strandline_metadata::plan::{self, AlterIsr, HandoverScope};
 use strandline_metadata::{ApiError, MetadataImage};
 use strandline_replica::Probation;
 
+use super::Slowness;
 use super::tracker::SlowBrokerTracker;
 use crate::metadata::ClusterMetadata;
 
@@ -28,6 +29,8 @@ pub(crate) struct SlowBrokerHandover {
 
 #[derive(Debug, Default)]
 struct HandoverState {
+    /// The quorum epoch in which the tracker received its reports.
+    epoch: i32,
     tracker: SlowBrokerTracker,
     /// The metadata offset that includes the last handover.
     offset: Offset,
@@ -41,20 +44,26 @@ impl SlowBrokerHandover {
         Arc::new(SlowBrokerHandover { metadata, state: Mutex::default() })
     }
 
-    pub(crate) fn begin_term(&self) {
+    /// Locks the state. After an election, it first discards what this node learned in an earlier term.
+    fn state(&self) -> MutexGuard<'_, HandoverState> {
+        let epoch = self.metadata.controller.leader().borrow().epoch;
         let mut state = self.state.lock();
-        state.tracker.begin_term();
-        state.is_resigning = false;
+        if state.epoch < epoch {
+            state.epoch = epoch;
+            state.tracker.begin_term();
+            state.is_resigning = false;
+        }
+        state
     }
 
     /// Returns the broker that has stepped aside, and the metadata offset that includes its handover.
     pub(crate) fn current_handover(&self) -> Option<(NodeId, Offset)> {
-        let state = self.state.lock();
+        let state = self.state();
         Some((state.tracker.stepped_aside()?, state.offset))
     }
 
-    /// Records a heartbeat, in which `slowness` is the reason why the broker is slow. Starts a handover if one is due.
-    pub(crate) fn note_heartbeat(self: &Arc<Self>, id: NodeId, slowness: Option<&str>) {
+    /// Records a heartbeat, and starts a handover if one is due.
+    pub(crate) fn note_heartbeat(self: &Arc<Self>, id: NodeId, slowness: &Slowness) {
         let Some(scope) = self.decide(id, slowness) else { return };
 
         let min_isr = self.default_min_isr();
@@ -63,7 +72,7 @@ impl SlowBrokerHandover {
             return;
         }
 
-        self.state.lock().offset = UNCOMMITTED;
+        self.state().offset = UNCOMMITTED;
         let handover = self.clone();
         self.metadata.node.shutdown.spawn(async move {
             let metadata = &handover.metadata;
@@ -71,7 +80,7 @@ impl SlowBrokerHandover {
                 // The next heartbeat tries again.
                 tracing::debug!(broker = id, %refusal, "could not move partitions away from a slow broker");
             }
-            handover.state.lock().offset = metadata.published_offset();
+            handover.state().offset = metadata.published_offset();
         });
     }
 
@@ -86,14 +95,14 @@ impl SlowBrokerHandover {
     }
 
     /// Returns which partitions the broker must hand over now, if any.
-    fn decide(&self, id: NodeId, slowness: Option<&str>) -> Option<HandoverScope> {
+    fn decide(&self, id: NodeId, slowness: &Slowness) -> Option<HandoverScope> {
         let node = &self.metadata.node;
         let now = node.socket_clock.monotonic();
         let live: Vec<NodeId> = self.metadata.read(|image| image.live_brokers().map(|broker| broker.id).collect());
 
-        let mut state = self.state.lock();
-        state.tracker.report(id, slowness.is_some(), &live, now);
-        let cause = slowness?;
+        let mut state = self.state();
+        state.tracker.report(id, slowness, &live, now);
+        let cause = slowness.cause.as_deref()?;
         let is_busy = state.offset == UNCOMMITTED || state.is_resigning && state.resignation_probation.is_active(now);
         if is_busy || !state.tracker.may_hand_over(id, &live) || !node.values().get(key::SLOW_BROKER_DETECTION_ENABLE) {
             return None;

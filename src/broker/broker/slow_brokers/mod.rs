@@ -13,3 +13,16 @@
 pub(crate) mod handover;
 pub(crate) mod monitor;
 mod tracker;
+
+use strandline_protocol::Str;
+
+/// What a broker reports about its own speed.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Slowness {
+    /// Why the broker is slow, or `None` if it is not.
+    pub(crate) cause: Option<Str>,
+    /// Whether the cause is a write that has not returned, which load alone does not explain.
+    pub(crate) has_stuck_write: bool,
+    /// Whether the disk is near its limit.
+    pub(crate) is_disk_busy: bool,
+}

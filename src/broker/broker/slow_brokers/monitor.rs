@@ -7,6 +7,7 @@ use strandline_config::broker as key;
 use strandline_protocol::Str;
 use strandline_replica::{SLOWNESS_CHECK_INTERVAL, SlowFollowerPolicy};
 
+use super::Slowness;
 use crate::lifecycle::BrokerLifecycle;
 use crate::partitions::LocalPartitions;
 
@@ -32,7 +33,8 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
         let pending_for = replicas.longest_pending_write();
         stalled_checks = if pending_for >= SLOWNESS_CHECK_INTERVAL { stalled_checks.saturating_add(1) } else { 0 };
 
-        let slowness = if pending_for >= SLOW_WRITE && stalled_checks >= SLOW_WRITE_CHECKS {
+        let has_stuck_write = pending_for >= SLOW_WRITE && stalled_checks >= SLOW_WRITE_CHECKS;
+        let cause = if has_stuck_write {
             Some(Str::from_static("a disk write has been pending for 2 s"))
         } else if replicas.slow_write_time().is_some() {
             Some(Str::from_static("its disk writes are repeatedly slow"))
@@ -40,8 +42,9 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
             lagging_partition.map(|partition| Str::from(format!("all followers of {partition} have lagged for 2 s")))
         };
 
-        let is_slow = slowness.is_some();
-        let was_slow = std::mem::replace(&mut *node.slowness_reason.lock(), slowness).is_some();
+        let is_slow = cause.is_some();
+        let slowness = Slowness { cause, has_stuck_write, is_disk_busy: replicas.is_disk_busy() };
+        let was_slow = std::mem::replace(&mut *node.slowness.lock(), slowness).cause.is_some();
         if is_slow && !was_slow {
             lifecycle.trigger_heartbeat();
         }

@@ -1,7 +1,8 @@
 //! Decides which slow broker steps aside. Callers pass in monotonic times.
 //!
 //! A report counts once every other live broker has sent a heartbeat since it began, and none of them is slow too.
-//! Partitions therefore never move to a broker that is silent or slow, and nothing moves if all disks are overloaded.
+//! Partitions therefore never move to a broker that is silent or slow. Unless a write is stuck, no other disk may be busy
+//! either: saturated disks cross the threshold for slowness at random, and would take turns to step aside.
 //!
 //! One broker steps aside at a time. It returns when its probation has ended and it has stopped reporting. All brokers
 //! share that probation, so that even a fault that moves between brokers causes few handovers.
@@ -11,6 +12,8 @@ use std::time::Duration;
 
 use strandline_common::ids::NodeId;
 use strandline_replica::Probation;
+
+use super::Slowness;
 
 /// The active controller's view of the brokers' slowness.
 #[derive(Debug, Default)]
@@ -25,6 +28,8 @@ struct SlownessReport {
     received_at: Duration,
     /// When the current run of slow reports began.
     slow_since: Option<Duration>,
+    has_stuck_write: bool,
+    is_disk_busy: bool,
 }
 
 impl SlowBrokerTracker {
@@ -35,10 +40,11 @@ impl SlowBrokerTracker {
     }
 
     /// Records a heartbeat. `live` are the brokers that are not fenced.
-    pub(super) fn report(&mut self, id: NodeId, is_slow: bool, live: &[NodeId], now: Duration) {
+    pub(super) fn report(&mut self, id: NodeId, slowness: &Slowness, live: &[NodeId], now: Duration) {
         let earlier = self.reports.get(&id).and_then(|report| report.slow_since);
-        let slow_since = if is_slow { earlier.or(Some(now)) } else { None };
-        self.reports.insert(id, SlownessReport { received_at: now, slow_since });
+        let slow_since = if slowness.cause.is_some() { earlier.or(Some(now)) } else { None };
+        let Slowness { has_stuck_write, is_disk_busy, .. } = *slowness;
+        self.reports.insert(id, SlownessReport { received_at: now, slow_since, has_stuck_write, is_disk_busy });
         self.reports.retain(|id, _| live.contains(id));
 
         let has_recovered = |report: &SlownessReport| report.slow_since.is_none() && !self.probation.is_active(now);
@@ -49,8 +55,12 @@ impl SlowBrokerTracker {
 
     /// Returns whether a broker is slow, and may hand over its partitions.
     pub(super) fn may_hand_over(&self, id: NodeId, live: &[NodeId]) -> bool {
-        let Some(slow_since) = self.reports.get(&id).and_then(|report| report.slow_since) else { return false };
-        let is_healthy = |report: &SlownessReport| report.slow_since.is_none() && report.received_at > slow_since;
+        let Some(&SlownessReport { slow_since: Some(slow_since), has_stuck_write, .. }) = self.reports.get(&id) else {
+            return false;
+        };
+        let is_healthy = |other: &SlownessReport| {
+            other.slow_since.is_none() && other.received_at > slow_since && (has_stuck_write || !other.is_disk_busy)
+        };
 
         let mut others = live.iter().filter(|other| **other != id).peekable();
         self.stepped_aside.is_none_or(|current| current == id)
@@ -76,16 +86,25 @@ mod tests {
 
     const LIVE: [NodeId; 3] = [0, 1, 2];
 
-    /// Runs ten minutes of heartbeats. `is_slow` returns a broker's report in a second, or `None` if it is silent.
-    /// Returns each broker that stepped aside, with the second.
+    fn slow_if(is_slow: bool) -> Slowness {
+        Slowness { cause: is_slow.then(|| "a test".into()), ..Slowness::default() }
+    }
+
+    /// Like [`handovers_for_reports`], with idle disks.
     fn handovers(is_slow: impl Fn(NodeId, u64) -> Option<bool>) -> Vec<(NodeId, u64)> {
+        handovers_for_reports(|id, second| is_slow(id, second).map(slow_if))
+    }
+
+    /// Runs ten minutes of heartbeats. `report` returns a broker's report in a second, or `None` if it is silent.
+    /// Returns each broker that stepped aside, with the second.
+    fn handovers_for_reports(report: impl Fn(NodeId, u64) -> Option<Slowness>) -> Vec<(NodeId, u64)> {
         let mut tracker = SlowBrokerTracker::default();
         let mut handovers = Vec::new();
         for second in 0..600 {
             for id in LIVE {
-                let Some(is_slow) = is_slow(id, second) else { continue };
+                let Some(slowness) = report(id, second) else { continue };
                 let now = Duration::from_secs(second) + Duration::from_millis(id as u64);
-                tracker.report(id, is_slow, &LIVE, now);
+                tracker.report(id, &slowness, &LIVE, now);
                 if tracker.may_hand_over(id, &LIVE) && tracker.stepped_aside().is_none() {
                     tracker.step_aside(id, now);
                     handovers.push((id, second));
@@ -117,11 +136,26 @@ mod tests {
     }
 
     #[test]
+    fn saturated_disks_do_not_take_turns_to_step_aside() {
+        let report = |id, second| Some(Slowness { is_disk_busy: true, ..slow_if(second / 4 % 3 == id as u64) });
+        assert_eq!(handovers_for_reports(report), []);
+    }
+
+    #[test]
+    fn a_broker_with_a_stuck_write_steps_aside_although_the_other_disks_are_busy() {
+        let report = |id, second| {
+            let has_stuck_write = id == 1 && second >= 5;
+            Some(Slowness { has_stuck_write, is_disk_busy: true, ..slow_if(has_stuck_write) })
+        };
+        assert_eq!(handovers_for_reports(report), [(1, 6)]);
+    }
+
+    #[test]
     fn fencing_ends_a_probation() {
         let mut tracker = SlowBrokerTracker::default();
-        tracker.report(1, true, &LIVE, Duration::ZERO);
+        tracker.report(1, &slow_if(true), &LIVE, Duration::ZERO);
         tracker.step_aside(1, Duration::ZERO);
-        tracker.report(0, false, &[0, 2], Duration::from_secs(1));
+        tracker.report(0, &slow_if(false), &[0, 2], Duration::from_secs(1));
         assert_eq!(tracker.stepped_aside(), None);
     }
 }

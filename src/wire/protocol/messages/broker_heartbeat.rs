@@ -30,6 +30,10 @@ message! {
         slowness: Option<Str> [0+] tag 10005,
         /// Strandline extension: the session timeout that the broker uses, or 0 if the controller should choose.
         session_timeout_ms: i32 [0+] tag 10006,
+        /// Strandline extension: whether the broker is slow because a write has not returned.
+        has_stuck_write: bool [0+] tag 10007,
+        /// Strandline extension: whether the broker's disk is near its limit.
+        is_disk_busy: bool [0+] tag 10008,
     }
 
     /// A replica that has corrupt or missing records.
