@@ -79,6 +79,11 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     fn busy(&self) -> ClockWorkGuard {
         ClockWorkGuard::default()
     }
+
+    /// Returns whether the clock treats each timer as pending work, so that an unneeded timer must be dropped.
+    fn tracks_timers(&self) -> bool {
+        false
+    }
 }
 
 /// A clock that several modules share.
@@ -133,6 +138,10 @@ impl Clock for WallClockOverride {
 
     fn sleep(&self, duration: Duration) -> SleepFuture {
         self.timer_clock.sleep(duration)
+    }
+
+    fn tracks_timers(&self) -> bool {
+        self.timer_clock.tracks_timers()
     }
 }
 
@@ -234,6 +243,10 @@ impl Clock for ManualClock {
 
     fn busy(&self) -> ClockWorkGuard {
         ClockWorkGuard::new(&self.guard_count)
+    }
+
+    fn tracks_timers(&self) -> bool {
+        true
     }
 }
 

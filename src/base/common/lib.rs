@@ -27,3 +27,4 @@ pub mod text;
 pub mod token_bucket;
 pub mod transport;
 pub mod units;
+pub mod wake_tracker;

@@ -19,6 +19,7 @@ use super::rejected_batches::RejectedProduceBatches;
 use crate::client_refresh::eligibility::ConnectionUsage;
 use crate::fetching::config::FetchConfigCache;
 use crate::fetching::queued_lookups::QueuedLookups;
+use crate::request_timer::SpareTimer;
 
 /// What the server must do after handling a request.
 #[derive(Debug)]
@@ -73,6 +74,7 @@ pub struct Connection {
     /// The name and version of the client library, if the client has sent them.
     pub(super) client_software: OnceLock<ClientSoftware>,
     pub(super) usage: ConnectionUsage,
+    pub(super) spare_timer: SpareTimer,
     /// The id of the broker that sends heartbeats on this connection, or -1.
     pub(super) heartbeat_broker_id: AtomicI32,
     /// How long the next request has been queued behind earlier requests, in microseconds. Used only for metrics.

@@ -61,6 +61,7 @@ mod releases;
 mod remote_store;
 mod request_faults;
 mod request_log;
+mod request_timer;
 pub mod schemas;
 mod shares;
 mod slow_brokers;
@@ -219,6 +220,7 @@ impl Broker {
             is_from_self: source == ConnectionSource::ThisBroker,
             client_software: OnceLock::new(),
             usage: Default::default(),
+            spare_timer: Default::default(),
             heartbeat_broker_id: AtomicI32::new(-1),
             queue_time_micros: AtomicU64::new(0),
             _count_guard: counted,

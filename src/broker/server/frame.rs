@@ -289,9 +289,24 @@ impl FrameReader {
                     let length = self.unparsed.first_chunk().map_or(0, |prefix| u32::from_be_bytes(*prefix) as usize);
                     return Poll::Ready(Err(FrameError::Truncated { missing: PREFIX + length - received }));
                 }
+                (read, 0) if self.is_admitted_frame(read) => {
+                    return Poll::Ready(Ok(Some(Bytes::copy_from_slice(&read[PREFIX..]))));
+                }
                 (read, _) => self.unparsed.extend_from_slice(read),
             }
         }
+    }
+
+    /// Returns whether `bytes` are exactly one frame, which is within the size limit and needs no memory permit.
+    fn is_admitted_frame(&self, bytes: &[u8]) -> bool {
+        let Some((prefix, request)) = bytes.split_first_chunk::<PREFIX>() else { return false };
+        u32::from_be_bytes(*prefix) as usize == request.len()
+            && request.len() <= self.size_limit()
+            && self.memory_pool.budgets.is_none()
+    }
+
+    fn size_limit(&self) -> usize {
+        self.max_frame_bytes.unwrap_or(usize::MAX).min(self.memory_pool.limit)
     }
 
     /// Allocates a buffer for the frame whose length is in the stash, and moves the stashed bytes into it.
@@ -301,8 +316,7 @@ impl FrameReader {
         };
 
         let length = i32::from_be_bytes(*prefix);
-        let limit =
-            self.max_frame_bytes.map_or(self.memory_pool.limit, |max_bytes| max_bytes.min(self.memory_pool.limit));
+        let limit = self.size_limit();
         let total_len = match usize::try_from(length) {
             Ok(length) if length <= limit => PREFIX + length,
             _ => return Poll::Ready(Err(FrameError::Length { length, limit })),

@@ -9,9 +9,9 @@ use std::pin::Pin;
 use strandline_broker::LocalNode;
 use strandline_common::clock::SleepFuture;
 use strandline_common::ids::Offset;
+use strandline_common::wake_tracker::WakeTracker;
 
 use super::connection_limiter::ConnectionPermit;
-use super::wake_tracker::WakeTracker;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Interruption {

@@ -17,7 +17,6 @@ mod low_watermark;
 mod pipeline;
 mod read_ahead;
 mod sendfile;
-mod wake_tracker;
 
 use std::collections::HashMap;
 use std::io;

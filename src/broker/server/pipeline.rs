@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use strandline_broker::{Listener, ResponseAction, ResponseActionFuture};
+use strandline_common::wake_tracker::WakeTracker;
 use strandline_protocol::ApiKey;
-
-use super::wake_tracker::WakeTracker;
 
 /// The maximum number of in-flight requests per connection.
 pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;

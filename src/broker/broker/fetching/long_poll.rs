@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use crate::fetching::throttling::FetchThrottle;
-use crate::partitions::LocalPartitions;
+use crate::node::LocalNode;
+use crate::request_timer::RequestTimer;
 
 /// How long a response waits if only the high watermark or the log start offset is new.
 const OFFSET_UPDATE_WAIT: Duration = Duration::from_millis(5);
@@ -40,35 +41,40 @@ pub(crate) trait DelayedFetch {
     fn is_overtaken(&self) -> bool;
 }
 
-/// Waits until `poll` has found `min_bytes`, for at most `max_wait` milliseconds.
-pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFetch, min_bytes: i32, max_wait: i32) {
+/// Waits until `fetch` has found `min_bytes`, for at most `max_wait_ms`.
+pub(crate) async fn wait(
+    node: &LocalNode,
+    mut timer: RequestTimer<'_>,
+    fetch: &mut impl DelayedFetch,
+    min_bytes: i32,
+    max_wait_ms: i32,
+) {
     let min_bytes = usize::try_from(min_bytes).unwrap_or(0);
-    let max_wait = Duration::from_millis(u64::try_from(max_wait).unwrap_or(0));
+    let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
     let is_enough = |found: &dyn DelayedFetchProgress| found.is_due() || found.bytes() >= min_bytes;
-    if is_enough(poll.found()) || max_wait.is_zero() {
+    if is_enough(fetch.found()) || max_wait.is_zero() {
         return;
     }
 
-    poll.watch();
-    let mut timeout = partitions.node.socket_clock.sleep(max_wait);
+    fetch.watch();
+    let mut deadline = node.socket_clock.monotonic() + max_wait;
     let mut is_wait_short = max_wait <= OFFSET_UPDATE_WAIT;
 
-    while !is_enough(poll.found()) && !poll.is_overtaken() {
-        if poll.found().has_update() && !is_wait_short {
-            timeout = partitions.node.socket_clock.sleep(OFFSET_UPDATE_WAIT);
+    while !is_enough(fetch.found()) && !fetch.is_overtaken() {
+        if fetch.found().has_update() && !is_wait_short {
+            deadline = node.socket_clock.monotonic() + OFFSET_UPDATE_WAIT;
             is_wait_short = true;
         }
 
         tokio::select! {
-            () = poll.changed() => {}
-            () = poll.found().throttling().wait_for_quota(&partitions.node) => {}
-            () = &mut timeout => return,
-            () = partitions.node.shutdown.begun() => return,
+            () = fetch.changed() => {}
+            () = fetch.found().throttling().wait_for_quota(node) => {}
+            _ = timer.wait_until(deadline) => return,
         }
 
-        if poll.is_overtaken() {
+        if fetch.is_overtaken() {
             return;
         }
-        poll.reread_partitions();
+        fetch.reread_partitions();
     }
 }

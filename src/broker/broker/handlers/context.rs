@@ -22,6 +22,7 @@ use crate::metadata::ClusterMetadata;
 use crate::metrics::RequestMetricsRecorder;
 use crate::partitions::LocalPartitions;
 use crate::peers::controller_channel::ControllerChannel;
+use crate::request_timer::RequestTimer;
 use crate::schemas::SchemaRegistry;
 use crate::shares::SharePartitionManager;
 use crate::telemetry::ClientMetricsManager;
@@ -101,6 +102,12 @@ impl RequestContext {
     /// Returns the broker component of type `P`.
     pub(super) fn component<P: RequestHandlerDependency>(&self) -> &P {
         P::from_broker(&self.broker)
+    }
+
+    /// Returns a timer on the socket clock.
+    pub(super) fn timer(&self) -> RequestTimer<'_> {
+        let node = &self.broker.node;
+        self.connection.spare_timer.lend(&node.socket_clock, &node.shutdown)
     }
 
     /// Returns the authorizer for this request. `None` means that everything is allowed.

@@ -35,6 +35,7 @@
 //!               session is opened
 
 mod remote;
+mod targets;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -55,6 +56,7 @@ use strandline_replica::{
     FetchError, FetchRequestReplicaState, FetchResult, LeaderHint, Partition, PartitionReadParams, PartitionWaiter,
 };
 
+use self::targets::{fetch_targets, forgotten_partitions};
 use super::{ApiHandlerOutcome, RequestContext, fetch_replica, stale_leader};
 use crate::access::authorizer::AuthorizerResource;
 use crate::access::client_quotas::ClientQuotaLimit;
@@ -185,14 +187,16 @@ async fn wait_for_records(
     if !fetch.fetch_context.targets.is_empty() {
         // With a larger `min_bytes`, an early response could contain less data than the consumer asked to wait for.
         let may_yield = request.min_bytes <= 1;
+        let long_poll =
+            long_poll::wait(&partitions.node, context.timer(), &mut *fetch, request.min_bytes, request.max_wait_ms);
         tokio::select! {
             biased;
-            () = long_poll::wait(partitions, &mut *fetch, request.min_bytes, request.max_wait_ms) => {}
+            () = long_poll => {}
             () = context.connection.queued_lookups.wait_for_any(), if may_yield => {}
         }
     }
     if !fetch.results.remote_fetches.is_empty() {
-        remote::read(fetch).await;
+        remote::read(context, fetch).await;
     }
 }
 
@@ -216,39 +220,6 @@ fn charge_and_respond(
         record_fetch_metrics(&fetch);
     }
     respond(&fetch.read_params, context, fetch.fetch_context, fetch.results)
-}
-
-fn topic_key(name: &strandline_protocol::Str, id: strandline_common::ids::Uuid, by_id: bool) -> FetchTopicKey {
-    if by_id { FetchTopicKey::Id(id) } else { FetchTopicKey::Name(name.clone()) }
-}
-
-/// Returns the partitions that `request` lists.
-fn fetch_targets(request: &FetchRequest, by_id: bool) -> Vec<PartitionFetchTarget> {
-    let targets = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(move |partition| PartitionFetchTarget {
-            topic: topic_key(&topic.topic, topic.topic_id, by_id),
-            partition: partition.partition,
-            current_leader_epoch: partition.current_leader_epoch,
-            fetch_offset: partition.fetch_offset,
-            last_fetched_epoch: partition.last_fetched_epoch,
-            max_bytes: partition.partition_max_bytes,
-            log_start_offset: partition.log_start_offset,
-            high_watermark: partition.high_watermark,
-            last_sent: None,
-        })
-    });
-    targets.collect()
-}
-
-/// Returns the partitions that `request` removes from its fetch session.
-fn forgotten_partitions(request: &FetchRequest, by_id: bool) -> Vec<(FetchTopicKey, i32)> {
-    let mut forgotten = Vec::new();
-    for topic in &request.forgotten_topics_data {
-        for partition in &topic.partitions {
-            forgotten.push((topic_key(&topic.topic, topic.topic_id, by_id), *partition));
-        }
-    }
-    forgotten
 }
 
 /// Fails the partitions that a broker without a lease must not serve to a consumer.

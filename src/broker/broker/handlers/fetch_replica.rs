@@ -80,7 +80,7 @@ pub(super) async fn handle(
         results: FollowerReadResults::default(),
     };
     read_params.examine_partitions();
-    long_poll::wait(partitions, &mut read_params, request.min_bytes, request.max_wait_ms).await;
+    long_poll::wait(&partitions.node, context.timer(), &mut read_params, request.min_bytes, request.max_wait_ms).await;
 
     let found = read_params.results;
     Some(ApiHandlerOutcome::Reply(respond(partitions, context, &fetch_context, found)))

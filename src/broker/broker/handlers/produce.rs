@@ -59,6 +59,7 @@ use crate::coordinators::txn_verification::{TxnVerificationMode, TxnVerification
 use crate::metadata::{AdvertisedEndpoint, ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 use crate::rejected_batches::{ProducePartitionKey, ProducerSequenceRange, RejectedProduceBatches};
+use crate::request_timer::{RequestTimer, WaitEnd};
 use crate::schemas::{SchemaRegistry, SchemaValidationError};
 
 /// The client id with which Kafka's own tools may write to internal topics.
@@ -87,6 +88,11 @@ struct PendingProduceResponse {
 }
 
 impl PendingProduceResponse {
+    fn may_have_new_leader(&self, metadata: &ClusterMetadata) -> bool {
+        let topic = TopicRef::Id(self.partition.topic_id());
+        stale_leader::find_lease_loss(metadata, topic, self.partition.id().partition).is_some()
+    }
+
     /// Replaces the batch's successful response with an error.
     fn fail(&self, code: ErrorCode, responses: &mut [TopicProduceResponse]) {
         let response = &mut responses[self.topic_position].partition_responses[self.partition_position];
@@ -109,7 +115,7 @@ pub(super) async fn handle(
 
     // The append lock has been released, so later requests can append during this wait.
     if !pending.is_empty() {
-        wait_for_replicas(&partitions.metadata, pending, timeout, &mut responses).await;
+        wait_for_replicas(&partitions.metadata, context.timer(), pending, timeout, &mut responses).await;
     }
     if !partitions.node.has_lease() {
         reject_if_replaced(context, acks, &mut responses);
@@ -359,6 +365,7 @@ fn resolve_topic<'a>(context: &RequestContext, name: &'a Str, id: Uuid) -> Topic
 /// Waits until all in-sync replicas have the appended batches. Failures are written into the responses.
 async fn wait_for_replicas(
     metadata: &ClusterMetadata,
+    mut timer: RequestTimer<'_>,
     pending: Vec<PendingProduceResponse>,
     timeout: Duration,
     responses: &mut [TopicProduceResponse],
@@ -366,9 +373,10 @@ async fn wait_for_replicas(
     let mut remaining = pending.into_iter();
     let mut interruption = ErrorCode::NONE;
     let waiter = PartitionWaiter::new();
-    let node = &metadata.node;
-    let deadline = node.socket_clock.monotonic() + timeout;
-    let mut next_check = node.socket_clock.sleep(timeout.min(LEASE_CHECK_INTERVAL));
+    let clock = &metadata.node.socket_clock;
+    let began_at = clock.monotonic();
+    let deadline = began_at + timeout;
+    let mut next_check_at = deadline.min(began_at + LEASE_CHECK_INTERVAL);
 
     // Waiting sequentially adds no latency, because the response needs every result.
     for pending in remaining.by_ref() {
@@ -377,21 +385,19 @@ async fn wait_for_replicas(
             if let Some(result) = pending.partition.replication_result(pending.replication) {
                 break result;
             }
-            tokio::select! {
+            let wait_end = tokio::select! {
                 biased;
-                () = waiter.woken() => {}
-                () = &mut next_check => {
-                    let time_left = deadline.saturating_sub(node.socket_clock.monotonic());
-                    next_check = node.socket_clock.sleep(time_left.min(LEASE_CHECK_INTERVAL));
-                    let topic = TopicRef::Id(pending.partition.topic_id());
-                    if stale_leader::find_lease_loss(metadata, topic, pending.partition.id().partition).is_some() {
-                        interruption = ErrorCode::NOT_LEADER_OR_FOLLOWER;
-                    } else if time_left.is_zero() {
-                        interruption = ErrorCode::REQUEST_TIMED_OUT;
-                    }
-                }
-                // Another broker will become the leader, and knows whether the batch was committed.
-                () = node.shutdown.begun() => interruption = ErrorCode::NOT_LEADER_OR_FOLLOWER,
+                () = waiter.woken() => continue,
+                wait_end = timer.wait_until(next_check_at) => wait_end,
+            };
+
+            let now = clock.monotonic();
+            next_check_at = deadline.min(now + LEASE_CHECK_INTERVAL);
+            if wait_end == WaitEnd::Shutdown || pending.may_have_new_leader(metadata) {
+                // The next leader knows whether the batch was committed.
+                interruption = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+            } else if now >= deadline {
+                interruption = ErrorCode::REQUEST_TIMED_OUT;
             }
             if !interruption.is_none() {
                 break Err(interruption);

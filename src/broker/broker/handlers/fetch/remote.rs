@@ -9,10 +9,11 @@ use strandline_protocol::{ErrorCode, Records};
 
 use super::{ConsumerFetch, aborted_transactions, refuse};
 use crate::fetching::long_poll;
+use crate::handlers::RequestContext;
 use crate::tiered::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 
 /// Adds records from the object store to a fetch.
-pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
+pub(super) async fn read(context: &RequestContext, fetch: &mut ConsumerFetch<'_>) {
     let partitions = fetch.read_params.partitions;
     let remote = std::mem::take(&mut fetch.results.remote_fetches);
     // Release the bytes that the local pass reserved for each remote read.
@@ -52,7 +53,7 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
     let found = tokio::select! {
         biased;
         found = reads.next() => found,
-        () = long_poll::wait(partitions, fetch, 1, i32::MAX) => None,
+        () = long_poll::wait(&partitions.node, context.timer(), fetch, 1, i32::MAX) => None,
     };
     if let Some((index, found)) = found {
         add(fetch, index, found);

@@ -1,7 +1,7 @@
 //! Polls a future only if it was woken.
 //!
-//! All of a connection's requests share one task. If every event polled all of them, the cost per request would grow
-//! with the number of requests waiting for replication.
+//! All of a connection's requests, timers and signals share one task. If every event polled all of them, the cost per
+//! request would grow with their number.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// Tracks whether a future has been woken since its last poll.
-#[derive(Default)]
-pub(super) struct WakeTracker(Option<Arc<WakeFlag>>);
+#[derive(Debug, Default)]
+pub struct WakeTracker(Option<Arc<WakeFlag>>);
 
+#[derive(Debug)]
 struct WakeFlag {
     is_woken: AtomicBool,
     task: Waker,
@@ -30,7 +31,7 @@ impl Wake for WakeFlag {
 
 impl WakeTracker {
     /// Polls `future`, unless it has not been woken since the last poll.
-    pub(super) fn poll<F: Future + Unpin>(&mut self, future: &mut F, context: &Context<'_>) -> Poll<F::Output> {
+    pub fn poll<F: Future + Unpin>(&mut self, future: &mut F, context: &Context<'_>) -> Poll<F::Output> {
         let flag = match &mut self.0 {
             Some(flag) if flag.task.will_wake(context.waker()) => flag,
             other => {
@@ -43,8 +44,8 @@ impl WakeTracker {
         }
 
         let polled = Pin::new(future).poll(&mut Context::from_waker(&Waker::from(flag.clone())));
-        // If the task has exhausted its cooperative budget, a request did not queue for the connection's lock, and
-        // its wakeup is deferred. Poll it again before any later request, which would otherwise be appended first.
+        // If the task has exhausted its cooperative budget, the future did not queue for its lock, and its wakeup is
+        // deferred. Poll it again before any later future, which would otherwise get the lock first.
         if !tokio::task::coop::has_budget_remaining() {
             flag.is_woken.store(true, Ordering::SeqCst);
         }
@@ -54,6 +55,7 @@ impl WakeTracker {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::BoxFuture;
     use std::future::poll_fn;
     use std::pin::pin;
     use std::sync::atomic::AtomicUsize;
@@ -68,9 +70,9 @@ mod tests {
         let polls = Arc::new(AtomicUsize::new(0));
         let (wake, mut woken) = oneshot::channel::<()>();
         let counted = polls.clone();
-        let mut reply: ResponseActionFuture = Box::pin(poll_fn(move |context| {
+        let mut reply: BoxFuture<'static, ()> = Box::pin(poll_fn(move |context| {
             counted.fetch_add(1, Ordering::Relaxed);
-            pin!(&mut woken).poll(context).map(|_| ResponseAction::Nothing)
+            pin!(&mut woken).poll(context).map(|_| ())
         }));
         let task = Arc::new(WakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
         let mut alarm = WakeTracker::default();
@@ -85,9 +87,8 @@ mod tests {
 
     #[tokio::test]
     async fn request_without_coop_budget_is_polled_again_without_wakeup() {
-        let mut reply: ResponseActionFuture = Box::pin(async {
+        let mut reply: BoxFuture<'static, ()> = Box::pin(async {
             drop(tokio::sync::Mutex::new(()).lock().await);
-            ResponseAction::Nothing
         });
         // This test never yields, so the runtime cannot deliver the deferred wakeup.
         while coop::has_budget_remaining() {
