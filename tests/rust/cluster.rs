@@ -407,7 +407,7 @@ fn every_replica_reports_its_log_end_offset() {
         producer.close(PATIENCE).await;
         let admin = fixture.admin();
         let [(_, view)] = admin.describe_topics(&["t".to_owned()]).await.unwrap().try_into().ok().unwrap();
-        let [reach] = admin.reach(&view.unwrap()).await.try_into().ok().unwrap();
+        let [reach] = admin.replica_offsets(&view.unwrap()).await.try_into().ok().unwrap();
         assert_eq!(reach.log_ends, BTreeMap::from([(0, 10), (1, 10), (2, 10)]));
         assert_eq!((reach.earliest, reach.latest), (Some(0), Some(10)));
         admin.close();

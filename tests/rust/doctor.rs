@@ -65,7 +65,7 @@ impl DoctorFixture {
         let (connector, values) = self.client();
         let config = NetworkConfig::new(&connector, &values).unwrap();
         let topics = topic.into_iter().map(str::to_owned).collect();
-        let question = DiagnosisScope { topics, group: group.map(str::to_owned), reader: None };
+        let question = DiagnosisScope { topics, group: group.map(str::to_owned), idle_consumer: None };
         self.runtime.block_on(examine(&connector, &config, &question))
     }
 }

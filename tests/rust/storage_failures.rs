@@ -74,7 +74,7 @@ fn unreadable_disk_rejects_reads_but_accepts_writes() {
         assert_eq!(wire.fetch("tide", 0), (ErrorCode::KAFKA_STORAGE_ERROR, Vec::new()));
     }
     assert_eq!(wire.produce("tide", batch(&["flow"])).error_code, ErrorCode::NONE);
-    assert_eq!(broker.death(), None, "there is nobody else");
+    assert_eq!(broker.exit_reason(), None, "there is nobody else");
     faults.set(Vec::new());
     assert_eq!(wire.fetch("tide", 0), (ErrorCode::NONE, vec!["ebb".to_owned(), "flow".to_owned()]));
     runtime.block_on(broker.stop()).unwrap();

@@ -36,7 +36,7 @@ async fn single_broker() -> Arc<LocalCluster> {
     let mut settings = BrokerSettings::new().with_file_system(Arc::new(MemoryFs::new()));
     settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
     settings.set("log.dirs", "/data");
-    Arc::new(LocalCluster::alone(settings).await.unwrap())
+    Arc::new(LocalCluster::start_single(settings).await.unwrap())
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn peers_take_over_from_a_broker_whose_task_panics() {
             };
             inject(&supervisor_of(&fixture.cluster, victim), file).await;
             fixture.cluster.wait_down(victim, PATIENCE).await.unwrap();
-            assert!(fixture.cluster.panic().unwrap().contains(file));
+            assert!(fixture.cluster.panic_cause().unwrap().contains(file));
             assert_eq!(fixture.cluster.failure(), None);
 
             fixture.send(&producer, "t", 5..10).await;

@@ -339,7 +339,7 @@ fn transaction_commits_after_its_coordinator_is_killed() {
 
         transaction(&producer, "t", 20..30).await;
         let group = HashMap::from([(TopicPartition::new("t", 0), CommittedOffset::new(4))]);
-        producer.send_offsets(&ConsumerGroupMetadata::anyone("g"), &group).await.unwrap();
+        producer.send_offsets(&ConsumerGroupMetadata::non_member("g"), &group).await.unwrap();
         producer.flush().await;
         let coordinator = coordinator(&fixture).await;
         fixture.cluster.kill_broker(coordinator).await.unwrap();

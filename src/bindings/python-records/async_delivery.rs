@@ -21,7 +21,7 @@ use strandline_client::producer::{DeliveredRecord, RecordDeliveryFuture as Sent}
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::{PendingFutures, SettleFuture, running_loop};
 use strandline_python_runtime::convert::untracked;
-use strandline_python_runtime::coroutine::thrown;
+use strandline_python_runtime::coroutine::thrown_exception;
 use strandline_python_runtime::{ProcessLocal, errors};
 
 use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, outcome_object, reduce};
@@ -58,7 +58,7 @@ struct DeliveryState {
     blocking: bool,
     cancelled: Option<Option<Py<PyAny>>>,
     /// Whether this delivery has joined a [`Group`], which will settle it.
-    joined: bool,
+    has_joined_group: bool,
     callbacks: Vec<Callback>,
     /// The exception raised while encoding the record in the background, if any.
     encoding_error: Option<Py<PyAny>>,
@@ -107,13 +107,13 @@ impl AsyncDelivery {
     }
 
     /// Returns the callback that sets `sent` when the record leaves its topic's queue.
-    pub(crate) fn taken(async_delivery: Py<AsyncDelivery>) -> RecordAcceptedCallback {
+    pub(crate) fn on_accepted_callback(async_delivery: Py<AsyncDelivery>) -> RecordAcceptedCallback {
         Box::new(move |delivery| {
             let Ok(sent) = async_delivery.get().sent.get() else { return };
             // This cannot fail: only the topic's queue sets the value, and only once.
             let _ = sent.set(delivery);
             let mut state = async_delivery.get().state.lock();
-            if !state.callbacks.is_empty() && !std::mem::replace(&mut state.joined, true) {
+            if !state.callbacks.is_empty() && !std::mem::replace(&mut state.has_joined_group, true) {
                 drop(state);
                 join(async_delivery);
             }
@@ -134,13 +134,13 @@ impl AsyncDelivery {
 
     /// Returns the record's result, or `None` if it is still pending.
     #[inline]
-    fn known(&self) -> PyResult<Option<client::Result<DeliveredRecord>>> {
+    fn outcome_if_done(&self) -> PyResult<Option<client::Result<DeliveredRecord>>> {
         Ok(self.sent.get()?.get().and_then(Sent::result))
     }
 
-    /// Like `known`, but raises `CancelledError` if the delivery was cancelled.
-    fn ended(&self, py: Python<'_>) -> PyResult<Option<client::Result<DeliveredRecord>>> {
-        if self.cancelled() { Err(PyErr::from_value(self.cancelled_error(py)?)) } else { self.known() }
+    /// Like `outcome_if_done`, but raises `CancelledError` if the delivery was cancelled.
+    fn outcome_unless_cancelled(&self, py: Python<'_>) -> PyResult<Option<client::Result<DeliveredRecord>>> {
+        if self.cancelled() { Err(PyErr::from_value(self.cancelled_error(py)?)) } else { self.outcome_if_done() }
     }
 
     fn skip_default_linger(&self) -> PyResult<()> {
@@ -150,7 +150,7 @@ impl AsyncDelivery {
         Ok(())
     }
 
-    fn invalid(py: Python<'_>) -> PyResult<PyErr> {
+    fn invalid_state_error(py: Python<'_>) -> PyResult<PyErr> {
         let class = py.import("asyncio")?.getattr("InvalidStateError")?;
         Ok(PyErr::from_value(class.call1(("Result is not set.",))?))
     }
@@ -167,7 +167,7 @@ impl AsyncDelivery {
     /// because both can run Python code.
     fn take_callbacks(&self) -> Vec<Callback> {
         let mut state = self.state.lock();
-        state.joined = false;
+        state.has_joined_group = false;
         std::mem::take(&mut state.callbacks)
     }
 
@@ -220,10 +220,10 @@ impl AsyncDelivery {
     /// KafkaError
     ///     If the record could not be written.
     fn result(&self, py: Python<'_>) -> PyResult<Py<RecordMetadata>> {
-        match self.ended(py)? {
+        match self.outcome_unless_cancelled(py)? {
             Some(Err(error)) => Err(self.failure(py, error)),
             Some(result) => untracked(py, outcome(result)?),
-            None => Err(AsyncDelivery::invalid(py)?),
+            None => Err(AsyncDelivery::invalid_state_error(py)?),
         }
     }
 
@@ -236,10 +236,10 @@ impl AsyncDelivery {
     /// CancelledError
     ///     If the delivery was cancelled.
     fn exception<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        match self.ended(py)? {
+        match self.outcome_unless_cancelled(py)? {
             Some(Ok(_)) => Ok(None),
             Some(Err(error)) => Ok(Some(self.failure(py, error).into_value(py).into_bound(py).into_any())),
-            None => Err(AsyncDelivery::invalid(py)?),
+            None => Err(AsyncDelivery::invalid_state_error(py)?),
         }
     }
 
@@ -308,7 +308,7 @@ impl AsyncDelivery {
         // A queued record joins a group once it is added to a batch. Read `sent` again under the lock: the topic's
         // queue sets `sent` before it takes the lock, so at least one of the two sees the other's change.
         let is_sent = is_sent || this.sent.get()?.get().is_some();
-        if is_sent && !std::mem::replace(&mut state.joined, true) {
+        if is_sent && !std::mem::replace(&mut state.has_joined_group, true) {
             drop(state);
             join(slf.clone().unbind());
         }
@@ -391,7 +391,7 @@ impl AsyncDelivery {
 
     fn __next__(slf: Py<Self>, py: Python<'_>) -> PyResult<Py<Self>> {
         let this = slf.get();
-        match this.ended(py)? {
+        match this.outcome_unless_cancelled(py)? {
             Some(Err(error)) => Err(this.failure(py, error)),
             Some(result) => Err(pyo3::exceptions::PyStopIteration::new_err((untracked(py, outcome(result)?)?,))),
             None => {
@@ -429,7 +429,7 @@ impl AsyncDelivery {
         value: Option<&Bound<'_, PyAny>>,
         _traceback: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Py<Self>> {
-        Err(thrown(kind, value)?)
+        Err(thrown_exception(kind, value)?)
     }
 
     /// Do nothing. This method is required by the coroutine protocol.
@@ -437,7 +437,7 @@ impl AsyncDelivery {
 
     /// Pickled as a `Delivery` once it is done, because another process has another event loop.
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, (Py<PyAny>,))> {
-        reduce(py, self.known()?)
+        reduce(py, self.outcome_if_done()?)
     }
 
     fn __repr__(&self) -> PyResult<String> {
@@ -446,7 +446,7 @@ impl AsyncDelivery {
         }
         Ok(match self.sent.get()?.get() {
             None => "<AsyncDelivery: waits for room>".to_owned(),
-            Some(sent) => format!("<AsyncDelivery {}>", crate::delivery::shown(sent)),
+            Some(sent) => format!("<AsyncDelivery {}>", crate::delivery::describe_delivery(sent)),
         })
     }
 }

@@ -118,14 +118,14 @@ pub(crate) struct Schemas {
 }
 
 impl Schemas {
-    fn known(&self, topic: &str, encoding: Encoding<'_, '_>) -> Option<Arc<DeclaredSchema>> {
+    fn cached_schema(&self, topic: &str, encoding: Encoding<'_, '_>) -> Option<Arc<DeclaredSchema>> {
         let key = (encoding.is_key, encoding.format, encoding.schema.map(Bound::as_ptr));
         let is_same =
             |entry: &&Entry| (entry.is_key, entry.format.as_deref(), entry.schema.as_ref().map(Py::as_ptr)) == key;
         self.by_topic.lock().get(topic)?.iter().rfind(is_same).map(|entry| entry.declared.clone())
     }
 
-    fn keep(&self, topic: &str, encoding: Encoding<'_, '_>, declared: &Arc<DeclaredSchema>) {
+    fn cache_schema(&self, topic: &str, encoding: Encoding<'_, '_>, declared: &Arc<DeclaredSchema>) {
         let format = encoding.format.map(str::to_owned);
         let schema = encoding.schema.map(|object| object.clone().unbind());
         let mut all = self.by_topic.lock();
@@ -138,7 +138,7 @@ impl Schemas {
     }
 
     /// Returns the format of a subject's latest schema, if it has one. The registry is queried only once per subject.
-    fn format(
+    fn subject_format(
         &self,
         py: Python<'_>,
         cluster: &ClusterSource,
@@ -158,33 +158,33 @@ impl Schemas {
     /// Returns the compiled schema if the caller passed one. It may not be registered yet. If neither the format
     /// argument nor the schema implies a format, the format of the topic's subject is used, or plain JSON if there is
     /// no subject.
-    pub(crate) fn declared(
+    pub(crate) fn declared_schema(
         &self,
         cluster: &ClusterSource,
         topic: &str,
         encoding: Encoding<'_, '_>,
     ) -> PyResult<Option<Arc<DeclaredSchema>>> {
         let Some(schema) = encoding.schema else { return Ok(None) };
-        if let Some(known) = self.known(topic, encoding) {
+        if let Some(known) = self.cached_schema(topic, encoding) {
             return Ok(Some(known));
         }
         let mut declared = encoding.compile(schema, topic)?;
         if encoding.format.is_none()
             && !declared.needs_id()
-            && let format @ Some(_) = self.format(schema.py(), cluster, topic, encoding.is_key)?
+            && let format @ Some(_) = self.subject_format(schema.py(), cluster, topic, encoding.is_key)?
         {
             declared = Encoding { format, ..encoding }.compile(schema, topic)?;
         }
         if let Some(warning) = declared.ambiguity_warning(CHOOSE_MESSAGE) {
             source::warn(schema.py(), &[warning])?;
         }
-        self.keep(topic, encoding, &declared);
+        self.cache_schema(topic, encoding, &declared);
         Ok(Some(declared))
     }
 
     /// Encodes a key or value.
     #[inline]
-    pub(crate) fn payload<'a>(
+    pub(crate) fn encode_payload<'a>(
         &self,
         inner: &ProducerState,
         topic: &str,
@@ -213,7 +213,7 @@ impl Schemas {
         encoding: Encoding<'_, '_>,
         value: &Bound<'_, PyAny>,
     ) -> PyResult<Option<Vec<u8>>> {
-        let mut known = self.known(topic, encoding);
+        let mut known = self.cached_schema(topic, encoding);
         if known.is_none() {
             encoding.language()?;
             if let Some(schema) = encoding.schema {
@@ -226,7 +226,7 @@ impl Schemas {
                         return Ok(None);
                     }
                 }
-                known = self.declared(cluster, topic, encoding)?;
+                known = self.declared_schema(cluster, topic, encoding)?;
             }
         }
         let Some(declared) = known else { return Ok(None) };
@@ -255,7 +255,7 @@ impl Schemas {
         let write = |declared: &DeclaredSchema| write_object(declared, value, what);
         let registry = || cluster.registry().ok_or_else(source::no_registry);
 
-        if let Some(declared) = self.declared(cluster, topic, encoding)? {
+        if let Some(declared) = self.declared_schema(cluster, topic, encoding)? {
             if declared.needs_id() {
                 runtime::wait(py, declared.register(registry()?, topic, encoding.is_key))?
                     .map_err(send_table::error)?;
@@ -263,7 +263,7 @@ impl Schemas {
             return write(&declared)?;
         }
 
-        if let Some(Ok(bytes)) = self.known(topic, encoding).map(|known| write(&known)).transpose()? {
+        if let Some(Ok(bytes)) = self.cached_schema(topic, encoding).map(|known| write(&known)).transpose()? {
             return Ok(bytes);
         }
 
@@ -277,7 +277,7 @@ impl Schemas {
         if let Some(warning) = latest_schema_warning(&latest, encoding.is_key) {
             source::warn(py, &[warning])?;
         }
-        self.keep(topic, encoding, &latest);
+        self.cache_schema(topic, encoding, &latest);
         write(&latest)?
     }
 }

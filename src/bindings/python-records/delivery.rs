@@ -276,7 +276,7 @@ impl Delivery {
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
         match &self.progress {
-            Progress::Sent(sent) => Ok(format!("<Delivery {}>", shown(sent.get()?))),
+            Progress::Sent(sent) => Ok(format!("<Delivery {}>", describe_delivery(sent.get()?))),
             Progress::Known(known) => Ok(format!("<Delivery {}>", known.bind(py).repr()?)),
         }
     }
@@ -300,7 +300,7 @@ fn wait_for_result(
 }
 
 /// Describes a record's destination and result, for `__repr__`.
-pub fn shown(sent: &Sent) -> String {
+pub fn describe_delivery(sent: &Sent) -> String {
     let topic = sent.topic();
     let partition = sent.partition();
     let state = match sent.peek() {

@@ -152,7 +152,7 @@ impl Message {
     }
 
     /// Returns the offset that a consumer commits after processing this message.
-    pub fn committed(&self) -> (TopicPartition, CommittedOffset) {
+    pub fn offset_to_commit(&self) -> (TopicPartition, CommittedOffset) {
         (self.origin.partition().clone(), self.origin.commit_of(self.offset + 1))
     }
 
@@ -192,7 +192,7 @@ impl Message {
         };
 
         if let Some(schema) = schema {
-            let schema = plain_schemas::parsed(schema, format)?;
+            let schema = plain_schemas::parse_cached(schema, format)?;
             return Ok(data.map_or(EncodedPart::Null, |data| EncodedPart::Plain(schema, data)));
         }
         if format.is_some() {

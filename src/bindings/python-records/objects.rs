@@ -16,7 +16,7 @@ use strandline_python_names as names;
 type Written = Result<(), String>;
 type Take<'a> = &'a mut dyn FnMut(Datum<'_>) -> Written;
 
-/// The maximum nesting depth for [`copied`]. Dicts and lists can contain themselves.
+/// The maximum nesting depth for [`deep_copy`]. Dicts and lists can contain themselves.
 const COPIED_DEPTH: usize = 32;
 
 static DATETIME: PyOnceLock<Py<PyType>> = PyOnceLock::new();
@@ -41,13 +41,13 @@ pub(crate) fn write(
 
 /// Deep-copies the dicts and lists in a value, so that later mutations do not affect the copy. Returns `None` if the
 /// value is nested too deeply or contains any other mutable object, which is detected by its being unhashable.
-pub(crate) fn copied<'py>(value: &Bound<'py, PyAny>, depth: usize) -> Option<Bound<'py, PyAny>> {
-    let part = |part: Bound<'py, PyAny>| (depth < COPIED_DEPTH).then(|| copied(&part, depth + 1))?;
-    if let Some(dict) = exact::<PyDict>(value) {
+pub(crate) fn deep_copy<'py>(value: &Bound<'py, PyAny>, depth: usize) -> Option<Bound<'py, PyAny>> {
+    let part = |part: Bound<'py, PyAny>| (depth < COPIED_DEPTH).then(|| deep_copy(&part, depth + 1))?;
+    if let Some(dict) = cast_if_exact::<PyDict>(value) {
         let copy = PyDict::new(value.py());
         dict.iter().try_for_each(|(key, item)| copy.set_item(key, part(item)?).ok())?;
         Some(copy.into_any())
-    } else if let Some(items) = exact::<PyList>(value) {
+    } else if let Some(items) = cast_if_exact::<PyList>(value) {
         PyList::new(value.py(), items.iter().map(part).collect::<Option<Vec<_>>>()?).ok().map(Bound::into_any)
     } else {
         (value.is_exact_instance_of::<PyString>() || value.hash().is_ok()).then(|| value.clone())
@@ -56,7 +56,7 @@ pub(crate) fn copied<'py>(value: &Bound<'py, PyAny>, depth: usize) -> Option<Bou
 
 /// Returns the value if it has exactly this type. Unlike `cast_exact`, this does not allocate an error on a mismatch.
 #[inline(always)]
-fn exact<'a, 'py, T: PyTypeInfo>(value: &'a Bound<'py, PyAny>) -> Option<&'a Bound<'py, T>> {
+fn cast_if_exact<'a, 'py, T: PyTypeInfo>(value: &'a Bound<'py, PyAny>) -> Option<&'a Bound<'py, T>> {
     value.is_exact_instance_of::<T>().then(|| value.cast_exact().ok())?
 }
 
@@ -120,13 +120,13 @@ struct Object<'a, 'py>(&'a Bound<'py, PyAny>, &'a Visit);
 
 impl CompositeDatum for Object<'_, '_> {
     fn each(&self, each: EntryVisitor<'_>) -> Written {
-        if let Some(items) = exact::<PyList>(self.0) {
+        if let Some(items) = cast_if_exact::<PyList>(self.0) {
             return items.iter().try_for_each(|element| Object(&element, self.1).visit(|item| each(Datum::Null, item)));
         }
-        let Some(dict) = exact::<PyDict>(self.0) else { return Ok(()) };
+        let Some(dict) = cast_if_exact::<PyDict>(self.0) else { return Ok(()) };
         for (key, value) in dict {
             let value = Object(&value, self.1);
-            match exact::<PyString>(&key).map(|name| name.to_str()) {
+            match cast_if_exact::<PyString>(&key).map(|name| name.to_str()) {
                 Some(Ok(name)) => value.visit(|value| each(Datum::Text(name), value))?,
                 _ => Object(&key, self.1).visit(|key| value.visit(|value| each(key, value)))?,
             }
@@ -141,23 +141,23 @@ impl Object<'_, '_> {
     #[inline(always)]
     fn visit(&self, mut take: impl FnMut(Datum<'_>) -> Written) -> Written {
         let value = self.0;
-        let datum = if let Some(Ok(text)) = exact::<PyString>(value).map(|text| text.to_str()) {
+        let datum = if let Some(Ok(text)) = cast_if_exact::<PyString>(value).map(|text| text.to_str()) {
             Datum::Text(text)
         } else if value.is_exact_instance_of::<PyInt>()
             && let Ok(number) = value.extract::<i64>()
         {
             Datum::Int(number.into())
-        } else if let Some(number) = exact::<PyFloat>(value) {
+        } else if let Some(number) = cast_if_exact::<PyFloat>(value) {
             Datum::Float(number.value())
         } else if value.is_none() {
             Datum::Null
-        } else if let Some(truth) = exact::<PyBool>(value) {
+        } else if let Some(truth) = cast_if_exact::<PyBool>(value) {
             Datum::Bool(truth.is_true())
         } else if value.is_exact_instance_of::<PyDict>() {
             Datum::Map(self, "")
         } else if value.is_exact_instance_of::<PyList>() {
             Datum::List(self)
-        } else if let Some(bytes) = exact::<PyBytes>(value) {
+        } else if let Some(bytes) = cast_if_exact::<PyBytes>(value) {
             Datum::Bytes(bytes.as_bytes())
         } else {
             return self.other(&mut take).unwrap_or_else(|error| take(Datum::Other(&self.failure(error))));

@@ -22,7 +22,7 @@ struct Entry {
 static CACHE: Mutex<Vec<Entry>> = Mutex::new(Vec::new());
 
 /// Returns the parsed form of a schema argument.
-pub(crate) fn parsed<'py>(
+pub(crate) fn parse_cached<'py>(
     schema: &Bound<'py, PyAny>,
     format: Option<&Bound<'py, PyString>>,
 ) -> PyResult<Arc<PlainSchema>> {

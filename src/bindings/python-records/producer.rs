@@ -121,12 +121,13 @@ impl Shared {
     ) -> PyResult<Shared> {
         let values = source.values(py, ConfigScope::Producer, config, keywords, &[])?;
         let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
-        let closed = AtomicBool::new(false);
-        let closing = tokio::sync::Mutex::default();
-        let line = ProducerBacklog::new(sender);
+        let is_closed = AtomicBool::new(false);
+        let close_lock = tokio::sync::Mutex::default();
+        let backlog = ProducerBacklog::new(sender);
         let retention = Retention::default();
-        let reporter = SendFailureReporter::new(line.clone(), source.failure().clone());
-        let inner = Arc::new(ProducerState { line, closed, closing, source: source.clone(), retention, reporter });
+        let reporter = SendFailureReporter::new(backlog.clone(), source.failure().clone());
+        let inner =
+            Arc::new(ProducerState { backlog, is_closed, close_lock, source: source.clone(), retention, reporter });
         source.register(&inner)?;
         Ok(Shared { inner: ProcessLocal::new("producer", inner), schemas: Arc::default() })
     }
@@ -138,7 +139,7 @@ impl Shared {
 
     fn repr(&self, class: &str) -> PyResult<String> {
         let inner = self.inner()?;
-        let state = if inner.closed.load(Ordering::Acquire) { ", closed" } else { "" };
+        let state = if inner.is_closed.load(Ordering::Acquire) { ", closed" } else { "" };
         Ok(format!("<{class} for {}{state}>", inner.source.bootstrap()))
     }
 }
@@ -147,7 +148,7 @@ impl Drop for Shared {
     fn drop(&mut self) {
         // Records that were accepted are still sent, within the delivery timeout.
         if let Ok(inner) = self.inner.get()
-            && !inner.closed.load(Ordering::Acquire)
+            && !inner.is_closed.load(Ordering::Acquire)
         {
             runtime::close_behind(inner.clone(), inner.sender().config().delivery_timeout + GRACE);
         }
@@ -214,13 +215,13 @@ faces! {
             let started_at = Instant::now();
             let flushing = async move {
                 // `Duration::MAX` is effectively no timeout.
-                tokio::time::timeout(timeout.unwrap_or(Duration::MAX), inner.line.flush()).await
+                tokio::time::timeout(timeout.unwrap_or(Duration::MAX), inner.backlog.flush()).await
             };
 
             Ok(Call::raw(flushing, move |py, done| {
                 let remaining = timeout.map(|timeout| timeout.saturating_sub(started_at.elapsed()));
                 let have_callbacks_ended = callbacks::wait(py, flushed.id(), remaining)?;
-                flushed.report(py)?;
+                flushed.report_failures(py)?;
                 match done {
                     Ok(()) if have_callbacks_ended => Ok(py.None()),
                     Ok(()) => Err(errors::timed_out("some delivery callbacks had not finished", timeout)),
@@ -247,9 +248,9 @@ faces! {
             let started_at = Instant::now();
             let convert = move |py: Python<'_>, ()| {
                 closed.finish_callbacks(py, within.saturating_sub(started_at.elapsed()))?;
-                closed.report(py).map(|()| py.None())
+                closed.report_failures(py).map(|()| py.None())
             };
-            Ok(Call::raw(async move { inner.end(within).await }, convert).whole())
+            Ok(Call::raw(async move { inner.end(within).await }, convert).uncancellable())
         }
 
         /// List a topic's partitions.
@@ -415,8 +416,8 @@ faces! {
             let topic = &*kinds::borrowed_topic("topic", topic)?;
             let value_encoding = Encoding::value(value_format, schema);
             let key_encoding = Encoding::key(key_format, key_schema);
-            let value = self.0.schemas.payload(inner, topic, value, value_encoding)?;
-            let key = self.0.schemas.payload(inner, topic, key, key_encoding)?;
+            let value = self.0.schemas.encode_payload(inner, topic, value, value_encoding)?;
+            let key = self.0.schemas.encode_payload(inner, topic, key, key_encoding)?;
             let headers = headers.map(|object| HeadersArgument { object, encodings: [key_encoding, value_encoding] });
 
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
@@ -611,10 +612,10 @@ faces! {
                 let taken = || {
                     let delivery = untracked(py, AsyncDelivery::new(event_loop.clone_ref(py), None));
                     held = delivery.as_ref().ok().map(|delivery| delivery.clone_ref(py));
-                    delivery.map_or_else(|_| Box::new(drop) as _, AsyncDelivery::taken)
+                    delivery.map_or_else(|_| Box::new(drop) as _, AsyncDelivery::on_accepted_callback)
                 };
 
-                match inner.line.send(record, taken).map_err(errors::client)? {
+                match inner.backlog.send(record, taken).map_err(errors::client)? {
                     Some(sent) => untracked(py, AsyncDelivery::new(event_loop, Some(sent))),
                     None => held.ok_or_else(|| errors::closed("producer")),
                 }
@@ -650,7 +651,7 @@ faces! {
         }
 
         fn __aenter__(slf: &Bound<'_, Self>) -> Coroutine {
-            Coroutine::enters("AsyncProducer.__aenter__", slf)
+            Coroutine::for_aenter("AsyncProducer.__aenter__", slf)
         }
 
         #[pyo3(signature = (*_exception))]

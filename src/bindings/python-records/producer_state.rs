@@ -27,11 +27,11 @@ const CALLBACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A producer and its cluster connection, which the producer keeps alive.
 pub struct ProducerState {
-    pub(crate) line: Arc<ProducerBacklog>,
+    pub(crate) backlog: Arc<ProducerBacklog>,
     /// Set when the producer starts closing.
-    pub(crate) closed: AtomicBool,
+    pub(crate) is_closed: AtomicBool,
     /// Held while closing, to serialize concurrent `close` calls.
-    pub(crate) closing: tokio::sync::Mutex<()>,
+    pub(crate) close_lock: tokio::sync::Mutex<()>,
     pub(crate) source: Arc<ClusterSource>,
     pub(crate) retention: Retention,
     pub(crate) reporter: Arc<SendFailureReporter>,
@@ -41,7 +41,7 @@ impl ProducerState {
     /// Returns the underlying Rust producer.
     #[inline]
     pub(crate) fn sender(&self) -> &Sender {
-        self.line.producer()
+        self.backlog.producer()
     }
 
     /// Returns a number that no other live producer has.
@@ -75,24 +75,24 @@ impl ProducerState {
 
     /// Sends all accepted records, and waits until each is written or has failed.
     pub(crate) async fn flush(&self) {
-        self.line.flush().await;
+        self.backlog.flush().await;
     }
 
     /// Waits for the per-topic queues to drain. Call this while the producer is rejecting records, so that queued
     /// records fail.
     pub(crate) async fn let_queued_records_fail(&self) {
-        self.line.empty().await;
+        self.backlog.wait_until_empty().await;
     }
 }
 
 impl ProducerState {
     pub(crate) async fn end(&self, timeout: Duration) {
-        self.closed.store(true, Ordering::Release);
+        self.is_closed.store(true, Ordering::Release);
         // A second call waits for the first. If the second call's timeout expires earlier, it abandons the pending
         // records.
         let mut close = SlowClose::new("producer", timeout);
-        let _turn = tokio::time::timeout(timeout, self.closing.lock()).await;
-        let closing = self.line.close(close.remaining());
+        let _turn = tokio::time::timeout(timeout, self.close_lock.lock()).await;
+        let closing = self.backlog.close(close.remaining());
         close.wait(closing, || self.describe_pending()).await;
         if !self.sender().failures().is_empty() {
             FinalReport::schedule(self.reporter.clone());
@@ -101,7 +101,7 @@ impl ProducerState {
 
     fn describe_pending(&self) -> String {
         const TOPICS_SHOWN: usize = 5;
-        let pending = self.line.pending_records();
+        let pending = self.backlog.pending_records();
         let records = match pending.values().sum::<usize>() {
             0 => return "a response from the cluster".to_owned(),
             1 => "1 record".to_owned(),
@@ -114,7 +114,7 @@ impl ProducerState {
         }
         let topics = topics.join(", ");
 
-        let cause = self.sender().network().trouble().map(|error| format!(" ({error})")).unwrap_or_default();
+        let cause = self.sender().network().recent_error().map(|error| format!(" ({error})")).unwrap_or_default();
         format!("{records} to be written to {topics}{cause}. Use close(timeout=...) to give up sooner")
     }
 
@@ -130,7 +130,7 @@ impl ProducerState {
     }
 
     /// Logs the unobserved send failures, and also raises them if the cluster has failed.
-    pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
+    pub(crate) fn report_failures(&self, py: Python<'_>) -> PyResult<()> {
         self.reporter.report(py)
     }
 }

@@ -21,12 +21,12 @@ pub(crate) struct SendFailureReporter {
     backlog: Arc<ProducerBacklog>,
     cluster_failure: FailureCheck,
     /// Error messages that the next `report` call raises.
-    unraised: Mutex<Vec<String>>,
+    unraised_errors: Mutex<Vec<String>>,
 }
 
 impl SendFailureReporter {
     pub(crate) fn new(backlog: Arc<ProducerBacklog>, cluster_failure: FailureCheck) -> Arc<SendFailureReporter> {
-        Arc::new(SendFailureReporter { backlog, cluster_failure, unraised: Mutex::default() })
+        Arc::new(SendFailureReporter { backlog, cluster_failure, unraised_errors: Mutex::default() })
     }
 
     /// Logs the selected failures without waiting for the GIL.
@@ -43,14 +43,14 @@ impl SendFailureReporter {
             log::now(py, Level::Error, &message)?;
         }
 
-        let unraised = std::mem::take(&mut *self.unraised.lock());
+        let unraised = std::mem::take(&mut *self.unraised_errors.lock());
         if unraised.is_empty() { Ok(()) } else { Err(errors::cluster_failed(unraised.join("; "))) }
     }
 
     fn take(&self, select: FailureSelector) -> Vec<String> {
-        // Lock `unraised` first, so that a concurrent `report` sees each failure either there or in the producer's
-        // list.
-        let mut unraised = self.unraised.lock();
+        // Lock `unraised_errors` first, so that a concurrent `report` sees each failure either there or in the
+        // producer's list.
+        let mut unraised = self.unraised_errors.lock();
         let summaries = select(&mut self.backlog.producer().failures());
         let messages: Vec<String> = summaries.iter().map(ToString::to_string).collect();
         if self.cluster_failure.cause().is_some() {

@@ -122,7 +122,7 @@ impl Read {
 
     /// Like [`Read::new`], but first widens a scan's column types to hold all of its values. This may read the whole
     /// scan.
-    fn checked(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Read> {
+    fn with_widened_types(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Read> {
         Read::new(&names::frames::checked.call(data.py(), (data,))?, spec)
     }
 }
@@ -135,7 +135,7 @@ pub(crate) struct Table {
     /// The key schema and the value schema, in that order.
     schemas: [Schema; 2],
     /// A source for the topic's existing records, which schema inference may read.
-    records: Option<SharedScanSource>,
+    existing_records: Option<SharedScanSource>,
     pace: Option<ReplayRate>,
     has_default_key_format: bool,
 }
@@ -185,7 +185,7 @@ impl Table {
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
 
         let schema = |encoding: Encoding<'_, '_>| {
-            let declared = schemas.declared(&inner.source, &topic, encoding)?;
+            let declared = schemas.declared_schema(&inner.source, &topic, encoding)?;
             let language = encoding.language()?;
             if declared.as_ref().map_or(language.is_some(), |schema| schema.needs_id())
                 && inner.source.registry().is_none()
@@ -207,7 +207,7 @@ impl Table {
                 Rows::Scan(data.clone().unbind(), spec.clone())
             }
             None => {
-                let read = if is_checked { Read::checked(data, &spec)? } else { Read::new(data, &spec)? };
+                let read = if is_checked { Read::with_widened_types(data, &spec)? } else { Read::new(data, &spec)? };
                 if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
                     ArrowProducePlan::new(&read.batches.schema(), &read.options).map_err(error)?;
                 }
@@ -216,15 +216,23 @@ impl Table {
         };
 
         let admin = matches!(schemas[1], Schema::OfTopic(_)).then(|| inner.source.admin()).transpose()?;
-        let records = admin.map(|client| {
+        let existing_records = admin.map(|client| {
             Arc::new(KafkaFetchSource::new(client.network().clone(), &topic, client.timeout())) as SharedScanSource
         });
-        Ok(Table { inner: inner.clone(), topic, rows, schemas, records, pace: spec.pace, has_default_key_format })
+        Ok(Table {
+            inner: inner.clone(),
+            topic,
+            rows,
+            schemas,
+            existing_records,
+            pace: spec.pace,
+            has_default_key_format,
+        })
     }
 
     /// Sends the table from the caller's thread. Ctrl-C stops the call, but rows that were already accepted are still
     /// sent.
-    pub(crate) fn send_now<'py>(self, py: Python<'py>, raised: &SignalException) -> PyResult<Bound<'py, PyAny>> {
+    pub(crate) fn send_blocking<'py>(self, py: Python<'py>, raised: &SignalException) -> PyResult<Bound<'py, PyAny>> {
         let display = SendDisplay::start(py)?;
         let sent = self.send(&Thread::Caller(py, raised, &display));
         let cleared = display.clear();
@@ -235,7 +243,7 @@ impl Table {
 
     /// Sends the table from the runtime's blocking pool, because reading it may run Python code or be slow. If the call
     /// is cancelled, rows that were already accepted are still sent.
-    pub(crate) fn send_later(self) -> Call {
+    pub(crate) fn send_async(self) -> Call {
         let sending = async move {
             let waits = Arc::new(());
             let thread = Arc::downgrade(&waits);
@@ -250,12 +258,12 @@ impl Table {
     }
 
     fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
-        let Table { inner, topic, rows, mut schemas, records, pace, has_default_key_format } = self;
+        let Table { inner, topic, rows, mut schemas, existing_records, pace, has_default_key_format } = self;
         let registry =
             || inner.source.registry().ok_or_else(|| ArrowProduceError::Invalid("there is no registry".to_owned()));
         let Read { batches, options, values } = match rows {
             Rows::Read(read) => read,
-            Rows::Scan(scan, spec) => Python::attach(|py| Read::checked(&scan.into_bound(py), &spec))?,
+            Rows::Scan(scan, spec) => Python::attach(|py| Read::with_widened_types(&scan.into_bound(py), &spec))?,
             Rows::Objects(rows, spec, kind) => {
                 // Ignore other registry errors here. Schema inference reports them after it has checked the rows.
                 let latest = match thread.wait(DeclaredSchema::latest(registry()?, &topic, false, kind))? {
@@ -299,14 +307,14 @@ impl Table {
                 thread.wait(own.register(registry()?, &topic, is_key))??;
             }
         }
-        if let (Schema::OfTopic(kind), Some(records)) = (&schemas[1], records) {
+        if let (Schema::OfTopic(kind), Some(existing_records)) = (&schemas[1], existing_records) {
             // Peek, so that an error in the first batch is left for the sender to report.
             let mut first = None;
-            thread.steps(&mut |_| {
+            thread.run_steps(&mut |_| {
                 first = batches.peek().and_then(|batch| batch.as_ref().ok().cloned());
                 Some(Ok(()))
             })?;
-            plan = thread.wait(plan.inferred(*kind, &columns, first.as_ref(), registry()?, &records))??;
+            plan = thread.wait(plan.inferred(*kind, &columns, first.as_ref(), registry()?, &existing_records))??;
         }
         let topic = thread
             .wait(Box::pin(producer.partitions(&topic, producer.config().max_block)))?
@@ -362,7 +370,7 @@ fn rows_for_schema(
                 && *kind != SchemaType::Json
                 && !matches!(spec.options.value, KeyOrValueColumnMapping::Column(_)) =>
         {
-            let rows = if waits { Some(data.clone()) } else { objects::copied(data, 0) };
+            let rows = if waits { Some(data.clone()) } else { objects::deep_copy(data, 0) };
             rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
         }
         _ => None,
@@ -381,7 +389,9 @@ fn send_rows(
     let mut is_done = false;
     let mut raised_warning = Ok(());
     while !is_done {
-        thread.steps(&mut |within| Some(sender.advance(&mut *batches, within).map(|has_ended| is_done = has_ended)))?;
+        thread.run_steps(&mut |within| {
+            Some(sender.advance(&mut *batches, within).map(|has_ended| is_done = has_ended))
+        })?;
         if let Thread::Caller(py, _, display) = thread {
             py.check_signals()?;
             display.update(sender.counts())?;
@@ -475,7 +485,7 @@ impl Thread<'_> {
         }
         let handle = tokio::runtime::Handle::current();
         let mut output = None;
-        self.steps(&mut |within| {
+        self.run_steps(&mut |within| {
             output = handle.block_on(async { tokio::time::timeout(within, &mut future).await.ok() });
             output.as_ref().map(|_| Ok(()))
         })?;
@@ -483,7 +493,7 @@ impl Thread<'_> {
     }
 
     /// Calls `step` repeatedly until it returns a result. Fails if the call is interrupted or cancelled.
-    fn steps(
+    fn run_steps(
         &self,
         step: &mut (dyn FnMut(Duration) -> Option<Result<(), ArrowProduceError>> + Send),
     ) -> Result<(), Stopped> {

@@ -125,7 +125,7 @@ impl Shared {
             }
             ended => ended.map(|()| py.None()).map_err(errors::client),
         };
-        Ok(Call::raw(ending, ended).whole())
+        Ok(Call::raw(ending, ended).uncancellable())
     }
 
     fn repr(&self, class: &str) -> String {
@@ -181,7 +181,7 @@ impl AsyncTransaction {
     }
 }
 
-fn not_open() -> ClientError {
+fn not_open_error() -> ClientError {
     ClientError::invalid("the transaction is not open: use it within its `with` block")
 }
 
@@ -240,7 +240,7 @@ faces! {
 
             let sending = async move {
                 if !is_open.load(Ordering::Acquire) {
-                    return Err(not_open());
+                    return Err(not_open_error());
                 }
                 let (committer, offsets) = group_offsets.await?;
                 match inner.sender().send_offsets(&committer, &offsets).await {
@@ -257,11 +257,11 @@ faces! {
             let is_open = self.is_open.clone();
             let aborting = async move {
                 if !is_open.swap(false, Ordering::AcqRel) {
-                    return Err(not_open());
+                    return Err(not_open_error());
                 }
                 inner.abort().await
             };
-            Ok(Call::new(aborting, nothing).whole())
+            Ok(Call::new(aborting, nothing).uncancellable())
         }
     }
     plain {}

@@ -121,7 +121,7 @@ pub fn running_loop(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
 pub struct RunningFuture<T>(ProcessLocal<Started<T>>);
 
 struct Started<T> {
-    end: Arc<End<T>>,
+    completion: Arc<End<T>>,
     /// `None` if the future must run to completion even when nothing awaits it.
     task: Option<AbortHandle>,
 }
@@ -165,9 +165,9 @@ impl<T: Send + 'static> RunningFuture<T> {
     ) -> PyResult<RunningFuture<T>> {
         let event_loop = running_loop(py)?;
         let awaited = event_loop.call_method0(intern!(py, "create_future"))?.unbind();
-        let end = Arc::new(End { event_loop: event_loop.unbind(), future: awaited, output: Mutex::new(None) });
+        let completion = Arc::new(End { event_loop: event_loop.unbind(), future: awaited, output: Mutex::new(None) });
 
-        let notifier = Notifier(end.clone(), crate::local()?);
+        let notifier = Notifier(completion.clone(), crate::local()?);
         let task = async move {
             let output = future.await;
             *notifier.0.output.lock() = Some(output);
@@ -177,13 +177,13 @@ impl<T: Send + 'static> RunningFuture<T> {
         let task = crate::handle()?.spawn(task.boxed());
         Ok(RunningFuture(ProcessLocal::new(
             "call",
-            Started { end, task: (!run_to_completion).then(|| task.abort_handle()) },
+            Started { completion, task: (!run_to_completion).then(|| task.abort_handle()) },
         )))
     }
 
     /// Returns the asyncio future to await.
     pub fn awaited(&self, py: Python<'_>) -> Py<PyAny> {
-        self.0.anywhere().end.future.clone_ref(py)
+        self.0.anywhere().completion.future.clone_ref(py)
     }
 
     /// Takes the output of the Rust future. Call this after the asyncio future has completed.
@@ -191,7 +191,7 @@ impl<T: Send + 'static> RunningFuture<T> {
     /// # Errors
     /// `RuntimeError` if there is no output because the future panicked; stderr has the message.
     pub fn output(&self) -> PyResult<T> {
-        let output = self.0.get()?.end.output.lock().take();
+        let output = self.0.get()?.completion.output.lock().take();
         output.ok_or_else(|| PyRuntimeError::new_err("strandline failed with an internal error: see stderr"))
     }
 }

@@ -24,7 +24,7 @@ type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 /// A future and the conversion of its output to Python. See the module documentation.
 pub struct Call {
     future: Pin<Box<dyn Future<Output = Conversion> + Send>>,
-    whole: bool,
+    is_uncancellable: bool,
     /// Callbacks that run before the future. The future runs even if a callback fails.
     callbacks: VecDeque<LastCallback>,
 }
@@ -47,17 +47,17 @@ impl Call {
             let output = future.await;
             Box::new(move |py: Python<'_>| convert(py, output)) as Conversion
         };
-        Call { future: Box::pin(future), whole: false, callbacks: VecDeque::new() }
+        Call { future: Box::pin(future), is_uncancellable: false, callbacks: VecDeque::new() }
     }
 
     /// Makes the future run to completion even if its coroutine is cancelled or dropped.
-    pub fn whole(mut self) -> Call {
-        self.whole = true;
+    pub fn uncancellable(mut self) -> Call {
+        self.is_uncancellable = true;
         self
     }
 
     /// Runs these callbacks before the future.
-    pub fn after(mut self, callbacks: impl IntoIterator<Item = LastCallback>) -> Call {
+    pub fn after_callbacks(mut self, callbacks: impl IntoIterator<Item = LastCallback>) -> Call {
         self.callbacks.extend(callbacks);
         self
     }
@@ -72,7 +72,8 @@ impl Call {
     /// Returns a coroutine that awaits the call, and keeps `owner` (the method's receiver) alive until it completes.
     /// Cancelling the coroutine aborts the future.
     pub fn later<T: PyClass>(self, name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
-        let mut later = AsyncCallState { call: Some(self), awaited: None, failed: None, running: None };
+        let mut later =
+            AsyncCallState { call: Some(self), awaited_callback: None, callback_error: None, running: None };
         Coroutine::new(name, owner, move |py| later.step(py))
     }
 }
@@ -81,15 +82,15 @@ impl Call {
 struct AsyncCallState {
     call: Option<Call>,
     /// The callback whose awaitable is currently being awaited.
-    awaited: Option<LastCallback>,
+    awaited_callback: Option<LastCallback>,
     /// The first exception that a callback raised synchronously.
-    failed: Option<PyErr>,
+    callback_error: Option<PyErr>,
     running: Option<RunningFuture<Conversion>>,
 }
 
 impl AsyncCallState {
     fn step(&mut self, py: Python<'_>) -> PyResult<CoroutineStep> {
-        if let Some(callback) = self.awaited.take() {
+        if let Some(callback) = self.awaited_callback.take() {
             callback.succeed();
         }
 
@@ -97,15 +98,15 @@ impl AsyncCallState {
             match callback.start(py) {
                 Ok(None) => callback.succeed(),
                 Ok(Some(awaitable)) => {
-                    self.awaited = Some(callback);
+                    self.awaited_callback = Some(callback);
                     return Ok(CoroutineStep::Await(awaitable));
                 }
-                Err(error) => self.failed = self.failed.take().or(Some(error)),
+                Err(error) => self.callback_error = self.callback_error.take().or(Some(error)),
             }
         }
 
         if let Some(call) = self.call.take() {
-            let started = self.running.insert(RunningFuture::start(py, call.future, call.whole)?);
+            let started = self.running.insert(RunningFuture::start(py, call.future, call.is_uncancellable)?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         }
 
@@ -113,14 +114,15 @@ impl AsyncCallState {
             Some(ended) => ended.output()?(py),
             None => py.None().into_py_any(py),
         };
-        self.failed.take().map_or(output, Err).map(CoroutineStep::Done)
+        self.callback_error.take().map_or(output, Err).map(CoroutineStep::Done)
     }
 }
 
 impl Drop for AsyncCallState {
     /// Runs the future in the background if an awaited callback has failed or was cancelled.
     fn drop(&mut self) {
-        if let (Some(_), Some(call), Some(handle)) = (self.awaited.take(), self.call.take(), crate::running()) {
+        if let (Some(_), Some(call), Some(handle)) = (self.awaited_callback.take(), self.call.take(), crate::running())
+        {
             handle.spawn(call.future);
         }
     }

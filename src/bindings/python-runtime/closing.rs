@@ -88,7 +88,7 @@ impl MessageRecipient {
     }
 
     /// Wraps the messages of a poll in a list that tracks iterations over it.
-    pub fn polled(&self, messages: Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
+    pub fn track_polled(&self, messages: Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
         let py = messages.py();
         if messages.is_empty()? {
             return Ok(messages.unbind());
@@ -177,13 +177,13 @@ fn current_frames(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
 pub struct LastCallback {
     callback: Py<PyAny>,
     partitions: Py<PyAny>,
-    ended: Option<Box<dyn FnOnce(bool) + Send>>,
+    on_end: Option<Box<dyn FnOnce(bool) + Send>>,
 }
 
 impl LastCallback {
     /// Creates the call. `ended` is called exactly once, with whether the callback ran to completion.
     pub fn new(callback: Py<PyAny>, partitions: Py<PyAny>, ended: impl FnOnce(bool) + Send + 'static) -> LastCallback {
-        LastCallback { callback, partitions, ended: Some(Box::new(ended)) }
+        LastCallback { callback, partitions, on_end: Some(Box::new(ended)) }
     }
 
     /// Calls the callback, and returns its result if the result is awaitable.
@@ -194,7 +194,7 @@ impl LastCallback {
 
     /// Reports that the callback ran to completion.
     pub(crate) fn succeed(mut self) {
-        if let Some(ended) = self.ended.take() {
+        if let Some(ended) = self.on_end.take() {
             ended(true);
         }
     }
@@ -217,7 +217,7 @@ impl LastCallback {
 
 impl Drop for LastCallback {
     fn drop(&mut self) {
-        if let Some(ended) = self.ended.take() {
+        if let Some(ended) = self.on_end.take() {
             ended(false);
         }
     }

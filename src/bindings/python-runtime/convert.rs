@@ -250,7 +250,7 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     }
     if kinds::is_path(value)? {
         let path = kinds::unresolved_path(name, value)?.into_os_string().into_string();
-        return path.map_err(|_| kinds::refused(name, value, "a valid UTF-8 path"));
+        return path.map_err(|_| kinds::invalid_argument(name, value, "a valid UTF-8 path"));
     }
     if value.is_instance_of::<PyList>() || value.is_instance_of::<PyTuple>() {
         let parts: Vec<_> = value.try_iter()?.map(|part| config_value(name, &part?)).collect::<PyResult<_>>()?;
@@ -314,7 +314,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     let type_error = || {
         let expected =
             "an int (milliseconds since 1970), a datetime, a date, or an ISO 8601 string such as '2026-01-31T12:00'";
-        kinds::refused("timestamp", value, expected)
+        kinds::invalid_argument("timestamp", value, expected)
     };
 
     let moment = if let Ok(text) = value.cast::<PyString>() {

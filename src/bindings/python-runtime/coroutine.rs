@@ -61,7 +61,7 @@ impl Coroutine {
     }
 
     /// Creates an `__aenter__` coroutine that immediately returns `owner`.
-    pub fn enters<T: PyClass>(name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
+    pub fn for_aenter<T: PyClass>(name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
         let entered = owner.as_any().clone().unbind();
         Coroutine::new(name, owner, move |py| Ok(CoroutineStep::Done(entered.clone_ref(py))))
     }
@@ -135,7 +135,7 @@ fn throw<'py>(inner: &Bound<'py, PyAny>, error: PyErr) -> PyResult<Bound<'py, Py
 }
 
 /// Returns the exception that `throw(type, value, traceback)` raises; the first argument may be the exception itself.
-pub fn thrown(kind: &Bound<'_, PyAny>, value: Option<&Bound<'_, PyAny>>) -> PyResult<PyErr> {
+pub fn thrown_exception(kind: &Bound<'_, PyAny>, value: Option<&Bound<'_, PyAny>>) -> PyResult<PyErr> {
     match (value.filter(|value| !value.is_none()), kind.cast::<PyType>()) {
         (None, Err(_)) => Ok(PyErr::from_value(kind.clone())),
         (None, Ok(class)) => Ok(PyErr::from_value(class.call0()?)),
@@ -170,7 +170,7 @@ impl Coroutine {
         value: Option<&Bound<'py, PyAny>>,
         _traceback: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        self.drive(py, Drive::Throw(thrown(kind, value)?))
+        self.drive(py, Drive::Throw(thrown_exception(kind, value)?))
     }
 
     fn close(&self, py: Python<'_>) -> PyResult<()> {

@@ -61,10 +61,10 @@ const EXIT_THREADS: Duration = Duration::from_secs(1);
 struct Process {
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
-    open: CloseRegistry,
+    open_resources: CloseRegistry,
     log: log::LogQueue,
     /// The singletons that [`local`] has created.
-    locals: Mutex<Vec<&'static (dyn Any + Send + Sync)>>,
+    singletons: Mutex<Vec<&'static (dyn Any + Send + Sync)>>,
 }
 
 static CURRENT: AtomicPtr<Process> = AtomicPtr::new(std::ptr::null_mut());
@@ -107,7 +107,7 @@ pub fn _after_fork() {
 pub fn _at_exit(py: Python<'_>) {
     handlers::end_interrupted_waits(py);
     if let Some(process) = process().filter(|_| !is_ending()) {
-        let errors = match process.open.begin_close(py, closing::CloseCause::Exit) {
+        let errors = match process.open_resources.begin_close(py, closing::CloseCause::Exit) {
             Ok(callbacks) => callbacks.into_iter().filter_map(|callback| callback.run(py).err()).collect(),
             Err(error) => vec![error],
         };
@@ -120,7 +120,7 @@ pub fn _at_exit(py: Python<'_>) {
     let Some(process) = process().filter(|_| is_first) else { return };
 
     py.detach(|| {
-        process.handle.block_on(process.open.close(EXIT_CLOSE));
+        process.handle.block_on(process.open_resources.close(EXIT_CLOSE));
         // Threads in a blocking wait wake within one tick, notice the exit, and park without the GIL. They need the
         // runtime until then.
         let deadline = Instant::now() + 5 * TICK;
@@ -164,9 +164,9 @@ fn start() -> PyResult<&'static Process> {
     let process: &'static Process = Box::leak(Box::new(Process {
         handle,
         runtime: Mutex::new(Some(runtime)),
-        open: CloseRegistry::default(),
+        open_resources: CloseRegistry::default(),
         log: log::LogQueue::default(),
-        locals: Mutex::default(),
+        singletons: Mutex::default(),
     }));
 
     let new = std::ptr::from_ref(process).cast_mut();
@@ -217,7 +217,7 @@ pub fn local<T: Any + Default + Send + Sync>() -> PyResult<&'static T> {
     handle()?;
     let started = process().ok_or_else(|| PyRuntimeError::new_err("strandline was not started"))?;
 
-    let mut locals = started.locals.lock();
+    let mut locals = started.singletons.lock();
     if let Some(known) = locals.iter().copied().find_map(<dyn Any + Send + Sync>::downcast_ref) {
         return Ok(known);
     }
@@ -231,7 +231,7 @@ pub fn local<T: Any + Default + Send + Sync>() -> PyResult<&'static T> {
 pub fn close_at_exit(resource: &Arc<impl Close + 'static>) -> PyResult<()> {
     handle()?;
     if let Some(process) = process() {
-        process.open.add(resource);
+        process.open_resources.add(resource);
     }
     Ok(())
 }
@@ -358,14 +358,14 @@ where
 /// A value that is valid only in the process that created it, not in its forked children.
 pub struct ProcessLocal<T> {
     value: Option<T>,
-    forks: u64,
+    fork_count: u64,
     what: &'static str,
 }
 
 impl<T> ProcessLocal<T> {
     /// Wraps a value of this process; `what` names it in the error ("producer").
     pub fn new(what: &'static str, value: T) -> ProcessLocal<T> {
-        ProcessLocal { value: Some(value), forks: FORKS.load(Ordering::Relaxed), what }
+        ProcessLocal { value: Some(value), fork_count: FORKS.load(Ordering::Relaxed), what }
     }
 
     /// Returns the value.
@@ -375,7 +375,7 @@ impl<T> ProcessLocal<T> {
     #[inline]
     pub fn get(&self) -> PyResult<&T> {
         match &self.value {
-            Some(value) if self.forks == FORKS.load(Ordering::Relaxed) => Ok(value),
+            Some(value) if self.fork_count == FORKS.load(Ordering::Relaxed) => Ok(value),
             _ => Err(errors::forked(self.what)),
         }
     }
@@ -392,7 +392,7 @@ impl<T> ProcessLocal<T> {
 
 impl<T> Drop for ProcessLocal<T> {
     fn drop(&mut self) {
-        if self.forks != FORKS.load(Ordering::Relaxed) {
+        if self.fork_count != FORKS.load(Ordering::Relaxed) {
             // Its locks may be held by threads that do not exist in this process, and its files belong to the parent.
             std::mem::forget(self.value.take());
         }

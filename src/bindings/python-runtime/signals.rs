@@ -37,14 +37,14 @@ impl SignalException {
 #[pyclass(frozen, module = "strandline._strandline")]
 struct Noting {
     handler: Py<PyAny>,
-    raised: SignalException,
+    exception: SignalException,
 }
 
 #[pymethods]
 impl Noting {
     #[pyo3(signature = (*arguments))]
     fn __call__(&self, py: Python<'_>, arguments: &Bound<'_, PyTuple>) -> PyResult<Py<PyAny>> {
-        self.handler.call1(py, arguments).inspect_err(|error| self.raised.note(error.clone_ref(py)))
+        self.handler.call1(py, arguments).inspect_err(|error| self.exception.note(error.clone_ref(py)))
     }
 }
 
@@ -52,7 +52,7 @@ impl Noting {
 /// thread, because Python runs handlers only there.
 pub fn watched<T>(py: Python<'_>, f: impl FnOnce(&SignalException) -> PyResult<T>) -> PyResult<T> {
     let raised = SignalException::default();
-    let mut watch = Watch { module: py.import("_signal")?, replaced: Vec::new() };
+    let mut watch = Watch { module: py.import("_signal")?, replaced_handlers: Vec::new() };
     let result = watch.begin(&raised).and_then(|()| f(&raised));
     // Restore the original handlers even if `f` failed or was interrupted.
     watch.end().and(result)
@@ -61,7 +61,7 @@ pub fn watched<T>(py: Python<'_>, f: impl FnOnce(&SignalException) -> PyResult<T
 struct Watch<'py> {
     module: Bound<'py, PyModule>,
     /// The replaced handlers, as `(signal number, wrapper, original)`.
-    replaced: Vec<(i32, Bound<'py, PyAny>, Bound<'py, PyAny>)>,
+    replaced_handlers: Vec<(i32, Bound<'py, PyAny>, Bound<'py, PyAny>)>,
 }
 
 impl Watch<'_> {
@@ -77,10 +77,10 @@ impl Watch<'_> {
                 continue;
             }
 
-            let noting = Noting { handler: handler.clone().unbind(), raised: raised.clone() };
+            let noting = Noting { handler: handler.clone().unbind(), exception: raised.clone() };
             let noting = Bound::new(py, noting)?.into_any();
             match self.module.call_method1("signal", (number, &noting)) {
-                Ok(_) => self.replaced.push((number, noting, handler)),
+                Ok(_) => self.replaced_handlers.push((number, noting, handler)),
                 // This is not the main thread, so it can neither install nor run handlers.
                 Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(()),
                 Err(error) => return Err(error),
@@ -92,7 +92,7 @@ impl Watch<'_> {
     /// Restores the original handlers, except where the watched code has installed its own.
     fn end(&mut self) -> PyResult<()> {
         let mut interrupted = Ok(());
-        for (number, noting, handler) in self.replaced.drain(..) {
+        for (number, noting, handler) in self.replaced_handlers.drain(..) {
             if !self.module.call_method1("getsignal", (number,))?.is(&noting) {
                 continue;
             }

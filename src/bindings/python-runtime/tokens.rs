@@ -27,7 +27,7 @@ impl fmt::Debug for PyTokenProvider {
 
 impl PyTokenProvider {
     /// Finds the token provider in a client's config arguments, if there is one.
-    pub fn among(
+    pub fn find_in_config(
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Option<Arc<PyTokenProvider>>> {

@@ -24,7 +24,7 @@ pub fn _json_rows(py: Python<'_>, table: &Bound<'_, PyAny>) -> PyResult<NativeBa
 }
 
 fn encode(batches: &[RecordBatch]) -> Result<RecordBatch, String> {
-    let format = Format { options: Options { style: Style::Value, allow_nan: true }, refuses_infinity: false };
+    let format = Format { options: Options { style: Style::Value, allow_nan: true }, rejects_infinity: false };
     let mut texts = LargeBinaryBuilder::new();
     let mut text = Vec::new();
 

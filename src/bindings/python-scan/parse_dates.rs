@@ -13,7 +13,8 @@ pub(crate) fn from_python(given: Option<&Bound<'_, PyAny>>) -> PyResult<DateFiel
         return Ok(all.into());
     }
     let names = kinds::names("parse_dates", given);
-    let names = names.map_err(|_| kinds::refused("parse_dates", given, "True, False or a list of field names"))?;
+    let names =
+        names.map_err(|_| kinds::invalid_argument("parse_dates", given, "True, False or a list of field names"))?;
     Ok(if names.is_empty() { DateFields::None } else { DateFields::Named(names) })
 }
 

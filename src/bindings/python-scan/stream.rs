@@ -552,7 +552,7 @@ impl NativeStream {
         let inner = self.inner.get()?;
         inner.is_closed_by_user.store(true, Ordering::Release);
         let callback = inner.clone().begin_close(py, CloseCause::Call)?;
-        Call::raw(inner.clone().close(CLOSE_TIMEOUT), nothing).after(callback).wait(py).map(drop)
+        Call::raw(inner.clone().close(CLOSE_TIMEOUT), nothing).after_callbacks(callback).wait(py).map(drop)
     }
 
     /// Whether the reader closed it, and whether it is closed at all.

@@ -39,15 +39,15 @@ pub struct LocalBrokers {
     /// The running brokers.
     pub local: Arc<LocalCluster>,
     /// The temporary data, if any. It is deleted after the brokers have stopped.
-    temporary: Mutex<Option<TemporaryData>>,
+    temporary_data: Mutex<Option<TemporaryData>>,
     /// The directory that contains the data of all brokers.
     pub data_dir: PathBuf,
     /// The certificates and users of the cluster.
     pub access: ClusterAccess,
     pub(crate) time: ClusterTime,
     /// The injected faults that reject requests, as pairs of a broker ID and a fault ID.
-    pub refusals: Mutex<Vec<(NodeId, u64)>>,
-    closed: AtomicBool,
+    pub request_faults: Mutex<Vec<(NodeId, u64)>>,
+    is_closed: AtomicBool,
 }
 
 impl LocalBrokers {
@@ -61,9 +61,16 @@ impl LocalBrokers {
     ) -> PyResult<Arc<LocalBrokers>> {
         let temporary = temporary.map(|dir| TemporaryData { dir, is_fork: false });
         let temporary = Mutex::new(temporary);
-        let closed = AtomicBool::new(false);
-        let brokers =
-            Arc::new(LocalBrokers { local, temporary, data_dir, access, time, refusals: Mutex::default(), closed });
+        let is_closed = AtomicBool::new(false);
+        let brokers = Arc::new(LocalBrokers {
+            local,
+            temporary_data: temporary,
+            data_dir,
+            access,
+            time,
+            request_faults: Mutex::default(),
+            is_closed,
+        });
         runtime::close_at_exit(&brokers)?;
         Ok(brokers)
     }
@@ -73,18 +80,18 @@ impl LocalBrokers {
     pub(crate) fn of_shared_dir(local: Arc<LocalCluster>, data_dir: PathBuf) -> Arc<LocalBrokers> {
         Arc::new(LocalBrokers {
             local,
-            temporary: Mutex::default(),
+            temporary_data: Mutex::default(),
             data_dir,
             access: ClusterAccess::open(),
             time: ClusterTime::System,
-            refusals: Mutex::default(),
-            closed: AtomicBool::new(false),
+            request_faults: Mutex::default(),
+            is_closed: AtomicBool::new(false),
         })
     }
 
     /// Returns the settings of the cluster's own clients.
     pub(crate) fn client_config(&self) -> PyResult<Vec<(String, String)>> {
-        let mut config = self.access.own_client();
+        let mut config = self.access.internal_client_config();
         let urls = self.local.schema_registries();
         if !urls.is_empty() {
             config.push(("schema.registry.url".to_owned(), urls.join(",")));
@@ -101,7 +108,7 @@ impl LocalBrokers {
 
     /// Marks a temporary cluster as a fork, so that closing it also deletes its data in the object store.
     pub fn mark_as_fork(&self) {
-        if let Some(temporary) = self.temporary.lock().as_mut() {
+        if let Some(temporary) = self.temporary_data.lock().as_mut() {
             temporary.is_fork = true;
         }
     }
@@ -119,12 +126,12 @@ impl LocalBrokers {
     /// Returns the directory for files that clients need: the temporary directory if there is one, or else the data
     /// directory.
     pub fn client_files_dir(&self) -> PathBuf {
-        self.temporary.lock().as_ref().map_or(self.data_dir.as_path(), |temporary| temporary.dir.path()).to_owned()
+        self.temporary_data.lock().as_ref().map_or(self.data_dir.as_path(), |temporary| temporary.dir.path()).to_owned()
     }
 
     /// Returns whether the cluster was closed.
     pub fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire)
+        self.is_closed.load(Ordering::Acquire)
     }
 
     /// Returns the clock that the brokers use.
@@ -139,7 +146,7 @@ impl LocalBrokers {
 
     /// Stops the brokers, then deletes the temporary data directory, if any.
     pub async fn stop(local: Arc<LocalCluster>, temporary: Option<TemporaryData>) -> Result<(), UncleanStopError> {
-        let failure = local.failure().or_else(|| local.panic());
+        let failure = local.failure().or_else(|| local.panic_cause());
         let stopped = if temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
             local.discard().await
         } else {
@@ -156,15 +163,15 @@ impl LocalBrokers {
 
     /// Marks the cluster as closed. The first call returns the arguments for [`LocalBrokers::stop`], and later calls
     /// return `None`.
-    pub fn take(&self) -> Option<(Arc<LocalCluster>, Option<TemporaryData>)> {
-        let first = !self.closed.swap(true, Ordering::AcqRel);
-        first.then(|| (self.local.clone(), self.temporary.lock().take()))
+    pub fn mark_closed(&self) -> Option<(Arc<LocalCluster>, Option<TemporaryData>)> {
+        let first = !self.is_closed.swap(true, Ordering::AcqRel);
+        first.then(|| (self.local.clone(), self.temporary_data.lock().take()))
     }
 }
 
 impl Close for LocalBrokers {
     fn close(self: Arc<Self>, _within: Duration) -> CloseFuture {
-        let taken = self.take();
+        let taken = self.mark_closed();
         Box::pin(async move {
             let Some((local, temporary)) = taken else { return };
             if let Err(error) = LocalBrokers::stop(local, temporary).await {
@@ -180,7 +187,7 @@ impl Close for LocalBrokers {
 
 impl Drop for LocalBrokers {
     fn drop(&mut self) {
-        let Some((local, temporary)) = self.take() else { return };
+        let Some((local, temporary)) = self.mark_closed() else { return };
         if let Some(handle) = runtime::running() {
             handle.spawn(LocalBrokers::stop(local, temporary));
         }

@@ -49,12 +49,12 @@ impl ClusterSource {
 
     /// Registers a producer's check, for [`ClusterSource::raise_unsent`] to run.
     pub fn add_unsent_check(&self, check: UnsentCheck) {
-        self.unsent.lock().push(check);
+        self.unsent_checks.lock().push(check);
     }
 
     /// Raises `ClusterFailedError` if a producer has lost records and has not already raised an error for them.
     pub fn raise_unsent(&self) -> PyResult<()> {
-        let unsent = std::mem::take(&mut *self.unsent.lock());
+        let unsent = std::mem::take(&mut *self.unsent_checks.lock());
         unsent.into_iter().try_for_each(|check| check())
     }
 

@@ -64,7 +64,7 @@ pub struct ClusterSource {
     clients: CloseRegistry,
     consoles: Mutex<Vec<Arc<OpenConsole>>>,
     admin: Admin,
-    tokens: Option<Arc<PyTokenProvider>>,
+    token_provider: Option<Arc<PyTokenProvider>>,
     /// The schema registry client, if a registry is configured.
     registry: Option<Arc<RegistryClient>>,
     /// The object store that contains the topics' remote segments, if known.
@@ -74,7 +74,7 @@ pub struct ClusterSource {
     lease: Option<Arc<DirectoryLease>>,
     failure: FailureCheck,
     close_hooks: Mutex<Vec<CloseHook>>,
-    unsent: Mutex<Vec<UnsentCheck>>,
+    unsent_checks: Mutex<Vec<UnsentCheck>>,
 }
 
 /// The last step of closing a client, which needs the GIL.
@@ -148,14 +148,14 @@ impl ClusterSource {
             clients,
             consoles,
             admin,
-            tokens,
+            token_provider: tokens,
             registry,
             store,
             transport,
             lease,
             failure,
             close_hooks: Mutex::default(),
-            unsent: Mutex::default(),
+            unsent_checks: Mutex::default(),
         });
 
         source.transport.source.get_or_init(|| Arc::downgrade(&source));
@@ -194,15 +194,19 @@ impl ClusterSource {
             return ClusterSource::with_services(py, scope, None, services, Some(&all), keywords);
         }
 
-        let tokens = PyTokenProvider::among(config, keywords)?;
+        let tokens = PyTokenProvider::find_in_config(config, keywords)?;
         let NormalizedClientSettings { pairs, registry: mut service_config, notices } =
-            settings::adopted(scope, config, keywords)?;
+            settings::normalize(scope, config, keywords)?;
         warn(py, &notices)?;
 
         let (servers, config): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| *name == SERVERS);
         let bootstrap = match bootstrap_servers {
             Some(given) => convert::config_value("bootstrap_servers", given).map_err(|_| {
-                kinds::refused("bootstrap_servers", given, "'host:port', a list of those, or a dict of settings")
+                kinds::invalid_argument(
+                    "bootstrap_servers",
+                    given,
+                    "'host:port', a list of those, or a dict of settings",
+                )
             })?,
             None => servers.into_iter().next_back().map(|(_, servers)| servers).ok_or_else(|| {
                 let hint = "pass a broker address, as in connect(\"host:9092\"), or set bootstrap.servers in config";
@@ -217,7 +221,7 @@ impl ClusterSource {
 
     /// Returns the user's OAuth token provider, if any.
     pub fn token_provider(&self, py: Python<'_>) -> Option<Py<PyAny>> {
-        self.tokens.as_ref().map(|tokens| tokens.object(py))
+        self.token_provider.as_ref().map(|tokens| tokens.object(py))
     }
 
     /// Returns the bootstrap servers as `host:port,...`. For a local cluster, the list tracks the current brokers.
@@ -256,7 +260,7 @@ impl ClusterSource {
             return Err(errors::closed("cluster"));
         }
         self.check_failure()?;
-        connector(&self.transport, &self.clock, &self.tokens)
+        connector(&self.transport, &self.clock, &self.token_provider)
     }
 
     /// Returns the brokers, if they run in this process.
@@ -332,7 +336,7 @@ impl ClusterSource {
         keywords: Option<&Bound<'_, PyDict>>,
         overrides: &[(&str, &str)],
     ) -> PyResult<ConfigValues> {
-        let given = settings::adopted(scope, config, keywords)?;
+        let given = settings::normalize(scope, config, keywords)?;
 
         let servers = self.bootstrap();
         let mut pairs = vec![(SERVERS, servers.as_str())];
@@ -362,7 +366,7 @@ impl ClusterSource {
     }
 
     /// Keeps a console running until it is closed, or its cluster or client is, even if its Python object is dropped.
-    pub fn keep(&self, console: &Arc<OpenConsole>) -> PyResult<()> {
+    pub fn keep_console(&self, console: &Arc<OpenConsole>) -> PyResult<()> {
         let mut consoles = self.consoles.lock();
         consoles.retain(|known| !known.is_closed());
         consoles.push(console.clone());
@@ -456,19 +460,19 @@ pub struct OpenConsole {
     /// The console's URL.
     pub url: String,
     /// The HTTP server, or `None` once the console is closed.
-    pub served: Mutex<Option<ConsoleServer>>,
+    pub server: Mutex<Option<ConsoleServer>>,
 }
 
 impl OpenConsole {
     /// Returns whether the console was closed.
     pub fn is_closed(&self) -> bool {
-        self.served.lock().is_none()
+        self.server.lock().is_none()
     }
 }
 
 impl Close for OpenConsole {
     fn close(self: Arc<Self>, _within: Duration) -> CloseFuture {
-        let served = self.served.lock().take();
+        let served = self.server.lock().take();
         Box::pin(async move {
             if let Some(served) = served {
                 served.close().await;
@@ -482,7 +486,7 @@ pub type PickleReduction<'py> = (Bound<'py, PyAny>, Bound<'py, PyTuple>);
 
 /// Implements `__reduce__` for an object that is recreated by calling `method` on a `Client`. The unpickled object
 /// opens its own connections.
-pub fn reduced<'py>(
+pub fn reduce_via_client<'py>(
     py: Python<'py>,
     source: &Arc<ClusterSource>,
     method: &str,

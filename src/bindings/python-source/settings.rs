@@ -13,7 +13,7 @@ pub use strandline_python_runtime::kinds::Config;
 
 /// Normalizes the settings for a client of this scope. [`ConfigScope::Client`] means all client types. Keywords
 /// override `config`, and `None` values are ignored.
-pub(crate) fn adopted(
+pub(crate) fn normalize(
     scope: ConfigScope,
     config: Option<&Bound<'_, PyDict>>,
     keywords: Option<&Bound<'_, PyDict>>,
@@ -46,7 +46,7 @@ fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Boun
         return Ok(());
     }
     if name == "ssl.context" {
-        pairs.extend(context(value)?);
+        pairs.extend(ssl_context_settings(value)?);
         return Ok(());
     }
 
@@ -69,7 +69,7 @@ fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Boun
 }
 
 /// Extracts the settings that an `ssl.SSLContext` exposes. It does not expose the client certificate.
-fn context(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
+fn ssl_context_settings(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
     let ssl = context.py().import("ssl")?;
     if !context.is_instance(&ssl.getattr("SSLContext")?)? {
         let kind = context.get_type().name()?;

@@ -16,12 +16,12 @@ pub(crate) struct SourceTransport {
     pub(crate) source: OnceLock<Weak<ClusterSource>>,
     lease: Option<Arc<DirectoryLease>>,
     failure: FailureCheck,
-    process: u32,
+    process_id: u32,
 }
 
 impl SourceTransport {
     pub(crate) fn new(lease: Option<Arc<DirectoryLease>>, failure: FailureCheck) -> Arc<SourceTransport> {
-        Arc::new(SourceTransport { source: OnceLock::new(), lease, failure, process: std::process::id() })
+        Arc::new(SourceTransport { source: OnceLock::new(), lease, failure, process_id: std::process::id() })
     }
 }
 
@@ -37,12 +37,12 @@ impl Transport for SourceTransport {
     }
 
     fn explain_silence(&self) -> Option<String> {
-        self.lease.as_ref().filter(|_| self.process == std::process::id())?.explain_silence()
+        self.lease.as_ref().filter(|_| self.process_id == std::process::id())?.explain_silence()
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         // A forked child may look up the schema of an inherited message, but must not use its parent's locks.
-        if self.process != std::process::id() {
+        if self.process_id != std::process::id() {
             return TcpTransport.connect(host, port);
         }
 

@@ -7,7 +7,7 @@ use strandline_protocol::messages::delete_acls::{DeleteAclsFilter, DeleteAclsReq
 use strandline_protocol::messages::describe_acls::DescribeAclsRequest;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{Admin, PerItemResults, outcome, unanswered};
+use super::{Admin, PerItemResults, item_result, missing_item_error};
 
 impl Admin {
     /// Creates ACLs. Creating an ACL that already exists is not an error.
@@ -17,7 +17,7 @@ impl Admin {
     pub async fn create_acls(&self, acls: &[Acl]) -> Result<PerItemResults<Acl, ()>> {
         let request = CreateAclsRequest { creations: acls.iter().map(acl_creation).collect() };
         let response = self
-            .ask_until(&request, |response| {
+            .call_until(&request, |response| {
                 response.results.iter().map(|result| result.error_code).find(|code| *code != ErrorCode::NONE)
             })
             .await?;
@@ -27,9 +27,9 @@ impl Admin {
             let context = || format!("create the ACL for {}", acl.principal);
             let result = match results.next() {
                 Some(result) => {
-                    outcome(ApiKey::CreateAcls, result.error_code, result.error_message.as_ref(), context, ())
+                    item_result(ApiKey::CreateAcls, result.error_code, result.error_message.as_ref(), context, ())
                 }
-                None => Err(unanswered(context())),
+                None => Err(missing_item_error(context())),
             };
             (acl.clone(), result)
         });
@@ -50,10 +50,10 @@ impl Admin {
             operation: filter.operation.map_or(ANY, |operation| operation as i8),
             permission_type: filter.permission.map_or(ANY, |permission| permission as i8),
         };
-        let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let response = self.call_until(&request, |response| Some(response.error_code)).await?;
 
         let context = || "describe the access control lists".to_owned();
-        outcome(ApiKey::DescribeAcls, response.error_code, response.error_message.as_ref(), context, ())?;
+        item_result(ApiKey::DescribeAcls, response.error_code, response.error_message.as_ref(), context, ())?;
 
         let mut acls = Vec::new();
         for resource in &response.resources {
@@ -89,16 +89,16 @@ impl Admin {
         };
         let request = DeleteAclsRequest { filters: vec![filter] };
         let response = self
-            .ask_until(&request, |response| response.filter_results.first().map(|result| result.error_code))
+            .call_until(&request, |response| response.filter_results.first().map(|result| result.error_code))
             .await?;
 
         let context = || "delete ACLs".to_owned();
-        let result = response.filter_results.into_iter().next().ok_or_else(|| unanswered(context()))?;
-        outcome(ApiKey::DeleteAcls, result.error_code, result.error_message.as_ref(), context, ())?;
+        let result = response.filter_results.into_iter().next().ok_or_else(|| missing_item_error(context()))?;
+        item_result(ApiKey::DeleteAcls, result.error_code, result.error_message.as_ref(), context, ())?;
 
         let mut deleted = Vec::new();
         for acl in result.matching_acls {
-            outcome(ApiKey::DeleteAcls, acl.error_code, acl.error_message.as_ref(), context, ())?;
+            item_result(ApiKey::DeleteAcls, acl.error_code, acl.error_message.as_ref(), context, ())?;
             let fields = AclWireFields {
                 kind: acl.resource_type,
                 name: &acl.resource_name,

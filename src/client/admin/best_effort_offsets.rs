@@ -14,7 +14,7 @@ impl Admin {
     ///
     /// Partitions without a leader are omitted. The topics' metadata must already be cached. With `read_committed`, a
     /// partition's end offset is its last stable offset.
-    pub async fn offsets_soon(
+    pub async fn list_offsets_best_effort(
         &self,
         wanted: &[(TopicPartition, Timestamp)],
         read_committed: bool,

@@ -10,7 +10,7 @@ use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
 use strandline_protocol::messages::describe_log_dirs::{DescribableLogDirTopic, DescribeLogDirsRequest};
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{Admin, PerItemResults, outcome};
+use super::{Admin, PerItemResults, item_result};
 use crate::{Result, offsets};
 
 /// The first version of DescribeCluster that can return fenced brokers.
@@ -99,9 +99,9 @@ impl Admin {
         };
 
         let request = DescribeClusterRequest { include_fenced_brokers, ..Default::default() };
-        let response = self.ask(&request).await?;
+        let response = self.call_with_retries(&request).await?;
         let context = || "describe the cluster".to_owned();
-        outcome(ApiKey::DescribeCluster, response.error_code, response.error_message.as_ref(), context, ())?;
+        item_result(ApiKey::DescribeCluster, response.error_code, response.error_message.as_ref(), context, ())?;
 
         let described = response.brokers.into_iter().map(|broker| DescribedBroker {
             broker: CachedBrokerMetadata {
@@ -154,11 +154,11 @@ impl Admin {
     }
 
     async fn request_log_dirs(&self, node: NodeId, request: &DescribeLogDirsRequest) -> Result<Vec<LogDir>> {
-        let response = self.ask_broker(node, request).await?;
+        let response = self.call_broker(node, request).await?;
         // Before Kafka 3.2, an unauthorized request gets an empty response instead of an error code.
         let is_denied = response.error_code.is_none() && response.results.is_empty();
         let code = if is_denied { ErrorCode::CLUSTER_AUTHORIZATION_FAILED } else { response.error_code };
-        outcome(ApiKey::DescribeLogDirs, code, None, || format!("log dirs of broker {node}"), ())?;
+        item_result(ApiKey::DescribeLogDirs, code, None, || format!("log dirs of broker {node}"), ())?;
 
         let if_known = |bytes: i64| (bytes >= 0).then_some(bytes);
         let dirs = response.results.into_iter().map(|dir| {
@@ -182,7 +182,7 @@ impl Admin {
                 replicas: replicas.collect(),
             };
             let context = || format!("log dir {} of broker {node}", dir.log_dir);
-            outcome(ApiKey::DescribeLogDirs, dir.error_code, None, context, described)
+            item_result(ApiKey::DescribeLogDirs, dir.error_code, None, context, described)
         });
         dirs.collect()
     }

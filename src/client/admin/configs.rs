@@ -10,7 +10,7 @@ use strandline_protocol::messages::incremental_alter_configs::{
 };
 use strandline_protocol::{ApiKey, Str};
 
-use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, outcome, unanswered};
+use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, item_result, missing_item_error};
 
 /// A resource that has configs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -174,12 +174,12 @@ impl Admin {
             include_documentation: documentation,
         };
         let response = match resource.broker() {
-            Some(node) => self.ask_broker(node, &request).await?,
-            None => self.ask(&request).await?,
+            Some(node) => self.call_broker(node, &request).await?,
+            None => self.call_with_retries(&request).await?,
         };
 
         let context = || format!("configs of {resource}");
-        let Some(result) = response.results.into_iter().next() else { return Ok(Err(unanswered(context()))) };
+        let Some(result) = response.results.into_iter().next() else { return Ok(Err(missing_item_error(context()))) };
         let entries = result.configs.iter().map(|config| ConfigEntry {
             name: config.name.to_string(),
             value: config.value.as_ref().map(ToString::to_string),
@@ -196,7 +196,7 @@ impl Admin {
                 })
                 .collect(),
         });
-        Ok(outcome(
+        Ok(item_result(
             ApiKey::DescribeConfigs,
             result.error_code,
             result.error_message.as_ref(),
@@ -227,17 +227,17 @@ impl Admin {
                     validate_only,
                 };
                 let response = match resource.broker() {
-                    Some(node) => self.ask_broker(node, &request).await?,
-                    None => self.ask(&request).await?,
+                    Some(node) => self.call_broker(node, &request).await?,
+                    None => self.call_with_retries(&request).await?,
                 };
 
                 let context = || format!("alter configs of {resource}");
                 let result = match response.responses.first() {
                     Some(altered) => {
                         let message = altered.error_message.as_ref();
-                        outcome(ApiKey::IncrementalAlterConfigs, altered.error_code, message, context, ())
+                        item_result(ApiKey::IncrementalAlterConfigs, altered.error_code, message, context, ())
                     }
-                    None => Err(unanswered(context())),
+                    None => Err(missing_item_error(context())),
                 };
                 results.push((resource.clone(), result));
             }

@@ -17,7 +17,7 @@ impl Admin {
     /// Fails if the coordinator returns an error for the group.
     pub(super) async fn describe_consumer_group(&self, id: &str) -> Result<Option<GroupDescription>> {
         let request = ConsumerGroupDescribeRequest { group_ids: vec![id.into()], ..Default::default() };
-        let response = match self.ask_coordinator(id, &request).await {
+        let response = match self.call_coordinator(id, &request).await {
             Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
             response => response?,
         };

@@ -14,7 +14,7 @@ use strandline_protocol::messages::renew_delegation_token::RenewDelegationTokenR
 use strandline_protocol::{ApiKey, Str};
 use strandline_security::{Secret, delegation};
 
-use super::{Admin, outcome};
+use super::{Admin, item_result};
 
 /// A delegation token. Clients authenticate with it over SCRAM, using the id as the username and the HMAC as the
 /// password.
@@ -31,11 +31,11 @@ pub struct DelegationToken {
     /// The principals other than the owner that may renew the token.
     pub renewers: Vec<Principal>,
     /// When the token was created.
-    pub issued: Timestamp,
+    pub issued_at: Timestamp,
     /// When the token expires unless it is renewed.
-    pub expires: Timestamp,
+    pub expires_at: Timestamp,
     /// The latest possible expiry time. The token cannot be renewed beyond it.
-    pub max: Timestamp,
+    pub max_expires_at: Timestamp,
 }
 
 impl Admin {
@@ -63,9 +63,9 @@ impl Admin {
             max_lifetime_ms: millis(max_lifetime),
         };
 
-        let created = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let created = self.call_until(&request, |response| Some(response.error_code)).await?;
         let context = || "create a delegation token".to_owned();
-        outcome(ApiKey::CreateDelegationToken, created.error_code, None, context, ())?;
+        item_result(ApiKey::CreateDelegationToken, created.error_code, None, context, ())?;
 
         Ok(DelegationToken {
             id: created.token_id.to_string(),
@@ -73,9 +73,9 @@ impl Admin {
             owner: principal(&created.principal_type, &created.principal_name),
             requester: requester(&created.token_requester_principal_type, &created.token_requester_principal_name),
             renewers: renewers.to_vec(),
-            issued: created.issue_timestamp_ms,
-            expires: created.expiry_timestamp_ms,
-            max: created.max_timestamp_ms,
+            issued_at: created.issue_timestamp_ms,
+            expires_at: created.expiry_timestamp_ms,
+            max_expires_at: created.max_timestamp_ms,
         })
     }
 
@@ -86,8 +86,8 @@ impl Admin {
     /// the owner nor a renewer.
     pub async fn renew_delegation_token(&self, hmac: &Secret, period: Option<Duration>) -> Result<Timestamp> {
         let request = RenewDelegationTokenRequest { hmac: bytes(hmac)?.into(), renew_period_ms: millis(period) };
-        let renewed = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(
+        let renewed = self.call_until(&request, |response| Some(response.error_code)).await?;
+        item_result(
             ApiKey::RenewDelegationToken,
             renewed.error_code,
             None,
@@ -103,8 +103,8 @@ impl Admin {
     /// The same as for [`Admin::renew_delegation_token`].
     pub async fn expire_delegation_token(&self, hmac: &Secret, period: Option<Duration>) -> Result<Timestamp> {
         let request = ExpireDelegationTokenRequest { hmac: bytes(hmac)?.into(), expiry_time_period_ms: millis(period) };
-        let expired = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(
+        let expired = self.call_until(&request, |response| Some(response.error_code)).await?;
+        item_result(
             ApiKey::ExpireDelegationToken,
             expired.error_code,
             None,
@@ -126,9 +126,9 @@ impl Admin {
         let owners = owners.map(|owners| owners.iter().map(owner).collect());
         let request = DescribeDelegationTokenRequest { owners };
 
-        let described = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let described = self.call_until(&request, |response| Some(response.error_code)).await?;
         let context = || "describe the delegation tokens".to_owned();
-        outcome(ApiKey::DescribeDelegationToken, described.error_code, None, context, ())?;
+        item_result(ApiKey::DescribeDelegationToken, described.error_code, None, context, ())?;
         Ok(described.tokens.into_iter().map(read).collect())
     }
 }
@@ -144,9 +144,9 @@ fn read(token: DescribedDelegationToken) -> DelegationToken {
             .iter()
             .map(|renewer| principal(&renewer.principal_type, &renewer.principal_name))
             .collect(),
-        issued: token.issue_timestamp,
-        expires: token.expiry_timestamp,
-        max: token.max_timestamp,
+        issued_at: token.issue_timestamp,
+        expires_at: token.expiry_timestamp,
+        max_expires_at: token.max_timestamp,
     }
 }
 

@@ -16,7 +16,7 @@ use strandline_protocol::messages::offset_delete::{
 };
 use strandline_protocol::{ApiKey, ErrorCode, Request};
 
-use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, outcome, unanswered};
+use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, item_result, missing_item_error};
 
 /// A group as returned by ListGroups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,7 +84,7 @@ impl Admin {
         let listed = self.collect_from_all_brokers(|node| async move {
             let response = self.network.call(node, &ListGroupsRequest::default()).await?;
             let context = || format!("groups of broker {node}");
-            outcome(ApiKey::ListGroups, response.error_code, None, context, response.groups)
+            item_result(ApiKey::ListGroups, response.error_code, None, context, response.groups)
         });
 
         let groups = listed.await?.into_iter().map(|group| GroupListing {
@@ -117,8 +117,8 @@ impl Admin {
         let request = DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() };
         offsets::retrying(&self.network, self.timeout, || async {
             let context = || format!("describe group {id}");
-            let response = self.ask_coordinator(id, &request).await?;
-            let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
+            let response = self.call_coordinator(id, &request).await?;
+            let group = response.groups.into_iter().next().ok_or_else(|| missing_item_error(context()))?;
 
             let is_missing = group.error_code == ErrorCode::GROUP_ID_NOT_FOUND || &*group.group_state == "Dead";
             if is_missing && let Some(group) = self.describe_other_group(id).await? {
@@ -174,8 +174,8 @@ impl Admin {
             let request = DeleteGroupsRequest { groups_names: vec![id.into()] };
             let result = offsets::retrying(&self.network, self.timeout, || async {
                 let context = || format!("delete group {id}");
-                let response = self.ask_coordinator(id, &request).await?;
-                let entry = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
+                let response = self.call_coordinator(id, &request).await?;
+                let entry = response.results.into_iter().next().ok_or_else(|| missing_item_error(context()))?;
                 group_error(ApiKey::DeleteGroups, &self.network, id, entry.error_code, context)
             });
             results.push((id.clone(), result.await));
@@ -205,7 +205,7 @@ impl Admin {
         group: &str,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
-        let committer = ConsumerGroupMetadata::anyone(group);
+        let committer = ConsumerGroupMetadata::non_member(group);
         let Err(error) = offsets::commit(&self.network, &committer, offsets, self.timeout).await else { return Ok(()) };
 
         // Share groups reject OffsetCommit and need their own API.
@@ -240,7 +240,7 @@ impl Admin {
         let request = OffsetDeleteRequest { group_id: group.into(), topics: topics.collect() };
 
         let response = offsets::retrying(&self.network, self.timeout, || async {
-            let response = self.ask_coordinator(group, &request).await?;
+            let response = self.call_coordinator(group, &request).await?;
             group_error(ApiKey::OffsetDelete, &self.network, group, response.error_code, || {
                 format!("delete offsets of group {group}")
             })?;
@@ -259,15 +259,15 @@ impl Admin {
         let results = partitions.iter().map(|partition| {
             let context = || format!("delete the offset of group {group} in {partition}");
             let result = match error_codes.get(partition) {
-                Some(code) => outcome(ApiKey::OffsetDelete, *code, None, context, ()),
-                None => Err(unanswered(context())),
+                Some(code) => item_result(ApiKey::OffsetDelete, *code, None, context, ()),
+                None => Err(missing_item_error(context())),
             };
             (partition.clone(), result)
         });
         Ok(results.collect())
     }
 
-    pub(super) async fn ask_coordinator<R: Request>(&self, group: &str, request: &R) -> Result<R::Response> {
+    pub(super) async fn call_coordinator<R: Request>(&self, group: &str, request: &R) -> Result<R::Response> {
         let node = self.network.coordinator(group).await.map_err(|error| error.for_request(R::KEY))?;
         let forget = |_: &ClientError| self.network.forget_coordinator(group);
         let connection = self.network.connection_for(node, BrokerConnectionPurpose::Group).await.inspect_err(forget)?;

@@ -1,8 +1,8 @@
 //! Cluster health: queries every broker, including fenced brokers, for its own status and problems.
 //!
 //! A broker that is cut off from the quorum serves stale metadata. Callers should therefore send further requests
-//! through [`ClusterHealth::source`], and tell the user if no broker is up to date. Only Strandline brokers report
-//! their health.
+//! through [`ClusterHealth::freshest_client`], and tell the user if no broker is up to date. Only Strandline brokers
+//! report their health.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use strandline_protocol::ApiKey;
 pub use strandline_protocol::messages::describe_cluster::NodeHealth;
 use strandline_protocol::messages::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 
-use super::{Admin, outcome};
+use super::{Admin, item_result};
 
 /// Timeout for one broker's health request.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,7 +43,7 @@ pub struct BrokerHealth {
     /// The broker's advertised host and port.
     pub address: HostPort,
     /// The broker's response; `Ok(None)` if its version does not report health.
-    pub answer: Result<Option<NodeHealth>>,
+    pub response: Result<Option<NodeHealth>>,
 }
 
 /// A health problem on one node.
@@ -62,7 +62,7 @@ pub struct HealthProblem {
 impl BrokerHealth {
     /// Returns the broker's health report, if it sent one.
     pub fn diagnostics(&self) -> Option<&NodeHealth> {
-        self.answer.as_ref().ok()?.as_ref()
+        self.response.as_ref().ok()?.as_ref()
     }
 }
 
@@ -71,8 +71,8 @@ impl ClusterHealth {
     pub fn problems(&self) -> Vec<HealthProblem> {
         let controller = self.controller();
         let mut problems = Vec::new();
-        for BrokerHealth { id, address, answer } in &self.brokers {
-            let reported = answer.iter().flatten().flat_map(|diagnostics| &diagnostics.problems);
+        for BrokerHealth { id, address, response } in &self.brokers {
+            let reported = response.iter().flatten().flat_map(|diagnostics| &diagnostics.problems);
             problems.extend(reported.map(|problem| {
                 let text = match controller.filter(|_| *problem.cause == *"no-quorum") {
                     Some(other) => {
@@ -82,7 +82,7 @@ impl ClusterHealth {
                 };
                 HealthProblem { node: *id, cause: problem.cause.to_string(), is_severe: problem.is_severe, text }
             }));
-            problems.extend(answer.as_ref().err().map(|error| HealthProblem {
+            problems.extend(response.as_ref().err().map(|error| HealthProblem {
                 node: *id,
                 cause: NO_ANSWER.to_owned(),
                 is_severe: false,
@@ -113,7 +113,7 @@ impl ClusterHealth {
 
     /// If every responding broker has stale metadata, returns the age of the freshest copy.
     pub fn outdated_for(&self) -> Option<Duration> {
-        let has_current = self.brokers.iter().any(|broker| match &broker.answer {
+        let has_current = self.brokers.iter().any(|broker| match &broker.response {
             Ok(diagnostics) => diagnostics.as_ref().is_none_or(|diagnostics| diagnostics.is_current),
             Err(_) => false,
         });
@@ -123,8 +123,8 @@ impl ClusterHealth {
 
     /// Returns a client bootstrapped from the broker with the freshest metadata, if any broker is stale or timed out.
     /// Returns `None` if `admin` can be used as is, or no broker reported its health.
-    pub fn source(&self, admin: &Admin) -> Option<Admin> {
-        self.brokers.iter().find(|broker| match &broker.answer {
+    pub fn freshest_client(&self, admin: &Admin) -> Option<Admin> {
+        self.brokers.iter().find(|broker| match &broker.response {
             Ok(diagnostics) => diagnostics.as_ref().is_some_and(|diagnostics| !diagnostics.is_current),
             Err(error) => matches!(error, ClientError::Timeout { .. }),
         })?;
@@ -152,7 +152,7 @@ impl Admin {
         };
         let Some(response) = response else { return Ok(ClusterHealth::default()) };
         let context = || "describe the cluster".to_owned();
-        outcome(ApiKey::DescribeCluster, response.error_code, response.error_message.as_ref(), context, ())?;
+        item_result(ApiKey::DescribeCluster, response.error_code, response.error_message.as_ref(), context, ())?;
 
         let Some((first, controllers)) = response.health.split_first() else { return Ok(ClusterHealth::default()) };
         let mut requests = Vec::new();
@@ -162,7 +162,7 @@ impl Admin {
             requests.push(async move {
                 let answer =
                     if id == first.node_id { Ok(Some(first.clone())) } else { self.health_at(id, &address).await };
-                BrokerHealth { id, address, answer }
+                BrokerHealth { id, address, response: answer }
             });
         }
 
@@ -178,7 +178,7 @@ impl Admin {
             lists => lists?,
         };
         let request = DescribeClusterRequest { include_fenced_brokers, include_health: true, ..Default::default() };
-        self.ask(&request).await.map(Some)
+        self.call_with_retries(&request).await.map(Some)
     }
 
     /// After a short delay, queries all known brokers (or the bootstrap servers if there is no metadata yet) and
@@ -194,8 +194,10 @@ impl Admin {
         let mut requests: Vec<_> = self.network.view().brokers.keys().copied().map(request_health).collect();
         if requests.is_empty() {
             requests.extend(config.bootstrap.iter().map(|HostPort { host, port }| {
-                async move { Connection::dial(connector, host, *port, config.connections()).await?.call(request).await }
-                    .boxed()
+                async move {
+                    Connection::dial(connector, host, *port, config.connection_config()).await?.call(request).await
+                }
+                .boxed()
             }));
         }
         if requests.is_empty() {
@@ -208,7 +210,7 @@ impl Admin {
     async fn health_at(&self, id: NodeId, address: &HostPort) -> Result<Option<NodeHealth>> {
         let HostPort { host, port } = address;
         let connector = self.network.connector();
-        let options = self.network.config().connections();
+        let options = self.network.config().connection_config();
         let exchange = async {
             // Fenced brokers are not in the client's metadata, so dial them directly.
             let is_listed = self.network.view().brokers.contains_key(&id);

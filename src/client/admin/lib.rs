@@ -86,7 +86,7 @@ pub struct Admin {
     network: Arc<NetworkClient>,
     /// `default.api.timeout.ms`
     timeout: Duration,
-    counts: record_counts::RecordCountCache,
+    record_count_cache: record_counts::RecordCountCache,
     /// Whether the cluster has permanently rejected DescribeQuorum.
     is_quorum_hidden: AtomicBool,
 }
@@ -109,7 +109,7 @@ impl Admin {
         Admin {
             network,
             timeout,
-            counts: record_counts::RecordCountCache::default(),
+            record_count_cache: record_counts::RecordCountCache::default(),
             is_quorum_hidden: AtomicBool::new(false),
         }
     }
@@ -146,12 +146,12 @@ impl Admin {
 
     /// Returns the version of `api` negotiated with the cluster.
     async fn version_of(&self, api: ApiKey) -> Result<i16> {
-        offsets::retrying(&self.network, self.timeout, || self.network.any()).await?.version(api)
+        offsets::retrying(&self.network, self.timeout, || self.network.any_connection()).await?.version(api)
     }
 
     /// Sends a request once to a broker that can serve it. KRaft brokers forward requests to the controller, but brokers that
     /// use ZooKeeper do not.
-    async fn route<R: Request>(&self, request: &R) -> Result<R::Response> {
+    async fn call_once<R: Request>(&self, request: &R) -> Result<R::Response> {
         if R::KEY.spec().on_controller
             && let Some(controller) = self.zookeeper_controller().await?
         {
@@ -162,19 +162,20 @@ impl Admin {
 
     /// Returns the controller broker of a ZooKeeper-based cluster, or `None` for a KRaft cluster.
     async fn zookeeper_controller(&self) -> Result<Option<NodeId>> {
-        if self.network.any().await?.version(ApiKey::DescribeQuorum).is_ok() {
+        if self.network.any_connection().await?.version(ApiKey::DescribeQuorum).is_ok() {
             return Ok(None);
         }
         Ok(self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?.controller)
     }
 
-    /// Like [`Admin::route`], with retries.
-    async fn ask<R: Request>(&self, request: &R) -> Result<R::Response> {
-        offsets::retrying(&self.network, self.timeout, || self.route(request)).await
+    /// Like [`Admin::call_once`], with retries.
+    async fn call_with_retries<R: Request>(&self, request: &R) -> Result<R::Response> {
+        offsets::retrying(&self.network, self.timeout, || self.call_once(request)).await
     }
 
-    /// Like [`Admin::ask`], but also retries while `error_code` extracts a retriable error from the response.
-    async fn ask_until<R: Request>(
+    /// Like [`Admin::call_with_retries`], but also retries while `error_code` extracts a retriable error from the
+    /// response.
+    async fn call_until<R: Request>(
         &self,
         request: &R,
         error_code: impl Fn(&R::Response) -> Option<ErrorCode>,
@@ -185,7 +186,7 @@ impl Admin {
         let slot = &last_response;
 
         let result = offsets::retrying(network, self.timeout, || async move {
-            let response = self.route(request).await?;
+            let response = self.call_once(request).await?;
             match error_code(&response).filter(|code| code.retriable()) {
                 Some(code) => {
                     *slot.lock() = Some(response);
@@ -221,7 +222,7 @@ impl Admin {
     }
 
     /// Sends a request to one broker.
-    async fn ask_broker<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
+    async fn call_broker<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         offsets::retrying(&self.network, self.timeout, || async {
             if !self.network.view().brokers.contains_key(&node) {
                 self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?;
@@ -233,7 +234,7 @@ impl Admin {
 }
 
 /// Returns `value` if `code` is `NONE`. Otherwise builds an error from the code and message in the response to `api`.
-fn outcome<T>(
+fn item_result<T>(
     api: ApiKey,
     code: ErrorCode,
     message: Option<&Str>,
@@ -253,7 +254,7 @@ fn outcome<T>(
 }
 
 /// Returns the error for an item that is missing from the response.
-fn unanswered(context: String) -> ClientError {
+fn missing_item_error(context: String) -> ClientError {
     ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, format!("{context}: the broker did not respond"))
 }
 
@@ -306,7 +307,7 @@ mod tests {
             [("Authorization failed.", true), ("it requires the READ permission on u", false)]
         {
             let code = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-            let error = outcome(ApiKey::CreateTopics, code, Some(&message.into()), String::new, ()).unwrap_err();
+            let error = item_result(ApiKey::CreateTopics, code, Some(&message.into()), String::new, ()).unwrap_err();
             assert_eq!(error.to_string().contains("CREATE permission"), names_create);
         }
     }

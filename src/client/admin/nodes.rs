@@ -11,7 +11,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::configs::{ConfigChange, ConfigResource};
 use super::quorum::{QuorumDescription, QuorumReplica};
-use super::{Admin, outcome};
+use super::{Admin, item_result};
 use crate::{ClientError, Result, offsets};
 
 const CORDONED: &str = "cordoned.log.dirs";
@@ -199,16 +199,16 @@ impl Admin {
     pub async fn forget_node(&self, id: NodeId) -> Result<bool> {
         let context = || format!("unregister node {id}");
         let request = UnregisterBrokerRequest { broker_id: id };
-        let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let response = self.call_until(&request, |response| Some(response.error_code)).await?;
         let was_broker = response.error_code != ErrorCode::BROKER_ID_NOT_REGISTERED;
         if was_broker {
-            outcome(ApiKey::UnregisterBroker, response.error_code, response.error_message.as_ref(), context, ())?;
+            item_result(ApiKey::UnregisterBroker, response.error_code, response.error_message.as_ref(), context, ())?;
         }
 
         let request = UnregisterControllerRequest { controller_id: id };
-        let response = self.ask_until(&request, |response| Some(response.error_code)).await;
+        let response = self.call_until(&request, |response| Some(response.error_code)).await;
         let unregistered = response.and_then(|response| {
-            outcome(ApiKey::UnregisterController, response.error_code, response.error_message.as_ref(), context, ())
+            item_result(ApiKey::UnregisterController, response.error_code, response.error_message.as_ref(), context, ())
         });
         match unregistered {
             Ok(()) => Ok(true),

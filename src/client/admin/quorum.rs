@@ -11,7 +11,7 @@ use strandline_protocol::messages::describe_quorum::{
 use strandline_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{Admin, outcome, unanswered};
+use super::{Admin, item_result, missing_item_error};
 
 /// The single-partition topic that holds the metadata log.
 const TOPIC: &str = "__cluster_metadata";
@@ -71,15 +71,15 @@ impl Admin {
             }
             Some(response.topics.first()?.partitions.first()?.error_code)
         };
-        let response = self.ask_until(&request, error_code).await?;
+        let response = self.call_until(&request, error_code).await?;
 
         let context = || "describe the metadata quorum".to_owned();
-        outcome(ApiKey::DescribeQuorum, response.error_code, response.error_message.as_ref(), context, ())?;
+        item_result(ApiKey::DescribeQuorum, response.error_code, response.error_message.as_ref(), context, ())?;
         let partition = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
-        let partition = partition.ok_or_else(|| unanswered(context()))?;
+        let partition = partition.ok_or_else(|| missing_item_error(context()))?;
         let code = partition.error_code;
         let message = partition.error_message.clone();
-        outcome(ApiKey::DescribeQuorum, code, message.as_ref(), context, quorum(partition))
+        item_result(ApiKey::DescribeQuorum, code, message.as_ref(), context, quorum(partition))
     }
 
     /// Adds a node as a voter once it has caught up.
@@ -97,9 +97,9 @@ impl Admin {
             ..Default::default()
         };
 
-        let response = self.ask(&request).await?;
+        let response = self.call_with_retries(&request).await?;
         let context = || format!("add voter {}", voter.id);
-        outcome(ApiKey::AddRaftVoter, response.error_code, response.error_message.as_ref(), context, ())
+        item_result(ApiKey::AddRaftVoter, response.error_code, response.error_message.as_ref(), context, ())
     }
 
     /// Removes a voter.
@@ -108,8 +108,8 @@ impl Admin {
     /// VOTER_NOT_FOUND if no voter has this id and log directory. Also fails if the request fails.
     pub async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<()> {
         let request = RemoveRaftVoterRequest { voter_id: id, voter_directory_id: directory_id, ..Default::default() };
-        let response = self.ask(&request).await?;
-        outcome(
+        let response = self.call_with_retries(&request).await?;
+        item_result(
             ApiKey::RemoveRaftVoter,
             response.error_code,
             response.error_message.as_ref(),
@@ -124,10 +124,12 @@ impl Admin {
     /// MISMATCHED_ENDPOINT_TYPE if the client is not connected to a controller listener. Also fails if the request
     /// fails.
     pub async fn active_controller(&self) -> Result<Option<HostPort>> {
-        self.network.any().await?.version(ApiKey::DescribeCluster)?;
-        let response = self.ask(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() }).await?;
+        self.network.any_connection().await?.version(ApiKey::DescribeCluster)?;
+        let response = self
+            .call_with_retries(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() })
+            .await?;
         let message = response.error_message.as_ref();
-        outcome(
+        item_result(
             ApiKey::DescribeCluster,
             response.error_code,
             message,

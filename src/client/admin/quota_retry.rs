@@ -32,7 +32,7 @@ impl Admin {
                 return Ok(results);
             }
 
-            clock.sleep(self.network.config().retry.first).await;
+            clock.sleep(self.network.config().retry.initial).await;
             let retried_items = throttled.iter().map(|&index| items[index].clone()).collect();
             // If the retry fails, return the existing results with their quota errors.
             let Ok(retried) = send(self, retried_items).await else { return Ok(results) };

@@ -5,7 +5,7 @@ use strandline_protocol::messages::alter_client_quotas::{AlterClientQuotasReques
 use strandline_protocol::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
 use strandline_protocol::{ApiKey, Str};
 
-use super::{Admin, outcome, unanswered};
+use super::{Admin, item_result, missing_item_error};
 
 /// Kafka's name for the default entity, whose quotas apply wherever no specific quota is set.
 pub const DEFAULT: &str = "<default>";
@@ -57,9 +57,9 @@ impl Admin {
         let request =
             DescribeClientQuotasRequest { components: wanted.parts().map(component).collect(), strict: false };
 
-        let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let response = self.call_until(&request, |response| Some(response.error_code)).await?;
         let context = || "describe quotas".to_owned();
-        outcome(ApiKey::DescribeClientQuotas, response.error_code, response.error_message.as_ref(), context, ())?;
+        item_result(ApiKey::DescribeClientQuotas, response.error_code, response.error_message.as_ref(), context, ())?;
 
         let quotas = response.entries.unwrap_or_default().into_iter().map(|entry| {
             let name = |kind: &str| {
@@ -97,10 +97,10 @@ impl Admin {
         let request = AlterClientQuotasRequest { entries: vec![entry], validate_only };
 
         let response =
-            self.ask_until(&request, |response| response.entries.first().map(|entry| entry.error_code)).await?;
+            self.call_until(&request, |response| response.entries.first().map(|entry| entry.error_code)).await?;
         let context = || format!("alter the quotas of {entity}");
-        let result = response.entries.into_iter().next().ok_or_else(|| unanswered(context()))?;
-        outcome(ApiKey::AlterClientQuotas, result.error_code, result.error_message.as_ref(), context, ())
+        let result = response.entries.into_iter().next().ok_or_else(|| missing_item_error(context()))?;
+        item_result(ApiKey::AlterClientQuotas, result.error_code, result.error_message.as_ref(), context, ())
     }
 }
 

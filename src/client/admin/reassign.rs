@@ -12,7 +12,7 @@ use strandline_protocol::messages::list_partition_reassignments::{
 };
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::{Admin, PerItemResults, outcome, unanswered};
+use super::{Admin, PerItemResults, item_result, missing_item_error};
 
 /// A partition that is being moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,9 +70,9 @@ impl Admin {
         };
 
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
-        let response = self.ask_until(&request, |response| code(response.error_code)).await?;
+        let response = self.call_until(&request, |response| code(response.error_code)).await?;
         let context = || "reassign partitions".to_owned();
-        outcome(
+        item_result(
             ApiKey::AlterPartitionReassignments,
             response.error_code,
             response.error_message.as_ref(),
@@ -88,9 +88,9 @@ impl Admin {
             let result = match entry {
                 Some(entry) => {
                     let message = entry.error_message.as_ref();
-                    outcome(ApiKey::AlterPartitionReassignments, entry.error_code, message, context, ())
+                    item_result(ApiKey::AlterPartitionReassignments, entry.error_code, message, context, ())
                 }
-                None => Err(unanswered(context())),
+                None => Err(missing_item_error(context())),
             };
             (partition.clone(), result)
         });
@@ -117,9 +117,15 @@ impl Admin {
 
         let request = ListPartitionReassignmentsRequest { timeout_ms: self.timeout_ms(), topics };
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
-        let response = self.ask_until(&request, |response| code(response.error_code)).await?;
+        let response = self.call_until(&request, |response| code(response.error_code)).await?;
         let context = || "list reassignments".to_owned();
-        outcome(ApiKey::ListPartitionReassignments, response.error_code, response.error_message.as_ref(), context, ())?;
+        item_result(
+            ApiKey::ListPartitionReassignments,
+            response.error_code,
+            response.error_message.as_ref(),
+            context,
+            (),
+        )?;
 
         let mut moving = Vec::new();
         for topic in response.topics {

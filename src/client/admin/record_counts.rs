@@ -61,14 +61,14 @@ pub struct RecordCount {
 struct RecordCounter {
     records: i64,
     /// Per producer, the number of records in a transaction whose marker has not been seen yet.
-    open: HashMap<ProducerId, i64>,
+    open_transactions: HashMap<ProducerId, i64>,
 }
 
 impl RecordCounter {
     /// Adds the next batch; records before `start` do not count.
     fn add(&mut self, batch: &Batch<'_>, start: Offset) -> Result<(), BatchError> {
         if let Some(marker) = EndTxnMarker::read(batch)? {
-            let records = self.open.remove(&batch.producer_id()).unwrap_or_default();
+            let records = self.open_transactions.remove(&batch.producer_id()).unwrap_or_default();
             self.records += if marker.committed { records } else { 0 };
             return Ok(());
         }
@@ -88,7 +88,7 @@ impl RecordCounter {
         };
 
         if batch.is_transactional() {
-            *self.open.entry(batch.producer_id()).or_default() += count;
+            *self.open_transactions.entry(batch.producer_id()).or_default() += count;
         } else {
             self.records += count;
         }
@@ -97,16 +97,16 @@ impl RecordCounter {
 
     /// Returns the number of records, including those in open transactions.
     fn total(&self) -> i64 {
-        self.records + self.open.values().sum::<i64>()
+        self.records + self.open_transactions.values().sum::<i64>()
     }
 }
 
 /// Counting progress, shared by all ranges that start at the same offset.
 #[derive(Debug, Clone, Default)]
 struct CachedRecordCounts {
-    tally: RecordCounter,
+    counter: RecordCounter,
     /// The next offset to count.
-    at: Offset,
+    next_offset: Offset,
     /// The total size of the batches counted so far. `batch_offsets` is the number of offsets that they span.
     bytes: usize,
     batch_offsets: u64,
@@ -117,20 +117,20 @@ impl CachedRecordCounts {
     fn add(&mut self, chunk: &FetchedChunk, start: Offset) -> Result<(), BatchError> {
         for batch in batches(&chunk.batches) {
             let batch = batch?;
-            if batch.next_offset() > self.at {
-                self.tally.add(&batch, start)?;
+            if batch.next_offset() > self.next_offset {
+                self.counter.add(&batch, start)?;
                 self.bytes += batch.size_in_bytes();
                 self.batch_offsets += batch.next_offset().abs_diff(batch.base_offset());
             }
         }
-        self.at = chunk.next_offset;
+        self.next_offset = chunk.next_offset;
         Ok(())
     }
 
     /// Estimates the bytes remaining in the range. Returns `None` if any offset so far was not a plain record.
     fn plain_bytes_left(&self, start: Offset, end: Offset) -> Option<u64> {
-        let offsets = end.abs_diff(self.at.min(end));
-        (self.tally.records == self.at - start)
+        let offsets = end.abs_diff(self.next_offset.min(end));
+        (self.counter.records == self.next_offset - start)
             .then(|| offsets.saturating_mul(self.bytes as u64) / self.batch_offsets.max(1))
     }
 }
@@ -138,11 +138,11 @@ impl CachedRecordCounts {
 /// The limits of one call.
 #[derive(Debug, Clone, Copy)]
 struct CountLimits {
-    /// The probe size per range, in bytes. `share` is each range's total byte budget.
-    probe: usize,
-    share: usize,
+    /// The probe size per range, in bytes. `bytes_per_range` is each range's total byte budget.
+    probe_bytes: usize,
+    bytes_per_range: usize,
     /// The time limit for downloading ranges that contain only plain records.
-    plain_time: Duration,
+    plain_timeout: Duration,
     /// How long to wait for an unresponsive leader.
     timeout: Duration,
     /// Whether to resume ranges that an earlier call skipped, so that repeated calls converge on the exact count.
@@ -153,7 +153,7 @@ struct CountLimits {
 struct CountedRange {
     key: RecordCountCacheKey,
     end: Offset,
-    known: CachedRecordCounts,
+    counts: CachedRecordCounts,
     /// The bytes that this call has fetched.
     fetched_bytes: usize,
     has_failed: bool,
@@ -161,17 +161,17 @@ struct CountedRange {
 
 impl CountedRange {
     fn plain_bytes_left(&self) -> Option<u64> {
-        self.known.plain_bytes_left(self.key.2, self.end)
+        self.counts.plain_bytes_left(self.key.2, self.end)
     }
 
     fn is_unfinished(&self) -> bool {
-        !self.has_failed && self.known.at < self.end
+        !self.has_failed && self.counts.next_offset < self.end
     }
 
     fn may_be_skipped(&self, limits: &CountLimits) -> bool {
-        let is_resumed = limits.resumes_skipped && self.known.bytes > self.fetched_bytes;
-        let plain_bytes = self.plain_bytes_left().map(|left| left.saturating_add(self.known.bytes as u64));
-        !is_resumed && plain_bytes.is_some_and(|bytes| bytes > 2 * limits.share as u64)
+        let is_resumed = limits.resumes_skipped && self.counts.bytes > self.fetched_bytes;
+        let plain_bytes = self.plain_bytes_left().map(|left| left.saturating_add(self.counts.bytes as u64));
+        !is_resumed && plain_bytes.is_some_and(|bytes| bytes > 2 * limits.bytes_per_range as u64)
     }
 }
 
@@ -187,8 +187,8 @@ impl RecordCountCache {
         let known = self.0.lock().get(key).cloned();
         // Discard an entry that extends past `end`: the log may have been truncated since it was cached.
         known
-            .filter(|known| known.at <= end)
-            .unwrap_or(CachedRecordCounts { at: key.2, ..CachedRecordCounts::default() })
+            .filter(|known| known.next_offset <= end)
+            .unwrap_or(CachedRecordCounts { next_offset: key.2, ..CachedRecordCounts::default() })
     }
 
     fn set(&self, key: &RecordCountCacheKey, known: CachedRecordCounts) {
@@ -213,7 +213,7 @@ impl RecordCountCache {
             by_leader.entry(leader).or_default().push(CountedRange {
                 key: key.clone(),
                 end: *end,
-                known: self.get(key, *end),
+                counts: self.get(key, *end),
                 fetched_bytes: 0,
                 has_failed: false,
             });
@@ -253,24 +253,24 @@ impl<'a> LeaderCounter<'a> {
 
     async fn count(mut self, mut ranges: Vec<CountedRange>) {
         let limits = self.limits;
-        let probes = ranges.iter().map(|range| limits.probe.saturating_sub(range.known.bytes)).collect();
+        let probes = ranges.iter().map(|range| limits.probe_bytes.saturating_sub(range.counts.bytes)).collect();
         self.fetch(&mut ranges, probes).await;
         ranges.retain(CountedRange::is_unfinished);
 
-        let deadline = self.now() + limits.plain_time;
+        let deadline = self.now() + limits.plain_timeout;
         let (mut oversized, mut regular): (Vec<_>, Vec<_>) =
             ranges.into_iter().partition(|range| range.may_be_skipped(&limits));
-        self.download(&mut regular, limits.share, deadline).await;
+        self.download(&mut regular, limits.bytes_per_range, deadline).await;
 
         // Confirm the size estimate on the range with the most progress, which an earlier call may already have
         // downloaded.
-        let Some(first) = oversized.iter_mut().max_by_key(|range| range.known.bytes) else { return };
-        let earlier_bytes = first.known.bytes.saturating_sub(first.fetched_bytes);
-        let confirmation = limits.share.min(CONFIRMATION_BYTES).saturating_sub(earlier_bytes);
+        let Some(first) = oversized.iter_mut().max_by_key(|range| range.counts.bytes) else { return };
+        let earlier_bytes = first.counts.bytes.saturating_sub(first.fetched_bytes);
+        let confirmation = limits.bytes_per_range.min(CONFIRMATION_BYTES).saturating_sub(earlier_bytes);
         self.download(std::slice::from_mut(first), confirmation, deadline).await;
         let is_confirmed = first.is_unfinished() && first.plain_bytes_left().is_some();
         if !is_confirmed {
-            self.download(&mut oversized, limits.share, deadline).await;
+            self.download(&mut oversized, limits.bytes_per_range, deadline).await;
         }
     }
 
@@ -298,7 +298,7 @@ impl<'a> LeaderCounter<'a> {
         for (range, byte_limit) in ranges.iter().zip(byte_limits) {
             unread.push(FetchRange {
                 partition: range.key.1.clone(),
-                start: range.known.at,
+                start: range.counts.next_offset,
                 end: range.end,
                 byte_limit,
             });
@@ -310,11 +310,11 @@ impl<'a> LeaderCounter<'a> {
             let range = &mut ranges[index];
             if !range.has_failed
                 && let Ok(chunk) = chunk
-                && range.known.add(&chunk, range.key.2).is_ok()
+                && range.counts.add(&chunk, range.key.2).is_ok()
             {
                 bytes += chunk.batches.len();
                 range.fetched_bytes += chunk.batches.len();
-                self.cache.set(&range.key, range.known.clone());
+                self.cache.set(&range.key, range.counts.clone());
             } else {
                 range.has_failed = true;
             }
@@ -351,7 +351,7 @@ impl Admin {
             let policy = configs.iter().find(|config| config.name == "cleanup.policy");
             let Some(policy) = policy.and_then(|config| config.value.as_deref()) else { continue };
             if policy.contains("compact") {
-                self.counts.0.lock().retain(|(_, name, _), _| name.topic != topic);
+                self.record_count_cache.0.lock().retain(|(_, name, _), _| name.topic != topic);
             }
             unverified.remove(&topic);
         }
@@ -361,7 +361,8 @@ impl Admin {
         let view = self.network.view();
         let key = |(partition, start, _): &OffsetRange| (view.topic_id(&partition.topic), partition.clone(), *start);
         let is_countable = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
-        let has_kept_result = |range: &&OffsetRange| self.counts.get(&key(range), range.2).at > range.1;
+        let has_kept_result =
+            |range: &&OffsetRange| self.record_count_cache.get(&key(range), range.2).next_offset > range.1;
         let mut unverified: BTreeSet<String> =
             ranges.iter().filter(is_countable).filter(has_kept_result).map(|range| range.0.topic.clone()).collect();
 
@@ -369,16 +370,16 @@ impl Admin {
             self.discard_compacted_counts(&mut unverified).await;
             let mut unfinished: Vec<(RecordCountCacheKey, Offset)> =
                 ranges.iter().filter(is_countable).map(|range| (key(range), range.2)).collect();
-            unfinished.retain(|(key, end)| self.counts.get(key, *end).at < *end);
+            unfinished.retain(|(key, end)| self.record_count_cache.get(key, *end).next_offset < *end);
             unfinished.truncate(MAX_RANGES);
             let limits = CountLimits {
-                probe: PROBE_BYTES / unfinished.len().max(1),
-                share: MAX_BYTES / unfinished.len().max(1),
-                plain_time: within,
+                probe_bytes: PROBE_BYTES / unfinished.len().max(1),
+                bytes_per_range: MAX_BYTES / unfinished.len().max(1),
+                plain_timeout: within,
                 timeout: if has_deadline { self.timeout } else { within },
                 resumes_skipped: !has_deadline,
             };
-            self.counts.advance(&self.network, &unfinished, limits).await;
+            self.record_count_cache.advance(&self.network, &unfinished, limits).await;
         });
         tokio::select! {
             () = counting => {}
@@ -388,13 +389,13 @@ impl Admin {
         let count = |range: &OffsetRange| {
             let (partition, start, end) = range;
             let known = if is_countable(&range) {
-                self.counts.get(&key(range), *end)
+                self.record_count_cache.get(&key(range), *end)
             } else {
-                CachedRecordCounts { at: *start, ..CachedRecordCounts::default() }
+                CachedRecordCounts { next_offset: *start, ..CachedRecordCounts::default() }
             };
             RecordCount {
-                records: known.tally.total() + (end - known.at).max(0),
-                is_exact: known.at >= *end && !unverified.contains(&partition.topic),
+                records: known.counter.total() + (end - known.next_offset).max(0),
+                is_exact: known.next_offset >= *end && !unverified.contains(&partition.topic),
             }
         };
         ranges.iter().map(count).collect()

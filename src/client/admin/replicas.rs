@@ -35,9 +35,12 @@ pub struct ReplicaOffsets {
 
 impl Admin {
     /// Returns the offsets of each partition of a topic and of its replicas, indexed by partition.
-    pub async fn reach(&self, topic: &CachedTopicMetadata) -> Vec<ReplicaOffsets> {
-        let (earliest, latest, log_ends) =
-            tokio::join!(self.ends(topic, EARLIEST), self.ends(topic, LATEST), self.log_ends(topic));
+    pub async fn replica_offsets(&self, topic: &CachedTopicMetadata) -> Vec<ReplicaOffsets> {
+        let (earliest, latest, log_ends) = tokio::join!(
+            self.boundary_offsets(topic, EARLIEST),
+            self.boundary_offsets(topic, LATEST),
+            self.log_ends(topic)
+        );
 
         let mut partitions: Vec<ReplicaOffsets> = Vec::new();
         for index in 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) {
@@ -55,7 +58,7 @@ impl Admin {
     }
 
     /// Returns the start or end offset of each partition whose leader responds in time.
-    async fn ends(&self, topic: &CachedTopicMetadata, timestamp: Timestamp) -> HashMap<i32, Offset> {
+    async fn boundary_offsets(&self, topic: &CachedTopicMetadata, timestamp: Timestamp) -> HashMap<i32, Offset> {
         let led = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_some());
         let lookups = led.map(|(index, _)| async move {
             let name = TopicPartition::new(&*topic.name, index);
@@ -96,7 +99,7 @@ impl Admin {
         });
         let topics = vec![ListOffsetsTopic { name: topic.into(), partitions: partitions.collect() }];
         let request = ListOffsetsRequest { replica_id: DEBUGGING_REPLICA_ID, topics, ..Default::default() };
-        let response = self.ask_broker(node, &request).await?;
+        let response = self.call_broker(node, &request).await?;
         let results = response.topics.into_iter().flat_map(|topic| topic.partitions);
         let successful = results.filter(|result| result.error_code == ErrorCode::NONE);
         Ok(successful.map(|result| (result.partition_index, result.offset)).collect())

@@ -18,7 +18,7 @@ use strandline_protocol::messages::share_group_describe::{Member, ShareGroupDesc
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::groups::{GroupDescription, GroupMember};
-use super::{Admin, outcome, unanswered};
+use super::{Admin, item_result, missing_item_error};
 
 /// The protocol type of share groups.
 pub const SHARE: &str = "share";
@@ -103,8 +103,8 @@ impl Admin {
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
         offsets::retrying(&self.network, self.timeout, || async {
             let context = || format!("offsets of share group {id}");
-            let response = self.ask_coordinator(id, &request).await?;
-            let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
+            let response = self.call_coordinator(id, &request).await?;
+            let group = response.groups.into_iter().next().ok_or_else(|| missing_item_error(context()))?;
             group_error(ApiKey::DescribeShareGroupOffsets, &self.network, id, group.error_code, context)?;
 
             let mut jobs = HashMap::new();
@@ -114,12 +114,12 @@ impl Admin {
                     |code| !matches!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
                 for partition in topic.partitions.iter().filter(|partition| exists(partition.error_code)) {
                     let message = partition.error_message.as_ref();
-                    outcome(ApiKey::DescribeShareGroupOffsets, partition.error_code, message, context, ())?;
+                    item_result(ApiKey::DescribeShareGroupOffsets, partition.error_code, message, context, ())?;
                     if partition.start_offset >= 0 {
                         let name = TopicPartition::new(&*topic.topic_name, partition.partition_index);
                         let backlog = SharePartitionBacklog {
                             start: partition.start_offset,
-                            lag: known(partition.lag),
+                            lag: non_negative(partition.lag),
                             locked: None,
                             given_up: None,
                         };
@@ -165,8 +165,8 @@ impl Admin {
         for topic in groups.flat_map(|group| group.topics) {
             for partition in &topic.partitions {
                 if let Some(jobs) = jobs.get_mut(&TopicPartition::new(&*topic.topic_name, partition.partition_index)) {
-                    jobs.locked = known(partition.locked);
-                    jobs.given_up = known(partition.given_up);
+                    jobs.locked = non_negative(partition.locked);
+                    jobs.given_up = non_negative(partition.given_up);
                 }
             }
         }
@@ -193,7 +193,7 @@ impl Admin {
         let request = AlterShareGroupOffsetsRequest { group_id: id.into(), topics: topics.collect() };
 
         let response = offsets::retrying(&self.network, self.timeout, || async {
-            let response = self.ask_coordinator(id, &request).await?;
+            let response = self.call_coordinator(id, &request).await?;
             group_error(ApiKey::AlterShareGroupOffsets, &self.network, id, response.error_code, || {
                 format!("set the offsets of share group {id}")
             })?;
@@ -205,7 +205,13 @@ impl Admin {
             for result in &topic.partitions {
                 let name = TopicPartition::new(&*topic.topic_name, result.partition_index);
                 let context = || format!("set the offset of share group {id} in {name}");
-                outcome(ApiKey::AlterShareGroupOffsets, result.error_code, result.error_message.as_ref(), context, ())?;
+                item_result(
+                    ApiKey::AlterShareGroupOffsets,
+                    result.error_code,
+                    result.error_message.as_ref(),
+                    context,
+                    (),
+                )?;
             }
         }
         Ok(())
@@ -214,7 +220,7 @@ impl Admin {
     /// Describes a share group. Returns `None` if the group does not exist or the broker does not support share groups.
     pub(super) async fn describe_share_group(&self, id: &str) -> Result<Option<GroupDescription>> {
         let request = ShareGroupDescribeRequest { group_ids: vec![id.into()], ..Default::default() };
-        let response = match self.ask_coordinator(id, &request).await {
+        let response = match self.call_coordinator(id, &request).await {
             Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
             response => response?,
         };
@@ -251,6 +257,6 @@ impl Admin {
 }
 
 /// Maps a negative response field, which means "unknown", to `None`.
-fn known(number: i64) -> Option<i64> {
+fn non_negative(number: i64) -> Option<i64> {
     (number >= 0).then_some(number)
 }

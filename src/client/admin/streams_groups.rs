@@ -16,7 +16,7 @@ impl Admin {
     /// groups.
     pub(super) async fn describe_streams_group(&self, id: &str) -> Result<Option<GroupDescription>> {
         let request = StreamsGroupDescribeRequest { group_ids: vec![id.into()], ..Default::default() };
-        let response = match self.ask_coordinator(id, &request).await {
+        let response = match self.call_coordinator(id, &request).await {
             Err(ClientError::UnsupportedVersion { .. }) => return Ok(None),
             response => response?,
         };

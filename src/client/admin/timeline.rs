@@ -49,7 +49,7 @@ impl Admin {
             return Ok(Vec::new());
         };
 
-        let edges = edges(from, to, count);
+        let edges = bucket_boundaries(from, to, count);
         let inner = edges.get(1..edges.len() - 1).unwrap_or_default();
         let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| look_up(*edge))).await?;
 
@@ -80,7 +80,7 @@ impl Admin {
 
 /// Returns the boundaries of `count` intervals between `from` and `to`. There are fewer intervals if they would be
 /// shorter than a millisecond.
-fn edges(from: Timestamp, to: Timestamp, count: usize) -> Vec<Timestamp> {
+fn bucket_boundaries(from: Timestamp, to: Timestamp, count: usize) -> Vec<Timestamp> {
     // Add 1 so that the newest record falls inside the last interval.
     let length = i128::from(to.max(from)) - i128::from(from) + 1;
     let count = (count.max(1) as i128).min(length);
@@ -94,9 +94,9 @@ mod tests {
 
     #[test]
     fn intervals_are_equal_and_cover_the_first_and_newest_record() {
-        assert_eq!(edges(100, 199, 4), [100, 125, 150, 175, 200]);
-        assert_eq!(edges(5, 5, 24), [5, 6]);
-        assert_eq!(edges(5, 6, 24), [5, 6, 7]);
-        assert_eq!(edges(0, Timestamp::MAX, 2), [0, 1 << 62, Timestamp::MAX]);
+        assert_eq!(bucket_boundaries(100, 199, 4), [100, 125, 150, 175, 200]);
+        assert_eq!(bucket_boundaries(5, 5, 24), [5, 6]);
+        assert_eq!(bucket_boundaries(5, 6, 24), [5, 6, 7]);
+        assert_eq!(bucket_boundaries(0, Timestamp::MAX, 2), [0, 1 << 62, Timestamp::MAX]);
     }
 }

@@ -15,7 +15,7 @@ use strandline_protocol::messages::delete_records::{DeleteRecordsPartition, Dele
 use strandline_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{Admin, PerItemResults, outcome, unanswered};
+use super::{Admin, PerItemResults, item_result, missing_item_error};
 use crate::{ClientError, Result, offsets};
 
 /// The first version of DeleteTopics that accepts topics by name or id.
@@ -79,7 +79,7 @@ impl Admin {
         let request = CreateTopicsRequest { topics: creatable, timeout_ms: self.timeout_ms(), validate_only };
         let is_not_controller = |code: &ErrorCode| *code == ErrorCode::NOT_CONTROLLER;
         let response = self
-            .ask_until(&request, |response| {
+            .call_until(&request, |response| {
                 response.topics.iter().map(|topic| topic.error_code).find(is_not_controller)
             })
             .await?;
@@ -87,13 +87,13 @@ impl Admin {
         let results = topics.iter().map(|topic| {
             let context = || format!("create topic {}", topic.name);
             let entry = response.topics.iter().find(|entry| *entry.name == *topic.name);
-            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
+            let result = entry.ok_or_else(|| missing_item_error(context())).and_then(|entry| {
                 let created = CreatedTopic {
                     id: entry.topic_id,
                     partitions: (entry.num_partitions >= 0).then_some(entry.num_partitions),
                     replication_factor: (entry.replication_factor >= 0).then_some(entry.replication_factor),
                 };
-                outcome(ApiKey::CreateTopics, entry.error_code, entry.error_message.as_ref(), context, created)
+                item_result(ApiKey::CreateTopics, entry.error_code, entry.error_message.as_ref(), context, created)
             });
             (topic.name.clone(), result)
         });
@@ -119,7 +119,7 @@ impl Admin {
     }
 
     async fn try_delete_topics(&self, names: &[String]) -> Result<PerItemResults<String, ()>> {
-        let by_state = self.network.any().await?.version(ApiKey::DeleteTopics)? >= DELETE_BY_STATE;
+        let by_state = self.network.any_connection().await?.version(ApiKey::DeleteTopics)? >= DELETE_BY_STATE;
         let request = DeleteTopicsRequest {
             topics: if by_state {
                 names.iter().map(|name| DeleteTopicState { name: Some(name.into()), topic_id: Uuid::ZERO }).collect()
@@ -129,13 +129,13 @@ impl Admin {
             topic_names: if by_state { Vec::new() } else { names.iter().map(Str::from).collect() },
             timeout_ms: self.timeout_ms(),
         };
-        let response = self.ask(&request).await?;
+        let response = self.call_with_retries(&request).await?;
 
         let results = names.iter().map(|name| {
             let context = || format!("delete topic {name}");
             let entry = response.responses.iter().find(|entry| entry.name.as_deref() == Some(name));
-            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
-                outcome(ApiKey::DeleteTopics, entry.error_code, entry.error_message.as_ref(), context, ())
+            let result = entry.ok_or_else(|| missing_item_error(context())).and_then(|entry| {
+                item_result(ApiKey::DeleteTopics, entry.error_code, entry.error_message.as_ref(), context, ())
             });
             (name.clone(), result)
         });
@@ -212,13 +212,13 @@ impl Admin {
         });
         let request =
             CreatePartitionsRequest { topics: topics.collect(), timeout_ms: self.timeout_ms(), validate_only };
-        let response = self.ask(&request).await?;
+        let response = self.call_with_retries(&request).await?;
 
         let results = totals.iter().map(|(name, count)| {
             let context = || format!("grow topic {name} to {count} partitions");
             let entry = response.results.iter().find(|entry| *entry.name == **name);
-            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
-                outcome(ApiKey::CreatePartitions, entry.error_code, entry.error_message.as_ref(), context, ())
+            let result = entry.ok_or_else(|| missing_item_error(context())).and_then(|entry| {
+                item_result(ApiKey::CreatePartitions, entry.error_code, entry.error_message.as_ref(), context, ())
             });
             (name.clone(), result)
         });
@@ -242,7 +242,7 @@ impl Admin {
         let results = before.iter().map(|(partition, _)| {
             let missing = || match &last_attempt {
                 Err(error) => Err(error.clone()),
-                Ok(()) => Err(unanswered(format!("delete records of {partition}"))),
+                Ok(()) => Err(missing_item_error(format!("delete records of {partition}"))),
             };
             (partition.clone(), done.remove(partition).unwrap_or_else(missing))
         });
@@ -285,7 +285,7 @@ impl Admin {
                 for entry in topic.partitions {
                     let partition = TopicPartition::new(topic.name.to_string(), entry.partition_index);
                     let context = || format!("delete records of {partition}");
-                    match outcome(ApiKey::DeleteRecords, entry.error_code, None, context, entry.low_watermark) {
+                    match item_result(ApiKey::DeleteRecords, entry.error_code, None, context, entry.low_watermark) {
                         Err(error) if error.retriable() => retriable_error = Some(error),
                         result => {
                             done.lock().insert(partition, result);

@@ -17,7 +17,7 @@ use strandline_protocol::messages::write_txn_markers::{
 };
 use strandline_protocol::{ApiKey, ErrorCode, Request};
 
-use super::{Admin, PerItemResults, outcome, unanswered};
+use super::{Admin, PerItemResults, item_result, missing_item_error};
 
 /// The state of a transaction that may still be committed.
 const OPEN: &str = "Ongoing";
@@ -51,7 +51,7 @@ pub struct TransactionDescription {
     /// How long a transaction may be open (`transaction.timeout.ms`).
     pub timeout: Duration,
     /// When the transaction started; `None` if this id has never started a transaction.
-    pub started: Option<Timestamp>,
+    pub started_at: Option<Timestamp>,
     /// The partitions in the transaction.
     pub partitions: Vec<TopicPartition>,
 }
@@ -97,7 +97,7 @@ impl Admin {
                     "{state} is not a valid transaction state (for example, {OPEN})"
                 )));
             }
-            outcome(ApiKey::ListTransactions, response.error_code, None, context, response.transaction_states)
+            item_result(ApiKey::ListTransactions, response.error_code, None, context, response.transaction_states)
         });
 
         let transactions = listed.await?.into_iter().map(|entry| TransactionListing {
@@ -130,9 +130,9 @@ impl Admin {
         let request = DescribeTransactionsRequest { transactional_ids: vec![id.into()] };
         offsets::retrying(&self.network, self.timeout, || async {
             let context = || format!("describe the transaction of {id}");
-            let response = self.ask_transaction_coordinator(id, &request).await?;
-            let state = response.transaction_states.into_iter().next().ok_or_else(|| unanswered(context()))?;
-            outcome(ApiKey::DescribeTransactions, state.error_code, None, context, ())?;
+            let response = self.call_transaction_coordinator(id, &request).await?;
+            let state = response.transaction_states.into_iter().next().ok_or_else(|| missing_item_error(context()))?;
+            item_result(ApiKey::DescribeTransactions, state.error_code, None, context, ())?;
 
             let partitions = state.topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|index| TopicPartition::new(topic.topic.to_string(), *index))
@@ -143,7 +143,7 @@ impl Admin {
                 producer_id: state.producer_id,
                 producer_epoch: state.producer_epoch,
                 timeout: Duration::from_millis(state.transaction_timeout_ms.max(0) as u64),
-                started: Some(state.transaction_start_time_ms).filter(|started| *started >= 0),
+                started_at: Some(state.transaction_start_time_ms).filter(|started| *started >= 0),
                 partitions: partitions.collect(),
             })
         })
@@ -171,8 +171,14 @@ impl Admin {
             ..InitProducerIdRequest::default()
         };
         offsets::retrying(&self.network, self.timeout, || async {
-            let response = self.ask_transaction_coordinator(id, &request).await?;
-            outcome(ApiKey::InitProducerId, response.error_code, None, || format!("abort the transaction of {id}"), ())
+            let response = self.call_transaction_coordinator(id, &request).await?;
+            item_result(
+                ApiKey::InitProducerId,
+                response.error_code,
+                None,
+                || format!("abort the transaction of {id}"),
+                (),
+            )
         })
         .await
     }
@@ -235,8 +241,9 @@ impl Admin {
 
             let response = self.network.call(leader, &request).await?;
             let written = response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
-            let code = written.map(|partition| partition.error_code).next().ok_or_else(|| unanswered(context()))?;
-            outcome(ApiKey::WriteTxnMarkers, code, None, context, ())
+            let code =
+                written.map(|partition| partition.error_code).next().ok_or_else(|| missing_item_error(context()))?;
+            item_result(ApiKey::WriteTxnMarkers, code, None, context, ())
         })
         .await
     }
@@ -266,13 +273,13 @@ impl Admin {
 
         let mut open = Vec::new();
         for (leader, topics) in by_leader {
-            let response = self.ask_broker(leader, &DescribeProducersRequest { topics }).await?;
+            let response = self.call_broker(leader, &DescribeProducersRequest { topics }).await?;
             for topic in response.topics {
                 for partition in topic.partitions {
                     let name = TopicPartition::new(topic.name.to_string(), partition.partition_index);
                     let context = || format!("producers of {name}");
                     let message = partition.error_message.as_ref();
-                    outcome(ApiKey::DescribeProducers, partition.error_code, message, context, ())?;
+                    item_result(ApiKey::DescribeProducers, partition.error_code, message, context, ())?;
 
                     let producers = partition
                         .active_producers
@@ -294,7 +301,7 @@ impl Admin {
         Ok(open)
     }
 
-    async fn ask_transaction_coordinator<R: Request>(&self, id: &str, request: &R) -> Result<R::Response> {
+    async fn call_transaction_coordinator<R: Request>(&self, id: &str, request: &R) -> Result<R::Response> {
         let node = self.network.transaction_coordinator(id).await.map_err(|error| error.for_request(R::KEY))?;
         if !self.network.view().brokers.contains_key(&node) {
             self.network.refresh(MetadataRequestScope::Topics(&[]), false).await?;

@@ -15,7 +15,7 @@ use strandline_security::Secret;
 use strandline_security::sasl::SaslMechanism;
 use strandline_security::sasl::scram::{MIN_ITERATIONS, ScramHashAlgorithm};
 
-use super::{Admin, PerItemResults, outcome, unanswered};
+use super::{Admin, PerItemResults, item_result, missing_item_error};
 
 /// The SCRAM mechanisms, with their hash algorithms and Kafka wire codes.
 const MECHANISMS: [(SaslMechanism, ScramHashAlgorithm, i8); 2] = [
@@ -34,9 +34,9 @@ impl Admin {
     pub async fn describe_users(&self, users: &[String]) -> Result<PerItemResults<String, UserScramMechanisms>> {
         let names = users.iter().map(|user| UserName { name: Str::from(user.as_str()) }).collect();
         let request = DescribeUserScramCredentialsRequest { users: (!users.is_empty()).then_some(names) };
-        let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let response = self.call_until(&request, |response| Some(response.error_code)).await?;
         let context = || "describe users".to_owned();
-        outcome(
+        item_result(
             ApiKey::DescribeUserScramCredentials,
             response.error_code,
             response.error_message.as_ref(),
@@ -50,7 +50,8 @@ impl Admin {
             let mechanisms = infos.filter_map(|info| Some((known(info.mechanism)?, info.iterations))).collect();
             let context = || format!("describe user {}", entry.user);
             let message = entry.error_message.as_ref();
-            let result = outcome(ApiKey::DescribeUserScramCredentials, entry.error_code, message, context, mechanisms);
+            let result =
+                item_result(ApiKey::DescribeUserScramCredentials, entry.error_code, message, context, mechanisms);
             (entry.user.to_string(), result)
         });
         Ok(results.collect())
@@ -129,9 +130,9 @@ impl Admin {
 
     async fn alter_user(&self, user: &str, request: AlterUserScramCredentialsRequest) -> Result<()> {
         let response =
-            self.ask_until(&request, |response| response.results.first().map(|result| result.error_code)).await?;
+            self.call_until(&request, |response| response.results.first().map(|result| result.error_code)).await?;
         let context = || format!("alter user {user}");
-        let result = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
-        outcome(ApiKey::AlterUserScramCredentials, result.error_code, result.error_message.as_ref(), context, ())
+        let result = response.results.into_iter().next().ok_or_else(|| missing_item_error(context()))?;
+        item_result(ApiKey::AlterUserScramCredentials, result.error_code, result.error_message.as_ref(), context, ())
     }
 }

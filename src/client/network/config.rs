@@ -63,9 +63,9 @@ pub struct NetworkConfig {
 #[derive(Debug, Clone, Copy)]
 pub struct Backoff {
     /// The first delay.
-    pub first: Duration,
+    pub initial: Duration,
     /// The longest delay.
-    pub longest: Duration,
+    pub max: Duration,
 }
 
 impl Backoff {
@@ -73,20 +73,20 @@ impl Backoff {
     fn from_retry_config(values: &ConfigValues) -> Backoff {
         let first = values.get(client::RETRY_BACKOFF_MS);
         let longest = values.get(client::RETRY_BACKOFF_MAX_MS);
-        Backoff { first: ms(first), longest: ms(longest) }
+        Backoff { initial: ms(first), max: ms(longest) }
     }
 
     /// Returns the delay after this number of consecutive failures; zero without a failure.
     pub fn after(&self, failures: u32) -> Duration {
-        self.spread(failures, rand::random())
+        self.with_jitter(failures, rand::random())
     }
 
     /// Like [`Backoff::after`], but with the given jitter value `part`, from 0 to 1, instead of a random one.
-    pub fn spread(&self, failures: u32, part: f64) -> Duration {
+    pub fn with_jitter(&self, failures: u32, part: f64) -> Duration {
         if failures == 0 {
             return Duration::ZERO;
         }
-        let delay = self.first.saturating_mul(1 << (failures - 1).min(20)).min(self.longest);
+        let delay = self.initial.saturating_mul(1 << (failures - 1).min(20)).min(self.max);
         delay.mul_f64(0.8 + 0.4 * part)
     }
 }
@@ -102,7 +102,7 @@ impl BackoffJitter {
     }
 
     /// Returns the next number of the sequence.
-    pub fn draw(&mut self) -> f64 {
+    pub fn next_value(&mut self) -> f64 {
         // splitmix64
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -147,8 +147,8 @@ impl NetworkConfig {
             request_timeout: ms(values.get(client::REQUEST_TIMEOUT_MS)),
             retry: Backoff::from_retry_config(values),
             reconnect: Backoff {
-                first: ms(values.get(client::RECONNECT_BACKOFF_MS)),
-                longest: ms(values.get(client::RECONNECT_BACKOFF_MAX_MS)),
+                initial: ms(values.get(client::RECONNECT_BACKOFF_MS)),
+                max: ms(values.get(client::RECONNECT_BACKOFF_MAX_MS)),
             },
             metadata_max_age: ms(values.get(client::METADATA_MAX_AGE_MS)),
             max_idle: (max_idle_ms >= 0).then(|| ms(max_idle_ms)),
@@ -162,7 +162,7 @@ impl NetworkConfig {
     }
 
     /// Returns the configuration of each connection.
-    pub fn connections(&self) -> ConnectionOptions {
+    pub fn connection_config(&self) -> ConnectionOptions {
         ConnectionOptions {
             client_id: self.client_id.as_str().into(),
             connect_timeout: self.connect_timeout,
@@ -225,7 +225,7 @@ pub struct ProducerConfig {
     /// `batch.size`, in bytes.
     pub batch_size: usize,
     /// Whether batches may grow beyond `batch_size`, which is allowed if `batch.size` is not set.
-    pub may_grow: bool,
+    pub may_grow_batches: bool,
     /// `linger.ms`
     pub linger: Duration,
     /// Whether the application has set `linger.ms`, which then applies even while it waits for a record.
@@ -281,7 +281,7 @@ impl ProducerConfig {
             },
             idempotent: rules::idempotence(values),
             batch_size: values.get(producer::BATCH_SIZE) as usize,
-            may_grow: !values.is_set(producer::BATCH_SIZE),
+            may_grow_batches: !values.is_set(producer::BATCH_SIZE),
             linger: ms(values.get(producer::LINGER_MS)),
             is_linger_explicit: values.is_set(producer::LINGER_MS),
             buffer_memory: values.get(producer::BUFFER_MEMORY) as usize,
@@ -328,7 +328,7 @@ pub struct ConsumerConfig {
     /// `partition.assignment.strategy`, by Kafka's short names.
     pub assignors: Vec<String>,
     /// Whether the coordinator assigns the partitions: `group.protocol` is `consumer`.
-    pub follows_coordinator: bool,
+    pub uses_consumer_protocol: bool,
     /// `group.remote.assignor`
     pub remote_assignor: Option<String>,
     /// `auto.offset.reset`
@@ -400,7 +400,7 @@ impl ConsumerConfig {
                 .iter()
                 .map(|name| assignor_short_name(name))
                 .collect(),
-            follows_coordinator: values.get(consumer::GROUP_PROTOCOL).eq_ignore_ascii_case("consumer"),
+            uses_consumer_protocol: values.get(consumer::GROUP_PROTOCOL).eq_ignore_ascii_case("consumer"),
             remote_assignor: values.get(consumer::GROUP_REMOTE_ASSIGNOR),
             offset_reset,
             offset_reset_is_default: !values.is_set(consumer::AUTO_OFFSET_RESET),
@@ -464,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_backoff_doubles_up_to_its_limit() {
-        let backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_millis(1000) };
+        let backoff = Backoff { initial: Duration::from_millis(100), max: Duration::from_millis(1000) };
         assert_eq!(backoff.after(0), Duration::ZERO);
         for (failures, about) in [(1, 100), (2, 200), (3, 400), (4, 800), (5, 1000), (400, 1000)] {
             let delay_ms = backoff.after(failures).as_millis();

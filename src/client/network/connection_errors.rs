@@ -31,29 +31,34 @@ pub struct ConnectionErrors(Mutex<HashMap<String, OngoingConnectionError>>);
 
 #[derive(Debug)]
 struct OngoingConnectionError {
-    /// The monotonic time of the first failure. `last` is the time of the most recent one.
-    since: Duration,
-    last: Duration,
+    /// The monotonic time of the first failure. `last_failed_at` is the time of the most recent one.
+    first_failed_at: Duration,
+    last_failed_at: Duration,
     error: ClientError,
-    logged: bool,
+    is_logged: bool,
 }
 
 impl ConnectionErrors {
     /// Records a failure of the subject `what` at monotonic time `now`, and logs it once it has lasted long enough.
-    pub fn failed(&self, what: &str, now: Duration, error: &ClientError) {
-        self.failed_since(what, now, now, error);
+    pub fn record_failure(&self, what: &str, now: Duration, error: &ClientError) {
+        self.record_failure_since(what, now, now, error);
     }
 
-    /// Like [`ConnectionErrors::failed`], for a failure that started at `since`.
-    pub fn failed_since(&self, what: &str, since: Duration, now: Duration, error: &ClientError) {
+    /// Like [`ConnectionErrors::record_failure`], for a failure that started at `since`.
+    pub fn record_failure_since(&self, what: &str, since: Duration, now: Duration, error: &ClientError) {
         let mut errors = self.0.lock();
-        let first_failure = || OngoingConnectionError { since, last: now, error: error.clone(), logged: false };
+        let first_failure = || OngoingConnectionError {
+            first_failed_at: since,
+            last_failed_at: now,
+            error: error.clone(),
+            is_logged: false,
+        };
         let ongoing = errors.entry(what.to_owned()).or_insert_with(first_failure);
-        ongoing.last = now;
+        ongoing.last_failed_at = now;
         ongoing.error = error.clone();
 
-        let should_log = !ongoing.logged && now.saturating_sub(ongoing.since.min(since)) >= EARLY;
-        ongoing.logged |= should_log;
+        let should_log = !ongoing.is_logged && now.saturating_sub(ongoing.first_failed_at.min(since)) >= EARLY;
+        ongoing.is_logged |= should_log;
         drop(errors);
 
         if should_log {
@@ -62,9 +67,9 @@ impl ConnectionErrors {
     }
 
     /// Records that the subject `what` has recovered.
-    pub fn passed(&self, what: &str) {
+    pub fn record_recovery(&self, what: &str) {
         let mut errors = self.0.lock();
-        if !errors.is_empty() && errors.remove(what).is_some_and(|ongoing| ongoing.logged) {
+        if !errors.is_empty() && errors.remove(what).is_some_and(|ongoing| ongoing.is_logged) {
             drop(errors);
             tracing::info!("{what} works again");
         }
@@ -73,8 +78,8 @@ impl ConnectionErrors {
     /// Returns the latest failure, if it is recent.
     pub fn latest(&self, now: Duration) -> Option<ClientError> {
         let errors = self.0.lock();
-        let recent = errors.values().filter(|ongoing| now.saturating_sub(ongoing.last) <= RECENT);
-        recent.max_by_key(|ongoing| ongoing.last).map(|ongoing| ongoing.error.clone())
+        let recent = errors.values().filter(|ongoing| now.saturating_sub(ongoing.last_failed_at) <= RECENT);
+        recent.max_by_key(|ongoing| ongoing.last_failed_at).map(|ongoing| ongoing.error.clone())
     }
 }
 
@@ -86,14 +91,14 @@ mod tests {
     fn persistent_failure_is_logged_once() {
         let troubles = ConnectionErrors::default();
         let error = ClientError::Closed("client");
-        let logged = |troubles: &ConnectionErrors| troubles.0.lock().get("a").map(|trouble| trouble.logged);
-        troubles.failed("a", Duration::from_secs(10), &error);
+        let logged = |troubles: &ConnectionErrors| troubles.0.lock().get("a").map(|trouble| trouble.is_logged);
+        troubles.record_failure("a", Duration::from_secs(10), &error);
         assert_eq!(logged(&troubles), Some(false));
-        troubles.failed("a", Duration::from_secs(11), &error);
+        troubles.record_failure("a", Duration::from_secs(11), &error);
         assert_eq!(logged(&troubles), Some(true));
         assert!(troubles.latest(Duration::from_secs(12)).is_some());
         assert!(troubles.latest(Duration::from_secs(60)).is_none());
-        troubles.passed("a");
+        troubles.record_recovery("a");
         assert_eq!(logged(&troubles), None);
     }
 }

@@ -179,15 +179,15 @@ async fn reconnect_uses_exponential_backoff() {
     let network = NetworkClient::new(connector, config);
     let start = clock.monotonic();
     for _ in 0..5 {
-        assert!(while_time_passes(&clock, network.any()).await.unwrap_err().retriable());
+        assert!(while_time_passes(&clock, network.any_connection()).await.unwrap_err().retriable());
     }
     // 50, 100, 200 and 400 ms, each plus or minus a fifth.
     let took = (clock.monotonic() - start).as_millis();
     assert!((600..=900).contains(&took), "{took}");
     broker.refuses.store(false, Ordering::SeqCst);
-    while_time_passes(&clock, network.any()).await.unwrap();
+    while_time_passes(&clock, network.any_connection()).await.unwrap();
     let connects = broker.connects.load(Ordering::SeqCst);
-    network.any().await.unwrap();
+    network.any_connection().await.unwrap();
     assert_eq!(broker.connects.load(Ordering::SeqCst), connects);
 }
 
@@ -222,7 +222,7 @@ async fn stalled_connection_is_replaced_unless_order_matters() {
         let (connector, clock) = connector(&broker);
         let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
         let network = NetworkClient::new(connector, config);
-        let first = network.any().await.unwrap();
+        let first = network.any_connection().await.unwrap();
         let request = HeartbeatRequest::default();
         if is_ordered {
             drop(first.start(&request, 4).unwrap());
@@ -234,7 +234,7 @@ async fn stalled_connection_is_replaced_unless_order_matters() {
             }
         };
         while_time_passes(&clock, giving_up).await;
-        let second = network.any().await.unwrap();
+        let second = network.any_connection().await.unwrap();
         assert_eq!(Arc::ptr_eq(&first, &second), is_ordered);
     }
 }

@@ -58,7 +58,7 @@ impl LeaderFetch<'_> {
             biased;
             connection = network.connection_for(self.leader, BrokerConnectionPurpose::Fetch) => connection?,
             () = network.connector().clock.sleep(self.timeout) => {
-                return Err(ClientError::timeout(context(), self.timeout).because(network.trouble()));
+                return Err(ClientError::timeout(context(), self.timeout).because(network.recent_error()));
             }
         };
 

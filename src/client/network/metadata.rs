@@ -113,7 +113,7 @@ impl MetadataSnapshot {
 
     /// Returns a snapshot with `response` merged in. If the response covers `all` topics, topics missing from it are
     /// removed.
-    pub fn merged(&self, response: &MetadataResponse, all: bool) -> MetadataSnapshot {
+    pub fn merged_with(&self, response: &MetadataResponse, all: bool) -> MetadataSnapshot {
         let mut topics = if all { HashMap::new() } else { self.topics.clone() };
         let mut errors = if all { HashMap::new() } else { self.errors.clone() };
         for topic in &response.topics {
@@ -298,21 +298,21 @@ mod tests {
     #[test]
     fn the_leader_with_the_higher_epoch_wins() {
         let id = Uuid([1; 16]);
-        let view = MetadataSnapshot::default().merged(&response(id, 1, 5), false);
+        let view = MetadataSnapshot::default().merged_with(&response(id, 1, 5), false);
         assert_eq!(view.leader("t", 0), Some((1, 5)));
-        assert_eq!(view.merged(&response(id, 2, 4), false).leader("t", 0), Some((1, 5)));
-        assert_eq!(view.merged(&response(id, 2, 6), false).leader("t", 0), Some((2, 6)));
+        assert_eq!(view.merged_with(&response(id, 2, 4), false).leader("t", 0), Some((1, 5)));
+        assert_eq!(view.merged_with(&response(id, 2, 6), false).leader("t", 0), Some((2, 6)));
         // A recreated topic's leader epochs restart at 0.
-        assert_eq!(view.merged(&response(Uuid([2; 16]), 2, 0), false).leader("t", 0), Some((2, 0)));
+        assert_eq!(view.merged_with(&response(Uuid([2; 16]), 2, 0), false).leader("t", 0), Some((2, 0)));
     }
 
     #[test]
     fn a_stale_response_changes_neither_leaders_nor_brokers() {
         let id = Uuid([1; 16]);
-        let view = MetadataSnapshot::default().merged(&response(id, 1, 5), false);
+        let view = MetadataSnapshot::default().merged_with(&response(id, 1, 5), false);
         let mut stale = response(id, 2, 4);
         stale.brokers[0].node_id = 2;
-        for after in [view.merged(&stale, false), view.with_newer_leaders(&stale)] {
+        for after in [view.merged_with(&stale, false), view.with_newer_leaders(&stale)] {
             assert_eq!(after.leader("t", 0), Some((1, 5)));
             assert_eq!(after.brokers, view.brokers);
         }
@@ -320,21 +320,21 @@ mod tests {
 
     #[test]
     fn a_deleted_topic_is_forgotten() {
-        let view = MetadataSnapshot::default().merged(&response(Uuid([1; 16]), 1, 5), false);
+        let view = MetadataSnapshot::default().merged_with(&response(Uuid([1; 16]), 1, 5), false);
         let mut gone = response(Uuid::ZERO, -1, -1);
         gone.topics[0].error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
         gone.topics[0].partitions.clear();
-        let after = view.merged(&gone, false);
+        let after = view.merged_with(&gone, false);
         assert!(after.topics.is_empty());
         assert_eq!(after.errors.get("t"), Some(&ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         gone.topics[0].error_code = ErrorCode::LEADER_NOT_AVAILABLE;
-        assert_eq!(view.merged(&gone, false).leader("t", 0), Some((1, 5)));
-        assert!(view.merged(&MetadataResponse::default(), true).topics.is_empty());
+        assert_eq!(view.merged_with(&gone, false).leader("t", 0), Some((1, 5)));
+        assert!(view.merged_with(&MetadataResponse::default(), true).topics.is_empty());
     }
 
     #[test]
     fn a_leader_hint_needs_a_newer_epoch_and_a_known_address() {
-        let view = MetadataSnapshot::default().merged(&response(Uuid([1; 16]), 1, 5), false);
+        let view = MetadataSnapshot::default().merged_with(&response(Uuid([1; 16]), 1, 5), false);
         let endpoint = CachedBrokerMetadata { id: 2, host: "b".into(), port: 9092, rack: None };
         assert!(view.with_leader("t", 0, 2, 6, None).is_none());
         assert!(view.with_leader("t", 0, 2, 5, Some(endpoint.clone())).is_none());

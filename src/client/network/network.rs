@@ -6,7 +6,7 @@
 //!
 //! A reachable broker may still be unhealthy: a broker that is partitioned from the others keeps reporting itself as
 //! the leader, and a hung broker accepts connections but does not respond. A caller whose request has timed out
-//! therefore marks the broker as doubtful ([`NetworkClient::doubt`]). Requests that any broker can serve prefer the
+//! therefore deprioritizes the broker ([`NetworkClient::deprioritize`]). Requests that any broker can serve prefer the
 //! other brokers, until one of those has returned metadata.
 //!
 //! A connection that is still waiting for the response to an abandoned request is replaced
@@ -42,7 +42,7 @@ use super::config::NetworkConfig;
 use super::connection_errors::{ConnectionErrors, EARLY};
 use super::metadata::{CachedBrokerMetadata, CachedTopicMetadata, MetadataSnapshot};
 
-/// How long [`NetworkClient::any`] waits for an address before it also tries the next one.
+/// How long [`NetworkClient::any_connection`] waits for an address before it also tries the next one.
 const HEAD_START: Duration = Duration::from_millis(500);
 /// How long a connection may wait for the response to an abandoned request before it is replaced.
 const STALL: Duration = Duration::from_secs(2);
@@ -81,25 +81,25 @@ pub struct NetworkClient {
     view: RwLock<Arc<MetadataSnapshot>>,
     slots: Mutex<HashMap<(HostPort, BrokerConnectionPurpose), Arc<BrokerConnectionSlot>>>,
     /// Serializes metadata requests.
-    refreshing: tokio::sync::Mutex<()>,
+    refresh_lock: tokio::sync::Mutex<()>,
     /// When the metadata was last refreshed successfully, in milliseconds on the monotonic clock.
-    refreshed: AtomicU64,
+    refreshed_at_ms: AtomicU64,
     coordinators: Mutex<HashMap<String, NodeId>>,
-    /// The `host:port` of doubtful brokers, which are tried last.
-    doubted: Mutex<HashSet<String>>,
-    troubles: ConnectionErrors,
+    /// The `host:port` of deprioritized brokers, which are tried last.
+    deprioritized_addresses: Mutex<HashSet<String>>,
+    connection_errors: ConnectionErrors,
     /// Whether any connection was opened so far.
-    reached: AtomicBool,
+    has_connected: AtomicBool,
     watchdog: UnresponsiveBrokerDetector,
 }
 
 /// The connection to one address.
 #[derive(Debug, Default)]
 struct BrokerConnectionSlot {
-    ready: RwLock<Option<Arc<Connection>>>,
+    connection: RwLock<Option<Arc<Connection>>>,
     /// Whether requests on this connection can block at the broker, so that a late response does not indicate a stall.
     has_long_waits: bool,
-    attempt: tokio::sync::Mutex<ReconnectBackoff>,
+    backoff: tokio::sync::Mutex<ReconnectBackoff>,
     /// Cancels pending connection attempts when the broker has left the cluster.
     abandoned: tokio::sync::Notify,
 }
@@ -122,12 +122,12 @@ impl NetworkClient {
             config,
             view: RwLock::default(),
             slots: Mutex::default(),
-            refreshing: tokio::sync::Mutex::default(),
-            refreshed: AtomicU64::new(0),
+            refresh_lock: tokio::sync::Mutex::default(),
+            refreshed_at_ms: AtomicU64::new(0),
             coordinators: Mutex::default(),
-            doubted: Mutex::default(),
-            troubles: ConnectionErrors::default(),
-            reached: AtomicBool::new(false),
+            deprioritized_addresses: Mutex::default(),
+            connection_errors: ConnectionErrors::default(),
+            has_connected: AtomicBool::new(false),
         })
     }
 
@@ -166,18 +166,18 @@ impl NetworkClient {
     }
 
     /// Returns the ongoing failures that keep this client from reaching its cluster.
-    pub fn troubles(&self) -> &ConnectionErrors {
-        &self.troubles
+    pub fn connection_errors(&self) -> &ConnectionErrors {
+        &self.connection_errors
     }
 
-    /// Records a failure of the subject `what`; see [`ConnectionErrors::failed`].
-    pub fn note_trouble(&self, what: &str, error: &ClientError) {
-        self.troubles.failed(what, self.connector.clock.monotonic(), error);
+    /// Records a failure of the subject `what`; see [`ConnectionErrors::record_failure`].
+    pub fn record_error(&self, what: &str, error: &ClientError) {
+        self.connection_errors.record_failure(what, self.connector.clock.monotonic(), error);
     }
 
     /// Returns the latest recent failure, to report as the cause of a timeout.
-    pub fn trouble(&self) -> Option<ClientError> {
-        self.troubles.latest(self.connector.clock.monotonic())
+    pub fn recent_error(&self) -> Option<ClientError> {
+        self.connection_errors.latest(self.connector.clock.monotonic())
     }
 
     /// Returns the cluster's metadata.
@@ -186,8 +186,8 @@ impl NetworkClient {
     }
 
     /// Returns the age of the metadata.
-    pub fn age(&self) -> Duration {
-        let refreshed = Duration::from_millis(self.refreshed.load(Ordering::Relaxed));
+    pub fn metadata_age(&self) -> Duration {
+        let refreshed = Duration::from_millis(self.refreshed_at_ms.load(Ordering::Relaxed));
         self.connector.clock.monotonic().saturating_sub(refreshed)
     }
 
@@ -216,7 +216,7 @@ impl NetworkClient {
     }
 
     /// Returns the main connection to a broker, if it is open and not stalled.
-    pub fn ready(&self, node: NodeId) -> Option<Arc<Connection>> {
+    pub fn ready_connection(&self, node: NodeId) -> Option<Arc<Connection>> {
         let address = self.view.read().brokers.get(&node).map(CachedBrokerMetadata::address)?;
         self.slots.lock().get(&(address, BrokerConnectionPurpose::Main))?.open()
     }
@@ -235,29 +235,29 @@ impl NetworkClient {
     }
 
     /// Installs an open connection as the main connection to the broker at this address.
-    pub fn adopt(&self, host: &str, port: u16, connection: Arc<Connection>) {
+    pub fn adopt_connection(&self, host: &str, port: u16, connection: Arc<Connection>) {
         let slot =
             self.slots.lock().entry((HostPort::new(host, port), BrokerConnectionPurpose::Main)).or_default().clone();
-        *slot.ready.write() = Some(connection);
-        self.reached.store(true, Ordering::Relaxed);
+        *slot.connection.write() = Some(connection);
+        self.has_connected.store(true, Ordering::Relaxed);
     }
 
     /// Returns a connection to any responsive broker. Tries open connections first, then the cluster's brokers, then
-    /// the bootstrap servers, with doubtful brokers last. A slow attempt continues concurrently with the next one,
+    /// the bootstrap servers, with deprioritized brokers last. A slow attempt continues concurrently with the next one,
     /// because a hung broker still accepts connections.
     ///
     /// # Errors
     /// The error of the last attempt.
-    pub fn any(&self) -> BoxFuture<'_, Result<Arc<Connection>>> {
+    pub fn any_connection(&self) -> BoxFuture<'_, Result<Arc<Connection>>> {
         Box::pin(async move {
-            let doubted = self.doubted.lock().clone();
-            let is_doubted = |address: &HostPort| doubted.contains(&address.to_string());
+            let deprioritized = self.deprioritized_addresses.lock().clone();
+            let is_deprioritized = |address: &HostPort| deprioritized.contains(&address.to_string());
             let mut open: Vec<_> = {
                 let slots = self.slots.lock();
                 let main = slots.iter().filter(|((_, purpose), _)| *purpose == BrokerConnectionPurpose::Main);
                 main.filter_map(|((address, _), slot)| Some((address.clone(), slot.open()?))).collect()
             };
-            open.retain(|(address, _)| !is_doubted(address));
+            open.retain(|(address, _)| !is_deprioritized(address));
 
             let view = self.view();
             // An address that the metadata does not list may belong to a broker that has been replaced.
@@ -278,7 +278,7 @@ impl NetworkClient {
             bootstrap.rotate_left(first);
             addresses.extend(bootstrap);
             // The sort is stable: the order among the others is kept.
-            addresses.sort_by_key(is_doubted);
+            addresses.sort_by_key(is_deprioritized);
 
             let mut last_error = ClientError::disconnected(&"the cluster".into(), "bootstrap.servers is empty");
             let mut addresses = addresses.into_iter();
@@ -302,7 +302,7 @@ impl NetworkClient {
                     // Do not try the other brokers: they have the same users and CAs, so they would fail too.
                     Some((_, Err(error))) if error.is_refusal() => return Err(error),
                     Some((address, Err(error))) => {
-                        self.doubt_at(&address.to_string());
+                        self.deprioritize_address(&address.to_string());
                         last_error = error;
                     }
                 }
@@ -310,25 +310,25 @@ impl NetworkClient {
         })
     }
 
-    /// Marks a broker as doubtful. Requests that any broker can serve try it last, until another broker has returned
+    /// Deprioritizes a broker. Requests that any broker can serve try it last, until another broker has returned
     /// metadata.
-    pub fn doubt(&self, node: NodeId) {
+    pub fn deprioritize(&self, node: NodeId) {
         let address = self.view.read().brokers.get(&node).map(|broker| broker.address().to_string());
-        self.doubted.lock().extend(address);
+        self.deprioritized_addresses.lock().extend(address);
     }
 
-    /// Like [`NetworkClient::doubt`], for the broker at this `host:port`.
-    pub fn doubt_at(&self, address: &str) {
-        self.doubted.lock().insert(address.to_owned());
+    /// Like [`NetworkClient::deprioritize`], for the broker at this `host:port`.
+    pub fn deprioritize_address(&self, address: &str) {
+        self.deprioritized_addresses.lock().insert(address.to_owned());
     }
 
-    /// Sends a request to any available broker, and marks that broker as doubtful if it does not respond.
+    /// Sends a request to any available broker, and deprioritizes that broker if it does not respond.
     ///
     /// # Errors
-    /// The errors of [`NetworkClient::any`] and [`Connection::call`].
+    /// The errors of [`NetworkClient::any_connection`] and [`Connection::call`].
     pub async fn call_any<R: Request>(&self, request: &R) -> Result<R::Response> {
-        let connection = self.any().await?;
-        self.call_or_doubt(&connection, request, connection.version(R::KEY)?).await
+        let connection = self.any_connection().await?;
+        self.call_or_deprioritize(&connection, request, connection.version(R::KEY)?).await
     }
 
     /// Sends an idempotent request to any broker, hedging with a second broker if the first is slow. `request` builds
@@ -337,15 +337,15 @@ impl NetworkClient {
         let request = &request;
         let call = |connection: Arc<Connection>| async move {
             let version = connection.version(R::KEY)?;
-            let response = self.call_or_doubt(&connection, &request(version), version).await?;
+            let response = self.call_or_deprioritize(&connection, &request(version), version).await?;
             Ok::<_, ClientError>((response, connection.address().clone()))
         };
 
-        let first = self.any().await?;
+        let first = self.any_connection().await?;
         let hedged = async {
             self.connector.clock.sleep(HEDGE_DELAY).await;
-            self.doubt_at(first.address());
-            let second = self.any().await.ok().filter(|second| second.address() != first.address())?;
+            self.deprioritize_address(first.address());
+            let second = self.any_connection().await.ok().filter(|second| second.address() != first.address())?;
             call(second).await.ok()
         };
         let has_other_brokers = self.view().brokers.len() > 1;
@@ -356,7 +356,7 @@ impl NetworkClient {
         }
     }
 
-    async fn call_or_doubt<R: Request>(
+    async fn call_or_deprioritize<R: Request>(
         &self,
         connection: &Connection,
         request: &R,
@@ -364,7 +364,7 @@ impl NetworkClient {
     ) -> Result<R::Response> {
         connection.call_at(request, version, self.config.request_timeout).await.inspect_err(|error| {
             if error.wants_metadata() {
-                self.doubt_at(connection.address());
+                self.deprioritize_address(connection.address());
             }
         })
     }
@@ -401,7 +401,7 @@ impl NetworkClient {
         address: &HostPort,
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
-        let mut attempt = slot.attempt.lock().await;
+        let mut attempt = slot.backoff.lock().await;
         if let Some(connection) = slot.open() {
             return Ok(connection);
         }
@@ -412,7 +412,7 @@ impl NetworkClient {
         }
 
         let name: Arc<str> = address.to_string().into();
-        let may_lack_login = slot.ready.read().as_ref().is_some_and(|previous| previous.may_lack_login());
+        let may_lack_login = slot.connection.read().as_ref().is_some_and(|previous| previous.may_lack_login());
         let mut opened = self.open(address, &name, advertised).await;
         if may_lack_login && let Ok(connection) = &opened {
             opened = match connection.check_no_login().await {
@@ -423,17 +423,17 @@ impl NetworkClient {
 
         match opened {
             Ok(connection) => {
-                self.reached.store(true, Ordering::Relaxed);
+                self.has_connected.store(true, Ordering::Relaxed);
                 attempt.failures = 0;
-                self.troubles.passed(&name);
-                *slot.ready.write() = Some(connection.clone());
+                self.connection_errors.record_recovery(&name);
+                *slot.connection.write() = Some(connection.clone());
                 Ok(connection)
             }
             Err(error) => {
-                let error = if self.reached.load(Ordering::Relaxed) { error } else { error.at_first_contact() };
+                let error = if self.has_connected.load(Ordering::Relaxed) { error } else { error.at_first_contact() };
                 attempt.failures += 1;
                 attempt.not_before = self.connector.clock.monotonic() + self.config.reconnect.after(attempt.failures);
-                self.note_trouble(&name, &error);
+                self.record_error(&name, &error);
                 Err(error)
             }
         }
@@ -455,7 +455,7 @@ impl NetworkClient {
         let (progress, mut stage) = tokio::sync::watch::channel(ConnectStage::Connecting);
         let on_progress = |reached| _ = progress.send_replace(reached);
         let opening = async {
-            let options = self.config.connections();
+            let options = self.config.connection_config();
             let opened = Connection::dial_watched(&self.connector, host, *port, options, &on_progress).await;
             let stage = *progress.borrow();
             opened.map_err(|error| match (&error, self.connector.transport.explain_silence()) {
@@ -479,7 +479,7 @@ impl NetworkClient {
 
         let cause = self.connector.transport.explain_silence().unwrap_or_else(|| stage.borrow().silence().to_owned());
         let error = ClientError::disconnected(name, cause).with(&origin);
-        self.troubles.failed_since(name, started_at, clock.monotonic(), &error);
+        self.connection_errors.record_failure_since(name, started_at, clock.monotonic(), &error);
         opening.await
     }
 
@@ -501,19 +501,19 @@ impl NetworkClient {
         create: bool,
     ) -> BoxFuture<'a, Result<Arc<MetadataSnapshot>>> {
         Box::pin(async move {
-            let _refresh_guard = self.refreshing.lock().await;
+            let _refresh_guard = self.refresh_lock.lock().await;
             let (response, address) = self.call_hedged(|version| metadata_request(wanted, create, version)).await?;
             if response.error_code != ErrorCode::NONE {
                 return Err(ClientError::kafka(response.error_code, "Metadata"));
             }
 
-            self.doubted.lock().retain(|doubted| **doubted == *address);
+            self.deprioritized_addresses.lock().retain(|deprioritized| **deprioritized == *address);
             let mut view = self.view.write();
             if view.is_newer_than(&response) {
-                self.doubt_at(&address);
+                self.deprioritize_address(&address);
             }
-            *view = Arc::new(view.merged(&response, matches!(wanted, MetadataRequestScope::All)));
-            self.refreshed.store(self.connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
+            *view = Arc::new(view.merged_with(&response, matches!(wanted, MetadataRequestScope::All)));
+            self.refreshed_at_ms.store(self.connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
             self.watchdog.watch(&view, self);
             Ok(view.clone())
         })
@@ -539,7 +539,7 @@ impl NetworkClient {
     /// # Errors
     /// The topic's error, if it is not retriable; after the timeout, the error of the last attempt.
     pub async fn topic(&self, name: &Arc<str>, create: bool, within: Duration) -> Result<Arc<CachedTopicMetadata>> {
-        self.topic_soon(name, create, within, within).await
+        self.topic_with_missing_timeout(name, create, within, within).await
     }
 
     /// Like [`NetworkClient::topic`], but gives up after `missing` if the cluster reports that the topic does not
@@ -547,7 +547,7 @@ impl NetworkClient {
     ///
     /// # Errors
     /// The errors of [`NetworkClient::topic`].
-    pub fn topic_soon<'a>(
+    pub fn topic_with_missing_timeout<'a>(
         &'a self,
         name: &'a Arc<str>,
         create: bool,
@@ -568,14 +568,14 @@ impl NetworkClient {
                 let result = tokio::select! {
                     result = self.refresh(MetadataRequestScope::Topics(std::slice::from_ref(name)), create) => result,
                     () = clock.sleep(remaining) => {
-                        return Err(ClientError::timeout(format!("metadata of {subject}"), within).because(self.trouble()));
+                        return Err(ClientError::timeout(format!("metadata of {subject}"), within).because(self.recent_error()));
                     }
                 };
 
                 let error = match result {
                     Ok(view) => match (view.topics.get(name), view.errors.get(name)) {
                         (Some(topic), None) => {
-                            self.troubles.passed(&subject);
+                            self.connection_errors.record_recovery(&subject);
                             return Ok(topic.clone());
                         }
                         (_, Some(code)) => {
@@ -594,7 +594,7 @@ impl NetworkClient {
                 }
                 // Connection failures are logged separately.
                 if error.code().is_some() {
-                    self.note_trouble(&subject, &error);
+                    self.record_error(&subject, &error);
                 }
                 clock.sleep(backoff).await;
             }
@@ -605,7 +605,7 @@ impl NetworkClient {
     pub fn close(&self) {
         self.watchdog.stop();
         for slot in self.slots.lock().values() {
-            if let Some(connection) = slot.ready.write().take() {
+            if let Some(connection) = slot.connection.write().take() {
                 connection.close("the client was closed");
             }
         }
@@ -629,7 +629,7 @@ fn metadata_request(wanted: MetadataRequestScope<'_>, create: bool, version: i16
 
 impl BrokerConnectionSlot {
     fn open(&self) -> Option<Arc<Connection>> {
-        let connection = self.ready.read().clone().filter(|connection| !connection.is_closed())?;
+        let connection = self.connection.read().clone().filter(|connection| !connection.is_closed())?;
         let is_stalled = !self.has_long_waits && connection.is_stalled(STALL);
         (!is_stalled).then_some(connection)
     }

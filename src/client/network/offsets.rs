@@ -23,7 +23,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 
 pub use self::groups::{
     CommittedOffset, ConsumerGroupMetadata, check_committed, commit, commit_once, commit_request, committed,
-    committed_request, explained, group_error, of_current_topics, read_committed,
+    committed_request, group_error, of_current_topics, read_committed, with_commit_advice,
 };
 use super::connection_errors::{self, EARLY, MISSING};
 use super::network::{MetadataRequestScope, NetworkClient};
@@ -61,7 +61,8 @@ where
     F: Future<Output = Result<T>>,
 {
     let started_at = network.connector().clock.monotonic();
-    let mut attempts = RetryState { network, within, started_at, failures: 0, logged: false, last_error: None };
+    let mut attempts =
+        RetryState { network, timeout: within, started_at, failures: 0, is_logged: false, last_error: None };
     loop {
         let progress = TransferProgress::current();
         let error = tokio::select! {
@@ -69,25 +70,25 @@ where
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             },
-            () = attempts.expired(&progress) => return Err(attempts.timed_out()),
+            () = attempts.expired(&progress) => return Err(attempts.timeout_error()),
         };
-        attempts.failed(error).await?;
+        attempts.back_off(error).await?;
     }
 }
 
 /// The non-generic state of [`retrying`], factored out so that it is not monomorphized for each caller.
 struct RetryState<'a> {
     network: &'a NetworkClient,
-    within: Duration,
+    timeout: Duration,
     started_at: Duration,
     failures: u32,
-    logged: bool,
+    is_logged: bool,
     last_error: Option<ClientError>,
 }
 
 impl RetryState<'_> {
     fn remaining(&self) -> Duration {
-        let deadline = self.network.deadline(self.started_at, self.within);
+        let deadline = self.network.deadline(self.started_at, self.timeout);
         deadline.saturating_sub(self.network.connector().clock.monotonic())
     }
 
@@ -95,7 +96,7 @@ impl RetryState<'_> {
     async fn expired(&self, progress: &TransferProgress) {
         let clock = &self.network.connector().clock;
         let remaining = || {
-            let deadline = self.network.deadline(self.started_at.max(progress.latest()), self.within);
+            let deadline = self.network.deadline(self.started_at.max(progress.latest()), self.timeout);
             deadline.saturating_sub(clock.monotonic())
         };
         clock.sleep(remaining()).await;
@@ -104,16 +105,16 @@ impl RetryState<'_> {
         }
     }
 
-    fn timed_out(&mut self) -> ClientError {
-        let cause = self.last_error.take().or_else(|| self.network.trouble());
-        ClientError::timeout("the call", self.within).because(cause)
+    fn timeout_error(&mut self) -> ClientError {
+        let cause = self.last_error.take().or_else(|| self.network.recent_error());
+        ClientError::timeout("the call", self.timeout).because(cause)
     }
 
     /// Records a failed attempt and waits out the backoff.
     ///
     /// # Errors
     /// Returns `error` if it is not retriable or no time is left for another attempt.
-    async fn failed(&mut self, error: ClientError) -> Result<()> {
+    async fn back_off(&mut self, error: ClientError) -> Result<()> {
         self.failures += 1;
         let clock = &self.network.connector().clock;
         let backoff = self.network.config().retry.after(self.failures);
@@ -122,9 +123,9 @@ impl RetryState<'_> {
         }
 
         // Connection failures are logged separately.
-        if !self.logged && error.code().is_some() && clock.monotonic() - self.started_at >= EARLY {
+        if !self.is_logged && error.code().is_some() && clock.monotonic() - self.started_at >= EARLY {
             connection_errors::warn(&error);
-            self.logged = true;
+            self.is_logged = true;
         }
 
         self.last_error = Some(error);

@@ -54,7 +54,7 @@ pub fn to_leader(network: &Arc<NetworkClient>, partition: &TopicPartition, purpo
 
 /// Starts opening connections to `brokers`, unless the client already has a main connection to each of them.
 fn open(network: &Arc<NetworkClient>, brokers: &BTreeSet<NodeId>, purposes: &[BrokerConnectionPurpose]) {
-    if brokers.iter().all(|broker| network.ready(*broker).is_some()) {
+    if brokers.iter().all(|broker| network.ready_connection(*broker).is_some()) {
         return;
     }
     for &broker in brokers {

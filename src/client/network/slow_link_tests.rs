@@ -32,7 +32,7 @@ async fn a_slow_response_and_the_request_behind_it_outlast_their_timeouts() {
     let (broker, network, clock) = connected().await;
     broker.on(|_: HeartbeatRequest, _| ScriptedResponse::Reply(HeartbeatResponse::default()));
     *broker.transfer_delay.lock() = Some(TIMEOUT / 10);
-    let connection = network.any().await.unwrap();
+    let connection = network.any_connection().await.unwrap();
     let request = HeartbeatRequest::default();
     let call = || retrying(&network, TIMEOUT, || connection.call_at(&request, 4, TIMEOUT));
 
@@ -45,7 +45,7 @@ async fn a_slow_upload_outlasts_its_timeout() {
     let (broker, network, clock) = connected().await;
     broker.on(|_: SaslAuthenticateRequest, _| ScriptedResponse::Reply(SaslAuthenticateResponse::default()));
     *broker.transfer_delay.lock() = Some(TIMEOUT / 20);
-    let connection = network.any().await.unwrap();
+    let connection = network.any_connection().await.unwrap();
     let request = SaslAuthenticateRequest { auth_bytes: vec![0; 1 << 20].into() };
 
     while_time_passes(&clock, connection.call_at(&request, 0, TIMEOUT)).await.unwrap();
@@ -56,7 +56,7 @@ async fn a_slow_upload_outlasts_its_timeout() {
 async fn later_requests_do_not_hide_a_silent_broker() {
     let (broker, network, clock) = connected().await;
     broker.on(|_: SaslAuthenticateRequest, _| ScriptedResponse::Silence);
-    let connection = network.any().await.unwrap();
+    let connection = network.any_connection().await.unwrap();
     let request = SaslAuthenticateRequest { auth_bytes: vec![0; 100_000].into() };
     let first = connection.start(&request, 0).unwrap();
     let keep_sending = async {
@@ -101,7 +101,7 @@ async fn slow_login_is_reported_only_if_one_step_stalls() {
         let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &login)).unwrap();
         let network = NetworkClient::new(connector, config);
 
-        while_time_passes(&clock, futures_util::future::select(network.any(), clock.sleep(2 * delay))).await;
-        assert_eq!(network.trouble().is_some(), is_reported);
+        while_time_passes(&clock, futures_util::future::select(network.any_connection(), clock.sleep(2 * delay))).await;
+        assert_eq!(network.recent_error().is_some(), is_reported);
     }
 }

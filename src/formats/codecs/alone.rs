@@ -205,7 +205,7 @@ fn push_typed_groups(
 
         let mut is_good = vec![true; rows.len()];
         let mut overflowed = Vec::new();
-        for bad in finished.bad {
+        for bad in finished.bad_values {
             is_good[bad.row] = false;
             match bad.reason.to_string() {
                 reason if reason == OVERFLOW => overflowed.push(rows[bad.row]),

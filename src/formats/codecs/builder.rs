@@ -39,11 +39,11 @@ pub struct DecodedColumns {
     /// One array per requested column.
     pub columns: Vec<ArrayRef>,
     /// The values that could not be decoded, in row order.
-    pub bad: Vec<BadValue>,
+    pub bad_values: Vec<BadValue>,
     /// The fields that have no column, and the number of records that contain each.
-    pub left_out: BTreeMap<String, u64>,
+    pub omitted_fields: BTreeMap<String, u64>,
     /// Whether a schema's type is incompatible with its column, or a value needs a wider column type.
-    pub outgrown: bool,
+    pub needs_wider_types: bool,
     /// Whether all values were Protobuf, which cannot distinguish a null list from an empty one.
     pub is_protobuf: bool,
     /// The paths of the columns in which a value overflowed the column's type.
@@ -53,8 +53,8 @@ pub struct DecodedColumns {
 /// Builds columns from the values of a record batch.
 pub struct SchemaBuilder {
     schemas: Arc<ValueSchemas>,
-    wanted: SchemaRef,
-    inferred: SchemaOrigin,
+    target_schema: SchemaRef,
+    origin: SchemaOrigin,
     /// The schemas seen so far, compiled for the requested columns.
     plans: Vec<Plan>,
     by_key: HashMap<(SchemaKey, Vec<u8>), usize>,
@@ -74,9 +74,9 @@ pub struct SchemaBuilder {
     changes: Changes,
     byte_columns: ByteColumns,
     overflows: HashSet<Path>,
-    bad: Vec<BadValue>,
-    left_out: BTreeMap<String, u64>,
-    outgrown: bool,
+    bad_values: Vec<BadValue>,
+    omitted_fields: BTreeMap<String, u64>,
+    needs_wider_types: bool,
     /// A fatal error that stops the scan, such as an unavailable registry.
     fatal_error: Option<Error>,
 }
@@ -91,19 +91,19 @@ enum Part {
 struct Plan {
     key: SchemaKey,
     /// The Protobuf message indexes, which select a message type in the schema.
-    indexes: Vec<u8>,
+    message_indexes: Vec<u8>,
     schema: Arc<ParsedSchema>,
     read: Result<Read, String>,
     /// The fields that the schema declares. Only set if the values are JSON and there is a binary column.
-    declared: Fields,
+    declared_fields: Fields,
     /// The fields without a column.
-    left_out: Vec<String>,
+    omitted_fields: Vec<String>,
     rows: u64,
 }
 
 impl SchemaBuilder {
     /// Creates a builder for the columns in `wanted`.
-    pub fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: SchemaOrigin) -> SchemaBuilder {
+    pub fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, origin: SchemaOrigin) -> SchemaBuilder {
         let cells = new_cells(wanted.fields());
         SchemaBuilder {
             null_row_bytes: cells.iter().map(Cells::width).sum(),
@@ -112,8 +112,8 @@ impl SchemaBuilder {
             byte_columns: ByteColumns::from_columns(wanted.fields()),
             overflows: HashSet::new(),
             schemas: schemas.clone(),
-            wanted,
-            inferred,
+            target_schema: wanted,
+            origin,
             plans: Vec::new(),
             by_key: HashMap::new(),
             last_plan_index: None,
@@ -122,9 +122,9 @@ impl SchemaBuilder {
             rows_before_part: 0,
             rows: 0,
             size: 0,
-            bad: Vec::new(),
-            left_out: BTreeMap::new(),
-            outgrown: false,
+            bad_values: Vec::new(),
+            omitted_fields: BTreeMap::new(),
+            needs_wider_types: false,
             fatal_error: None,
         }
     }
@@ -157,7 +157,11 @@ impl SchemaBuilder {
         let Some(value) = value else { return self.push_null() };
         self.size += value.len();
         if let Err(reason) = self.read(value, header) {
-            self.bad.push(BadValue { row: self.rows, bytes: value.to_vec(), reason: MismatchReason::Value(reason) });
+            self.bad_values.push(BadValue {
+                row: self.rows,
+                bytes: value.to_vec(),
+                reason: MismatchReason::Value(reason),
+            });
             self.push_null();
         }
     }
@@ -175,7 +179,7 @@ impl SchemaBuilder {
         if let Some(schema) = self.schemas.plain() {
             let data = schema.data(value).map_err(str::to_owned);
             if self.plans.is_empty() {
-                let indexes = schema.indexes.clone();
+                let indexes = schema.message_indexes.clone();
                 let parsed = schema.parsed.clone();
                 self.plan(PLAIN_KEY, &indexes, RegisteredSchema { id: 0, parsed });
             }
@@ -266,7 +270,7 @@ impl SchemaBuilder {
             return Ok(Some((last, framed.data)));
         }
         let (indexes, data) = framed.message()?;
-        Ok((indexes == plan.indexes).then_some((last, data)))
+        Ok((indexes == plan.message_indexes).then_some((last, data)))
     }
 
     /// Adds a JSON object, or a row of nulls for `None`. `plan` is the index of the object's registry schema, if any.
@@ -275,7 +279,8 @@ impl SchemaBuilder {
             && !self.byte_columns.is_empty()
         {
             let beside = self.changes.declared().cloned();
-            let own = plan.map(|index| self.plans[index].declared.clone()).filter(|own| !own.is_empty()).or(beside);
+            let own =
+                plan.map(|index| self.plans[index].declared_fields.clone()).filter(|own| !own.is_empty()).or(beside);
             self.byte_columns.check(object, &own.unwrap_or_default(), &mut self.overflows)?;
         }
         if matches!(self.part, Part::Cells(_)) {
@@ -311,8 +316,8 @@ impl SchemaBuilder {
         }
 
         let form = self.schemas.form();
-        let fields = self.wanted.fields();
-        let mut left_out = Vec::new();
+        let fields = self.target_schema.fields();
+        let mut omitted_fields = Vec::new();
         let mut temporary_cells = Vec::new();
         let cells = match &mut self.part {
             Part::Cells(cells) => cells,
@@ -324,28 +329,28 @@ impl SchemaBuilder {
             }
         };
 
-        let read = Read::compile(&schema.parsed, form, indexes, fields, cells, &mut left_out);
-        self.outgrown |= read.is_err();
+        let read = Read::compile(&schema.parsed, form, indexes, fields, cells, &mut omitted_fields);
+        self.needs_wider_types |= read.is_err();
 
-        if self.inferred != SchemaOrigin::Fields {
-            left_out.clear();
+        if self.origin != SchemaOrigin::Fields {
+            omitted_fields.clear();
         }
         for (cells, field) in cells.iter_mut().zip(fields) {
-            cells.take_unmapped_fields(field.name(), &mut left_out);
+            cells.take_unmapped_fields(field.name(), &mut omitted_fields);
         }
-        left_out.sort_unstable();
-        left_out.dedup();
+        omitted_fields.sort_unstable();
+        omitted_fields.dedup();
 
         let needs_fields = matches!(read, Ok(Read::Json(_))) && !self.byte_columns.is_empty();
         let declared = if needs_fields { columns::columns(&schema.parsed, indexes, form) } else { None };
         let schema_name = if key == PLAIN_KEY { "the schema".to_owned() } else { key.to_string() };
         self.plans.push(Plan {
-            declared: declared.unwrap_or_default(),
+            declared_fields: declared.unwrap_or_default(),
             key,
-            indexes: indexes.to_vec(),
+            message_indexes: indexes.to_vec(),
             schema: schema.parsed.clone(),
             read: read.map_err(|reason| format!("{schema_name} cannot be read into these columns: {reason}")),
-            left_out,
+            omitted_fields,
             rows: 0,
         });
         let index = self.plans.len() - 1;
@@ -356,9 +361,9 @@ impl SchemaBuilder {
     /// Finishes the current part and starts one of the other kind: JSON, or Avro and Protobuf.
     fn switch_part(&mut self) -> Result<(), ArrowError> {
         let next = if matches!(self.part, Part::Cells(_)) {
-            Part::Json(Box::new(JsonBuilder::exact(&self.wanted, self.inferred)))
+            Part::Json(Box::new(JsonBuilder::exact(&self.target_schema, self.origin)))
         } else {
-            Part::Cells(new_cells(self.wanted.fields()))
+            Part::Cells(new_cells(self.target_schema.fields()))
         };
         let part = std::mem::replace(&mut self.part, next);
         self.end_part(part)?;
@@ -366,10 +371,10 @@ impl SchemaBuilder {
         // Recompile the plans, which still refer to the finished part's dictionaries.
         if let Part::Cells(cells) = &mut self.part {
             let form = self.schemas.form();
-            let fields = self.wanted.fields();
+            let fields = self.target_schema.fields();
             for plan in &mut self.plans {
                 if plan.read.as_ref().is_ok_and(|read| !matches!(read, Read::Json(_))) {
-                    let read = Read::compile(&plan.schema, form, &plan.indexes, fields, cells, &mut Vec::new());
+                    let read = Read::compile(&plan.schema, form, &plan.message_indexes, fields, cells, &mut Vec::new());
                     cells.iter_mut().for_each(|cells| cells.take_unmapped_fields("", &mut Vec::new()));
                     plan.read = read.map_err(str::to_owned);
                 }
@@ -393,24 +398,25 @@ impl SchemaBuilder {
             }
             Part::Json(json) => {
                 let decoded = json.finish()?;
-                for bad in decoded.bad {
+                for bad in decoded.bad_values {
                     if let MismatchReason::Field(misfit) = &bad.reason {
                         // A field that no schema declares may have had its type inferred from other records.
-                        self.outgrown |= !misfit.is_unreadable;
+                        self.needs_wider_types |= !misfit.is_unreadable;
                         self.overflows.extend(self.overflow_of(misfit));
                     }
                     let reason = MismatchReason::Value(bad.reason.to_string());
-                    self.bad.push(BadValue { row: first_row + bad.row, bytes: bad.bytes, reason });
+                    self.bad_values.push(BadValue { row: first_row + bad.row, bytes: bad.bytes, reason });
                 }
 
                 // Assuming that inference saw every record, a key without a column means that its parent object has too
                 // many distinct keys for a struct. Mark the parent column for widening.
                 let parent_names: HashSet<_> =
-                    decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0)).collect();
-                let parents = parent_names.into_iter().filter_map(|parent| types::find(self.wanted.fields(), parent));
+                    decoded.omitted_fields.keys().filter_map(|field| Some(field.rsplit_once('.')?.0)).collect();
+                let parents =
+                    parent_names.into_iter().filter_map(|parent| types::find(self.target_schema.fields(), parent));
                 self.overflows.extend(parents.filter(|(_, kind)| kind.is_nested()).map(|(path, _)| path));
-                for (field, rows) in decoded.left_out {
-                    count(&mut self.left_out, field, rows);
+                for (field, rows) in decoded.omitted_fields {
+                    count(&mut self.omitted_fields, field, rows);
                 }
                 decoded.columns
             }
@@ -426,7 +432,7 @@ impl SchemaBuilder {
         if misfit.is_unreadable {
             return None;
         }
-        let (path, kind) = types::find(self.wanted.fields(), &misfit.field)?;
+        let (path, kind) = types::find(self.target_schema.fields(), &misfit.field)?;
         let value = misfit.value.trim_end_matches("...");
         let is_valid = match kind {
             _ if self.schemas.form() == ColumnForm::Debezium || self.schemas.is_connect() => true,
@@ -452,7 +458,7 @@ impl SchemaBuilder {
 
         let part = std::mem::replace(&mut self.part, Part::Cells(Vec::new()));
         self.end_part(part)?;
-        let columns = self.wanted.fields().iter().enumerate().map(|(index, field)| {
+        let columns = self.target_schema.fields().iter().enumerate().map(|(index, field)| {
             let parts: Vec<&dyn Array> = self.parts.iter().map(|part| part[index].as_ref()).collect();
             match parts.as_slice() {
                 [] => Ok(new_null_array(field.data_type(), 0)),
@@ -462,17 +468,24 @@ impl SchemaBuilder {
         });
         let columns = columns.collect::<Result<_, _>>()?;
 
-        let mut left_out = self.left_out;
+        let mut omitted_fields = self.omitted_fields;
         for plan in self.plans.iter().filter(|plan| plan.rows > 0) {
-            for field in &plan.left_out {
-                count(&mut left_out, field.clone(), plan.rows);
+            for field in &plan.omitted_fields {
+                count(&mut omitted_fields, field.clone(), plan.rows);
             }
         }
 
-        self.bad.sort_by_key(|bad| bad.row);
-        let outgrown = self.outgrown || !self.overflows.is_empty();
+        self.bad_values.sort_by_key(|bad| bad.row);
+        let needs_wider_types = self.needs_wider_types || !self.overflows.is_empty();
         let is_protobuf = self.plans.iter().all(|plan| matches!(*plan.schema, ParsedSchema::Protobuf(_)));
-        Ok(DecodedColumns { columns, bad: self.bad, left_out, outgrown, is_protobuf, overflows: self.overflows })
+        Ok(DecodedColumns {
+            columns,
+            bad_values: self.bad_values,
+            omitted_fields,
+            needs_wider_types,
+            is_protobuf,
+            overflows: self.overflows,
+        })
     }
 }
 

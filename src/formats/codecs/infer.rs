@@ -61,7 +61,7 @@ impl<'a> Sample<'a> {
     pub fn new(schemas: &'a Arc<ValueSchemas>) -> Sample<'a> {
         let mut found = BTreeMap::new();
         if let Some(plain) = schemas.plain() {
-            let message = BTreeMap::from([(plain.indexes.clone(), (plain.parsed.clone(), None))]);
+            let message = BTreeMap::from([(plain.message_indexes.clone(), (plain.parsed.clone(), None))]);
             found.insert(PLAIN_KEY, (Some(plain.parsed.clone()), message));
         }
         let (objects, changes, marks) = Default::default();

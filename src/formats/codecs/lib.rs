@@ -92,7 +92,7 @@ impl From<ValueMismatch> for String {
 /// Checks that the client may register a new version of `subject`. `misfit` explains why the columns do not match the
 /// latest version.
 fn check_can_register(registry: &RegistryClient, subject: &str, misfit: &str) -> Result<(), Error> {
-    if registry.settings().registers {
+    if registry.settings().auto_register {
         Ok(())
     } else {
         Err(Error::Invalid(format!(
@@ -107,6 +107,6 @@ mod tests;
 /// Returns whether the topic's subject rejects versions that widen types. A producer may lack permission to read the
 /// compatibility level, so any failure to read it is treated as the default level, `BACKWARD`, which allows widening.
 async fn rejects_widening(registry: &RegistryClient, topic: &str) -> bool {
-    let subject = registry.settings().subjects.subject(topic, &avro::schema_proposal::record_name(topic));
+    let subject = registry.settings().value_subjects.subject(topic, &avro::schema_proposal::record_name(topic));
     registry.checks_forward(&subject).await.unwrap_or(false)
 }

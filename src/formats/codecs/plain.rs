@@ -35,7 +35,7 @@ pub struct PlainSchema {
     declaration: Declaration,
     pub(crate) parsed: Arc<ParsedSchema>,
     /// The encoded indexes of the Protobuf message in its file. Empty for Avro.
-    pub(crate) indexes: Vec<u8>,
+    pub(crate) message_indexes: Vec<u8>,
 }
 
 impl PlainSchema {
@@ -59,11 +59,11 @@ impl PlainSchema {
         }
 
         let declared = DeclaredSchema::new(declaration.clone()).map_err(|error| Error::Invalid(error.0))?;
-        let mut indexes = Vec::new();
+        let mut message_indexes = Vec::new();
         if let Some(path) = declared.message_path() {
-            framing::put_indexes(&mut indexes, path);
+            framing::put_indexes(&mut message_indexes, path);
         }
-        Ok(PlainSchema { declaration, parsed: declared.parsed().clone(), indexes })
+        Ok(PlainSchema { declaration, parsed: declared.parsed().clone(), message_indexes })
     }
 
     /// Returns the declaration from which [`PlainSchema::new`] recreates this schema.
@@ -86,7 +86,7 @@ impl PlainSchema {
     /// # Errors
     /// Returns the reason if the payload selects no type of the schema.
     pub fn record_name(&self, payload: &[u8]) -> Result<Option<String>, &'static str> {
-        self.parsed.record_name(&self.indexes, payload)
+        self.parsed.record_name(&self.message_indexes, payload)
     }
 
     /// Decodes one key or value into a one-row array.
@@ -95,7 +95,7 @@ impl PlainSchema {
     /// [`Error::Invalid`], with the reason that the payload cannot be decoded.
     pub fn decode(&self, payload: &[u8], is_key: bool) -> Result<Option<ArrayRef>, Error> {
         let data = self.data(payload).map_err(str::to_owned);
-        let decoded = data.and_then(|data| alone::single_message(&self.parsed, &self.indexes, data));
+        let decoded = data.and_then(|data| alone::single_message(&self.parsed, &self.message_indexes, data));
         decoded.map_err(|reason| Error::Invalid(explained(payload, reason, is_key)))
     }
 

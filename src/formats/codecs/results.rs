@@ -29,7 +29,7 @@ pub async fn written_columns(
     let settings = registry.settings();
     if !columns.iter().any(|(_, column)| is_result(column) && has_null(column))
         || kind == SchemaType::Protobuf
-        || settings.registers && !rejects_widening(registry, topic).await
+        || settings.auto_register && !rejects_widening(registry, topic).await
     {
         return Ok(columns);
     }
@@ -41,7 +41,7 @@ pub async fn written_columns(
         return Ok(columns);
     }
 
-    let latest = registry.latest(&settings.subjects.subject(topic, &record_name(topic))).await?;
+    let latest = registry.latest(&settings.value_subjects.subject(topic, &record_name(topic))).await?;
     if latest.is_some() || kind == SchemaType::Avro {
         let known = latest
             .and_then(|version| crate::columns::columns(&version.parsed, &[], ColumnForm::Value))

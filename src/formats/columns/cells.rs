@@ -28,8 +28,8 @@ const MAX_EXPECTED: usize = 4096;
 #[derive(Default)]
 pub(crate) struct Notes {
     /// Type mismatches, each with the byte position just after the offending value.
-    pub(crate) misfits: Vec<(usize, TypeMismatch)>,
-    pub(crate) left_out: Vec<String>,
+    pub(crate) mismatches: Vec<(usize, TypeMismatch)>,
+    pub(crate) omitted_fields: Vec<String>,
     /// Whether a string column has accepted a non-string value.
     pub(crate) has_other_as_text: bool,
     /// Whether any value so far [is loose](is_loose).
@@ -43,7 +43,7 @@ pub(crate) struct Notes {
 impl Notes {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.misfits.is_empty() && self.left_out.is_empty()
+        self.mismatches.is_empty() && self.omitted_fields.is_empty()
     }
 }
 
@@ -127,7 +127,7 @@ impl Column {
             (Utf8 | LargeUtf8 | Utf8View, _) => Cells::Texts(Vec::new(), vec![0]),
             (Binary | LargeBinary | BinaryView | FixedSizeBinary(_), _) => Cells::Bytes(Vec::new(), vec![0]),
             (Struct(fields), _) => {
-                let is_inferred = rules.inferred != SchemaOrigin::No;
+                let is_inferred = rules.origin != SchemaOrigin::No;
                 Cells::Objects(Box::new(Object::new(fields, &format!("{path}."), rules, is_inferred)))
             }
             (Map(entry, _), _) => match entry.data_type() {
@@ -213,7 +213,7 @@ impl Column {
     #[inline(never)]
     fn read_parts(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
         let start = json.position();
-        let misfit_count = notes.misfits.len();
+        let misfit_count = notes.mismatches.len();
         let (mut keys, items, ends, close) = match &mut self.cells {
             Cells::Lists(items, ends) => (None, &mut **items, ends, b']'),
             Cells::Maps(pair, ends) => {
@@ -237,7 +237,7 @@ impl Column {
 
         if matches!(self.kind, DataType::FixedSizeList(_, size) if items.rows - first_item != size as usize) {
             items.truncate(first_item);
-            notes.misfits.truncate(misfit_count);
+            notes.mismatches.truncate(misfit_count);
             return self.misfit(json.since(start), json, notes);
         }
 
@@ -304,7 +304,7 @@ impl Column {
         let field = self.path.clone();
         let value = shown(value);
         let problem = format!("which is not {problem}");
-        notes.misfits.push((json.position(), TypeMismatch { field, value, problem, is_unreadable }));
+        notes.mismatches.push((json.position(), TypeMismatch { field, value, problem, is_unreadable }));
 
         self.truncate(self.rows);
         self.null(notes)
@@ -486,7 +486,7 @@ impl Object {
                 ));
             }
             notes
-                .left_out
+                .omitted_fields
                 .extend((column.is_none() && self.reports_unknown_fields).then(|| format!("{}{name}", self.prefix)));
         }
 
@@ -550,7 +550,7 @@ fn discard_duplicate(column: &mut Column, row: usize, start: usize, notes: &mut 
     column.truncate(row);
     let is_own =
         |field: &str| field.strip_prefix(&column.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-    notes.misfits.retain(|(at, misfit)| *at <= start || !is_own(&misfit.field));
+    notes.mismatches.retain(|(at, misfit)| *at <= start || !is_own(&misfit.field));
 }
 
 /// Returns whether all bytes are ASCII. This is faster than the slice method for the short strings that most fields

@@ -28,8 +28,8 @@ pub struct JsonBuilder {
     notes: Notes,
     rows: usize,
     size: usize,
-    bad: Vec<BadValue>,
-    left_out: BTreeMap<String, u64>,
+    bad_values: Vec<BadValue>,
+    omitted_fields: BTreeMap<String, u64>,
 }
 
 /// A decoding error: either an invalid value, which is null in every column, or a single invalid field, which is null
@@ -83,10 +83,10 @@ pub struct DecodedJson {
     /// The columns.
     pub columns: Vec<ArrayRef>,
     /// The invalid values, in row order.
-    pub bad: Vec<BadValue>,
+    pub bad_values: Vec<BadValue>,
     /// The fields that have no column, each with the number of records that contain it. Only tracked if the schema was
     /// inferred.
-    pub left_out: BTreeMap<String, u64>,
+    pub omitted_fields: BTreeMap<String, u64>,
     /// Warnings about values that decoded successfully but were probably misinterpreted.
     pub warnings: Vec<String>,
 }
@@ -94,18 +94,25 @@ pub struct DecodedJson {
 impl JsonBuilder {
     /// Creates a builder for the columns in `schema`, which must have passed [`check`]. With an empty schema, values
     /// are only validated.
-    pub fn new(schema: &Schema, inferred: SchemaOrigin) -> JsonBuilder {
-        JsonBuilder::with_rules(schema, Rules { inferred, has_schema: false })
+    pub fn new(schema: &Schema, origin: SchemaOrigin) -> JsonBuilder {
+        JsonBuilder::with_rules(schema, Rules { origin, has_schema: false })
     }
 
     /// Creates a builder for values that were written with a schema, so numbers are never rounded.
-    pub fn exact(schema: &Schema, inferred: SchemaOrigin) -> JsonBuilder {
-        JsonBuilder::with_rules(schema, Rules { inferred, has_schema: true })
+    pub fn exact(schema: &Schema, origin: SchemaOrigin) -> JsonBuilder {
+        JsonBuilder::with_rules(schema, Rules { origin, has_schema: true })
     }
 
     fn with_rules(schema: &Schema, rules: Rules) -> JsonBuilder {
-        let object = Object::new(schema.fields(), "", rules, rules.inferred == SchemaOrigin::Fields);
-        JsonBuilder { object, notes: Notes::default(), rows: 0, size: 0, bad: Vec::new(), left_out: BTreeMap::new() }
+        let object = Object::new(schema.fields(), "", rules, rules.origin == SchemaOrigin::Fields);
+        JsonBuilder {
+            object,
+            notes: Notes::default(),
+            rows: 0,
+            size: 0,
+            bad_values: Vec::new(),
+            omitted_fields: BTreeMap::new(),
+        }
     }
 
     /// Returns the approximate memory usage in bytes, measured as the total size of the values added so far.
@@ -134,16 +141,20 @@ impl JsonBuilder {
     /// Adds the value of a record as a [list of objects](lists).
     pub fn push_list(&mut self, value: Option<&[u8]>) {
         let Some(value) = value.filter(|value| value.trim_ascii() != b"null") else { return self.push(None) };
-        let first_error = self.bad.len();
+        let first_error = self.bad_values.len();
 
         match lists::objects(value) {
             Ok(objects) => self.push(Some(&lists::wrapped(&objects))),
             Err(reason) => {
-                self.bad.push(BadValue { row: self.rows, bytes: Vec::new(), reason: MismatchReason::Value(reason) });
+                self.bad_values.push(BadValue {
+                    row: self.rows,
+                    bytes: Vec::new(),
+                    reason: MismatchReason::Value(reason),
+                });
                 self.push(None);
             }
         }
-        if let Some(error) = self.bad.get_mut(first_error) {
+        if let Some(error) = self.bad_values.get_mut(first_error) {
             error.bytes = value.to_vec();
         }
     }
@@ -181,8 +192,8 @@ impl JsonBuilder {
     /// Discards the partially read current value.
     fn discard(&mut self) {
         self.object.truncate(self.rows);
-        self.notes.misfits.clear();
-        self.notes.left_out.clear();
+        self.notes.mismatches.clear();
+        self.notes.omitted_fields.clear();
     }
 
     #[cold]
@@ -192,18 +203,22 @@ impl JsonBuilder {
             self.discard();
             self.object.fill_with_nulls(row);
             let reason = MismatchReason::Value(explained(value, reason));
-            self.bad.push(BadValue { row, bytes: value.to_vec(), reason });
+            self.bad_values.push(BadValue { row, bytes: value.to_vec(), reason });
         }
 
         // Only a value's first mismatch carries its bytes, so that memory usage does not grow with value size times
         // mismatch count.
         let mut bytes = value;
-        for (_, misfit) in self.notes.misfits.drain(..) {
-            self.bad.push(BadValue { row, bytes: take(&mut bytes).to_vec(), reason: MismatchReason::Field(misfit) });
+        for (_, misfit) in self.notes.mismatches.drain(..) {
+            self.bad_values.push(BadValue {
+                row,
+                bytes: take(&mut bytes).to_vec(),
+                reason: MismatchReason::Field(misfit),
+            });
         }
 
-        for field in self.notes.left_out.drain(..) {
-            count(&mut self.left_out, field, 1);
+        for field in self.notes.omitted_fields.drain(..) {
+            count(&mut self.omitted_fields, field, 1);
         }
     }
 
@@ -212,8 +227,13 @@ impl JsonBuilder {
     /// # Errors
     /// Fails if a dictionary has more values than its key type can index.
     pub fn finish(self) -> Result<DecodedJson, ArrowError> {
-        let JsonBuilder { object, notes, bad, left_out, .. } = self;
-        Ok(DecodedJson { columns: object.finish()?, bad, left_out, warnings: Vec::from_iter(notes.warnings) })
+        let JsonBuilder { object, notes, bad_values, omitted_fields, .. } = self;
+        Ok(DecodedJson {
+            columns: object.finish()?,
+            bad_values,
+            omitted_fields,
+            warnings: Vec::from_iter(notes.warnings),
+        })
     }
 }
 
@@ -236,7 +256,7 @@ pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> 
     let mut builder = JsonBuilder::new(&schema, SchemaOrigin::Types);
     values.for_each(|value| builder.push(Some(value)));
     let decoded = builder.finish()?;
-    let bad = decoded.bad.into_iter().map(|bad| match bad.reason {
+    let bad = decoded.bad_values.into_iter().map(|bad| match bad.reason {
         MismatchReason::Value(reason) => (bad.row, reason),
         MismatchReason::Field(misfit) if misfit.is_unreadable && misfit.value.starts_with('"') => {
             (bad.row, format!("{} is not UTF-8", misfit.value))

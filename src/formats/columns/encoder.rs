@@ -38,12 +38,12 @@ pub struct Format {
     /// The formatting options for scalar values.
     pub options: Options,
     /// Whether an infinite number is an error.
-    pub refuses_infinity: bool,
+    pub rejects_infinity: bool,
 }
 
 impl From<write::Style> for Format {
     fn from(style: write::Style) -> Format {
-        Format { options: style.into(), refuses_infinity: false }
+        Format { options: style.into(), rejects_infinity: false }
     }
 }
 
@@ -163,7 +163,7 @@ fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> O
     use DataType::*;
     let options = format.options;
     let check_finite = move |is_infinite: bool| {
-        if is_infinite && format.refuses_infinity {
+        if is_infinite && format.rejects_infinity {
             Err("a number is infinite, which JSON does not support: replace it, or send Avro or Protobuf".to_owned())
         } else {
             Ok(())

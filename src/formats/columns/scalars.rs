@@ -20,7 +20,7 @@ pub(crate) type Double = fn(&[u8]) -> Option<f64>;
 /// The conversion rules that determine which values a column accepts.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
-    pub(crate) inferred: SchemaOrigin,
+    pub(crate) origin: SchemaOrigin,
     /// Whether the values were written with a schema. If so, fractions are never rounded, and times must be within
     /// [`range_of`].
     pub(crate) has_schema: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Rules {
 impl Rules {
     /// Returns whether to round to the nearest double, which is allowed only if the user chose the types.
     fn rounds(self) -> bool {
-        self.inferred == SchemaOrigin::No && !self.has_schema
+        self.origin == SchemaOrigin::No && !self.has_schema
     }
 
     pub(crate) fn double(self) -> Double {
@@ -78,13 +78,13 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
         move |text: &[u8]| number::integer(text).filter(|value| (first..=last).contains(value)).map(i256::from_i128);
     // A temporal type that was inferred from strings rejects numbers, because their unit is unknown.
     let since_1970 = move |text: &[u8]| {
-        if rules.inferred == SchemaOrigin::No || rules.has_schema { integer(text) } else { None }
+        if rules.origin == SchemaOrigin::No || rules.has_schema { integer(text) } else { None }
     };
 
     Some(match *kind {
         // An inferred integer column rejects numeric strings, because the original string could not be recovered.
         _ if kind.is_integer() => Parse::new(integer, move |text| {
-            integer(text.as_bytes()).filter(|number| rules.inferred == SchemaOrigin::No && number.to_string() == text)
+            integer(text.as_bytes()).filter(|number| rules.origin == SchemaOrigin::No && number.to_string() == text)
         }),
         Float64 => Parse::new(
             move |text| rules.double()(text).map(|value| value.to_bits() as i64),

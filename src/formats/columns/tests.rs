@@ -43,7 +43,7 @@ fn single_column_schema(data_type: DataType) -> Schema {
 fn null_values_and_missing_fields_decode_to_null() {
     let decoded =
         decode(single_column_schema(DataType::Int64), &[Some("{\"a\": 1}"), None, Some(" {\"b\": 2} "), Some("{}")]);
-    assert!(decoded.bad.is_empty());
+    assert!(decoded.bad_values.is_empty());
     let column = decoded.columns[0].as_primitive::<Int64Type>();
     assert_eq!(column.iter().collect::<Vec<_>>(), [Some(1), None, None, None]);
 }
@@ -86,7 +86,7 @@ fn results(schema: &Schema, inferred: SchemaOrigin, values: &[String]) -> Vec<St
     let objects = encoder::ObjectEncoder::new(schema.fields(), &decoded.columns, format).unwrap();
     let shown = |row| {
         let mut out = Vec::new();
-        let bad = decoded.bad.iter().filter(|bad| bad.row == row);
+        let bad = decoded.bad_values.iter().filter(|bad| bad.row == row);
         objects.write(row, &mut out).unwrap();
         format!("{} {:?}", String::from_utf8(out).unwrap(), bad.map(|bad| described(&bad.reason)).collect::<Vec<_>>())
     };
@@ -135,7 +135,7 @@ fn value_of(kind: &DataType) -> BoxedStrategy<String> {
 #[test]
 fn malformed_number_is_reported_as_invalid_json() {
     for kind in [DataType::Utf8, DataType::Int64, DataType::Float64] {
-        let bad = decode(single_column_schema(kind), &[Some(r#"{"a": 01067}"#)]).bad;
+        let bad = decode(single_column_schema(kind), &[Some(r#"{"a": 01067}"#)]).bad_values;
         assert_eq!(described(&bad[0].reason), "a = 01067, which is not a valid JSON number");
     }
 }
@@ -165,7 +165,7 @@ proptest! {
         let expected: Vec<_> = texts.iter().map(|text| str::from_utf8(text).ok()).collect();
         let column = arrow_cast::cast(&decoded.columns[0], &DataType::Utf8).unwrap();
         prop_assert_eq!(&column.as_string::<i32>().iter().collect::<Vec<_>>(), &expected);
-        prop_assert!(decoded.bad.iter().map(|bad| bad.row).eq((0..texts.len()).filter(|row| expected[*row].is_none())));
+        prop_assert!(decoded.bad_values.iter().map(|bad| bad.row).eq((0..texts.len()).filter(|row| expected[*row].is_none())));
     }
 
     #[test]
@@ -177,7 +177,7 @@ proptest! {
         let value = format!("{{\"b\":[{items}0]{between}\"a\":1}}");
         let is_valid = serde_json::from_str::<serde_json::Value>(&value).is_ok();
         for kind in [DataType::Int64, DataType::Int32] {
-            prop_assert_eq!(decode(single_column_schema(kind), &[Some(&value)]).bad.is_empty(), is_valid, "{}", value);
+            prop_assert_eq!(decode(single_column_schema(kind), &[Some(&value)]).bad_values.is_empty(), is_valid, "{}", value);
         }
     }
 }
@@ -210,9 +210,9 @@ fn each_invalid_row_is_reported_without_affecting_others() {
         "\u{0}",
     ];
     let decoded = decode(single_column_schema(DataType::Int64), &values.map(Some));
-    let rows: Vec<usize> = decoded.bad.iter().map(|bad| bad.row).collect();
+    let rows: Vec<usize> = decoded.bad_values.iter().map(|bad| bad.row).collect();
     assert_eq!(rows, [1, 2, 3, 4, 5, 6, 7, 9]);
-    let described: Vec<String> = decoded.bad.iter().map(|bad| described(&bad.reason)).collect();
+    let described: Vec<String> = decoded.bad_values.iter().map(|bad| described(&bad.reason)).collect();
     assert_eq!(
         (&*described[0], &*described[2], &*described[5]),
         ("it is incomplete", "it contains more than one object", "it is [6], not an object")
@@ -234,7 +234,7 @@ fn nested_utc_times_are_read_and_keep_their_time_zone_name() {
         (DataType::Struct(vec![Field::new("b", list, true)].into()), "{\"b\": [\"2013-01-01T05:00:00Z\"]}"),
     ] {
         let decoded = decode(single_column_schema(kind.clone()), &[Some(&format!("{{\"a\": {value}}}"))]);
-        assert!(decoded.bad.is_empty(), "{}", described(&decoded.bad[0].reason));
+        assert!(decoded.bad_values.is_empty(), "{}", described(&decoded.bad_values[0].reason));
         assert_eq!(decoded.columns[0].data_type(), &kind);
         let mut leaf = decoded.columns[0].to_data();
         while let Some(child) = leaf.child_data().first() {
@@ -256,7 +256,7 @@ fn check_rejects_unsupported_column_types() {
 fn missing_non_nullable_field_rejects_whole_value() {
     let schema = single_column_schema(DataType::Struct(vec![Field::new("b", DataType::Int64, false)].into()));
     let decoded = decode(schema, &[r#"{"a":{"b":1}}"#, r#"{"a":{}}"#, r#"{"a":{"b":"x"}}"#, "{}"].map(Some));
-    assert_eq!(decoded.bad.iter().map(|bad| bad.row).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(decoded.bad_values.iter().map(|bad| bad.row).collect::<Vec<_>>(), [1, 2]);
     assert_eq!(decoded.columns[0].null_count(), 3);
 }
 
@@ -377,7 +377,11 @@ fn declared_schema_decodes_exactly_or_reports_error() {
     ] {
         let decoded = decode(single_column_schema(kind.clone()), &[Some(&format!("{{\"a\":{value}}}")), Some("{}")]);
         assert_eq!(decoded.columns[0].data_type(), &kind);
-        assert_eq!((decoded.bad.len(), decoded.columns[0].is_valid(0)), (usize::from(!exact), exact), "{kind} {value}");
+        assert_eq!(
+            (decoded.bad_values.len(), decoded.columns[0].is_valid(0)),
+            (usize::from(!exact), exact),
+            "{kind} {value}"
+        );
         assert!(decoded.columns[0].logical_nulls().unwrap().is_null(1));
         decoded.columns[0].to_data().validate_full().unwrap();
     }
@@ -389,9 +393,9 @@ fn invalid_field_nulls_only_itself_and_new_fields_are_counted() {
     let values = ["{\"id\":2,\"at\":{\"x\":\"seven\",\"y\":1}}", "{\"id\":3,\"new\":1}", "{\"id\":4,\"new\":[]}"];
     let decoded = decode_as(schema, SchemaOrigin::Fields, &values.map(Some));
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().values(), &[2, 3, 4]);
-    let [bad] = &decoded.bad[..] else { panic!("one is bad") };
+    let [bad] = &decoded.bad_values[..] else { panic!("one is bad") };
     assert_eq!((bad.row, described(&bad.reason)), (0, "at.x = \"seven\", which is not int64".to_owned()));
-    assert_eq!(decoded.left_out, BTreeMap::from([("new".to_owned(), 2), ("at.y".to_owned(), 1)]));
+    assert_eq!(decoded.omitted_fields, BTreeMap::from([("new".to_owned(), 2), ("at.y".to_owned(), 1)]));
 }
 
 #[test]
@@ -405,7 +409,7 @@ fn last_duplicate_field_wins() {
 fn json_null_decodes_to_row_of_nulls() {
     let values = ["null", "{\"a\":1}", " null\n"];
     let decoded = decode_as(infer(values), SchemaOrigin::Fields, &values.map(Some));
-    assert!(decoded.bad.is_empty());
+    assert!(decoded.bad_values.is_empty());
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), [None, Some(1), None]);
 }
 
@@ -426,7 +430,7 @@ fn non_utf8_string_nulls_only_its_own_field() {
     assert_eq!(cities, [None, Some("Well done \u{fffd}"), Some("K\u{f6}ln")]);
     assert_eq!(decoded.columns[2].as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), [Some(7), None, Some(8)]);
     let bad: Vec<_> =
-        decoded.bad.iter().map(|bad| (bad.row, described(&bad.reason), bad.bytes == values[bad.row])).collect();
+        decoded.bad_values.iter().map(|bad| (bad.row, described(&bad.reason), bad.bytes == values[bad.row])).collect();
     let reason = "which is not UTF-8: pass errors='null' to skip only this field";
     assert_eq!(
         bad,
@@ -440,7 +444,7 @@ fn decoder_accepts_bom_nan_and_infinity() {
     let decoded = decode(single_column_schema(DataType::Float64), &values.map(Some));
     let read: Vec<Option<f64>> = decoded.columns[0].as_primitive::<Float64Type>().iter().collect();
     assert_eq!(format!("{read:?}"), "[Some(1.0), Some(NaN), Some(-inf), None, Some(2.0)]");
-    assert_eq!(decoded.bad.iter().map(|bad| bad.row).collect::<Vec<_>>(), [3]);
+    assert_eq!(decoded.bad_values.iter().map(|bad| bad.row).collect::<Vec<_>>(), [3]);
     let text = decode(single_column_schema(DataType::Utf8), &values.map(Some));
     assert_eq!(text.columns[0].as_string::<i32>().value(1), "NaN");
 }
@@ -546,8 +550,8 @@ proptest! {
         prop_assert_eq!(shape(&schema), shape(&back), "the order of the records counts");
         let objects: Vec<Option<&str>> = objects.iter().map(|object| Some(object.as_str())).collect();
         let decoded = decode_as(schema, SchemaOrigin::Fields, &objects);
-        prop_assert!(decoded.bad.is_empty(), "{}", described(&decoded.bad[0].reason));
-        prop_assert!(decoded.left_out.is_empty());
+        prop_assert!(decoded.bad_values.is_empty(), "{}", described(&decoded.bad_values[0].reason));
+        prop_assert!(decoded.omitted_fields.is_empty());
         for (row, value) in values.iter().enumerate() {
             prop_assert!(value.is(&decoded.columns[0], row), "{} became {:?}", value.written(), decoded.columns[0]);
         }

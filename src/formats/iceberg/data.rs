@@ -297,8 +297,8 @@ pub fn rows_before(
         let rows = rows.filter(|(row, (partition, offset))| {
             let is_older =
                 |(from, limit): &(i64, i64)| *offset < from || time(*row as usize).is_none_or(|time| time < *limit);
-            limits.ends.get(partition).is_some_and(|end| *offset < end)
-                && limits.older.get(partition).is_none_or(is_older)
+            limits.end_offsets.get(partition).is_some_and(|end| *offset < end)
+                && limits.age_limits.get(partition).is_none_or(is_older)
         });
 
         take_record_batch(&batch, &rows.map(|(row, _)| row).collect::<UInt32Array>())
@@ -342,11 +342,11 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
             let is_first = !summaries.contains_key(&info.id());
             let summary = summaries.entry(info.id()).or_default();
             summary.bytes += column.compressed_size();
-            summary.values += column.num_values();
+            summary.value_count += column.num_values();
 
             let statistics = column.statistics();
             let nulls = statistics.and_then(|stats| stats.null_count_opt()).and_then(|nulls| i64::try_from(nulls).ok());
-            summary.nulls = match (is_first, summary.nulls, nulls) {
+            summary.null_count = match (is_first, summary.null_count, nulls) {
                 (true, _, nulls) => nulls,
                 (false, Some(before), Some(nulls)) => Some(before + nulls),
                 _ => None,
@@ -435,6 +435,6 @@ mod tests {
         let offsets = &files[1].file.columns[&2];
         assert_eq!(offsets.bounds, Some((10i64.to_le_bytes().to_vec(), 13i64.to_le_bytes().to_vec())));
         assert_eq!(files[1].file.columns[&3].bounds.as_ref().unwrap().0, 5_000i64.to_le_bytes());
-        assert_eq!((files[1].file.columns[&9].nulls, &files[1].file.columns[&4].bounds), (Some(2), &None));
+        assert_eq!((files[1].file.columns[&9].null_count, &files[1].file.columns[&4].bounds), (Some(2), &None));
     }
 }

@@ -27,9 +27,9 @@ const LONGEST_NAME: usize = 200;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FieldColumns {
     /// The column IDs for each top-level field, oldest first.
-    pub top: BTreeMap<String, Vec<i32>>,
+    pub top_level_ids: BTreeMap<String, Vec<i32>>,
     /// Column information that the Iceberg schema cannot express.
-    pub notes: ColumnAnnotations,
+    pub annotations: ColumnAnnotations,
 }
 
 /// Whether fields are a table's columns or the members of a struct.
@@ -74,17 +74,17 @@ impl FieldColumns {
     pub fn from_properties(properties: &BTreeMap<String, String>) -> FieldColumns {
         let text = |name: &str| properties.get(name).map_or("", String::as_str);
         FieldColumns {
-            notes: serde_json::from_str(text(NOTES)).unwrap_or_default(),
-            top: serde_json::from_str(text(FIELDS)).unwrap_or_default(),
+            annotations: serde_json::from_str(text(NOTES)).unwrap_or_default(),
+            top_level_ids: serde_json::from_str(text(FIELDS)).unwrap_or_default(),
         }
     }
 
     /// Stores the mapping and annotations in the table properties.
     pub fn store(&self, properties: &mut BTreeMap<String, String>) {
         // Serializing a map with string keys cannot fail.
-        properties.insert(FIELDS.to_owned(), serde_json::to_string(&self.top).unwrap_or_default());
-        if self.notes != ColumnAnnotations::default() || properties.contains_key(NOTES) {
-            properties.insert(NOTES.to_owned(), serde_json::to_string(&self.notes).unwrap_or_default());
+        properties.insert(FIELDS.to_owned(), serde_json::to_string(&self.top_level_ids).unwrap_or_default());
+        if self.annotations != ColumnAnnotations::default() || properties.contains_key(NOTES) {
+            properties.insert(NOTES.to_owned(), serde_json::to_string(&self.annotations).unwrap_or_default());
         }
     }
 }

@@ -39,10 +39,10 @@ pub struct WrittenDataFile {
 #[derive(Debug, Clone, Default)]
 pub struct RowLimits {
     /// The exclusive end offset for each partition. No rows are selected from unlisted partitions.
-    pub ends: std::collections::BTreeMap<i32, i64>,
+    pub end_offsets: std::collections::BTreeMap<i32, i64>,
     /// An offset and a timestamp in milliseconds for each partition. Starting at that offset, only rows older than the
     /// timestamp are selected.
-    pub older: std::collections::BTreeMap<i32, (i64, i64)>,
+    pub age_limits: std::collections::BTreeMap<i32, (i64, i64)>,
 }
 
 /// An error reading or writing an Iceberg table.

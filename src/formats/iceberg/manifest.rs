@@ -46,9 +46,9 @@ pub struct ColumnSummary {
     /// The compressed size in bytes.
     pub bytes: i64,
     /// The number of values, including nulls.
-    pub values: i64,
+    pub value_count: i64,
     /// The number of nulls.
-    pub nulls: Option<i64>,
+    pub null_count: Option<i64>,
     /// Lower and upper bounds on the values, in Iceberg's binary encoding.
     pub bounds: Option<(Vec<u8>, Vec<u8>)>,
 }
@@ -59,9 +59,9 @@ pub struct Entry {
     /// Whether the file was added, carried over or removed.
     pub status: Status,
     /// The ID of the snapshot that added or removed the file. `None` inherits the manifest's snapshot ID.
-    pub snapshot: Option<i64>,
+    pub snapshot_id: Option<i64>,
     /// The sequence number of the commit that added the file. `None` inherits the manifest's sequence number.
-    pub sequence: Option<i64>,
+    pub sequence_number: Option<i64>,
     /// The file.
     pub file: DataFile,
 }
@@ -74,17 +74,17 @@ pub struct Manifest {
     /// The manifest's size in bytes.
     pub length: i64,
     /// The ID of the partition spec that the manifest's files use.
-    pub spec: i32,
+    pub spec_id: i32,
     /// The sequence number of the commit that added the manifest.
-    pub sequence: i64,
+    pub sequence_number: i64,
     /// The smallest sequence number among the manifest's files.
-    pub min_sequence: i64,
+    pub min_sequence_number: i64,
     /// The ID of the snapshot that added the manifest.
-    pub snapshot: i64,
+    pub snapshot_id: i64,
     /// The number of files with each status: added, existing, deleted.
-    pub files: [i32; 3],
+    pub file_counts: [i32; 3],
     /// The number of rows in those files, in the same order.
-    pub rows: [i64; 3],
+    pub row_counts: [i64; 3],
     /// Whether any file has a null partition value, and the minimum and maximum partition values.
     pub partitions: Option<(bool, Option<(i32, i32)>)>,
 }
@@ -189,16 +189,16 @@ fn write_map<'a, T>(
 /// `mark` is the Avro sync marker: any 16 bytes that do not occur in the file.
 pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, mark: [u8; 16]) -> (Vec<u8>, Manifest) {
     let mut out = Encoder::default();
-    let mut manifest = Manifest { spec: spec.spec_id, ..Manifest::default() };
+    let mut manifest = Manifest { spec_id: spec.spec_id, ..Manifest::default() };
     let mut has_null = false;
     let mut limits = None::<(i32, i32)>;
 
     for entry in entries {
         let file = &entry.file;
         out.long(entry.status as i64);
-        out.optional(entry.snapshot, Encoder::long);
-        out.optional(entry.sequence, Encoder::long);
-        out.optional(entry.sequence, Encoder::long);
+        out.optional(entry.snapshot_id, Encoder::long);
+        out.optional(entry.sequence_number, Encoder::long);
+        out.optional(entry.sequence_number, Encoder::long);
         // Content type 0 is a data file, as opposed to a delete file.
         out.long(0);
         out.text(&file.path);
@@ -209,8 +209,8 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
         out.long(file.rows);
         out.long(file.bytes);
         write_map(&mut out, file, |column| Some(column.bytes), Encoder::long);
-        write_map(&mut out, file, |column| Some(column.values), Encoder::long);
-        write_map(&mut out, file, |column| column.nulls, Encoder::long);
+        write_map(&mut out, file, |column| Some(column.value_count), Encoder::long);
+        write_map(&mut out, file, |column| column.null_count, Encoder::long);
         write_map(&mut out, file, |column| Some(&column.bounds.as_ref()?.0), |out, bytes| out.bytes(bytes));
         write_map(&mut out, file, |column| Some(&column.bounds.as_ref()?.1), |out, bytes| out.bytes(bytes));
 
@@ -219,8 +219,8 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
             Status::Existing => 1,
             Status::Deleted => 2,
         };
-        manifest.files[status_index] += 1;
-        manifest.rows[status_index] += file.rows;
+        manifest.file_counts[status_index] += 1;
+        manifest.row_counts[status_index] += file.rows;
         match file.partition {
             None => has_null = true,
             Some(value) => {
@@ -260,8 +260,8 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
             other => return Err(IcebergError::File(format!("a data file has the status {other}"))),
         };
 
-        let snapshot = input.optional(Decoder::long)?;
-        let sequence = input.optional(Decoder::long)?;
+        let snapshot_id = input.optional(Decoder::long)?;
+        let sequence_number = input.optional(Decoder::long)?;
         input.optional(Decoder::long)?;
         input.long()?;
         let path = input.text()?;
@@ -276,8 +276,8 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
             Ok::<_, IcebergError>(())
         };
         read_counts(input, &|column, value| column.bytes = value)?;
-        read_counts(input, &|column, value| column.values = value)?;
-        read_counts(input, &|column, value| column.nulls = Some(value))?;
+        read_counts(input, &|column, value| column.value_count = value)?;
+        read_counts(input, &|column, value| column.null_count = Some(value))?;
 
         let read_bounds = |input: &mut Decoder<'_>| {
             let pairs = input.optional(|input| input.list(|input| Ok((input.int()?, input.bytes()?.to_vec()))))?;
@@ -288,7 +288,7 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
         for ((id, low), (_, high)) in lower.into_iter().zip(upper) {
             file.columns.entry(id).or_default().bounds = Some((low, high));
         }
-        Ok(Entry { status, snapshot, sequence, file })
+        Ok(Entry { status, snapshot_id, sequence_number, file })
     })
 }
 
@@ -304,13 +304,13 @@ pub fn write_list(
     for manifest in manifests {
         out.text(&manifest.path);
         out.long(manifest.length);
-        out.long(i64::from(manifest.spec));
+        out.long(i64::from(manifest.spec_id));
         out.long(0);
-        out.long(manifest.sequence);
-        out.long(manifest.min_sequence);
-        out.long(manifest.snapshot);
-        manifest.files.iter().for_each(|count| out.long(i64::from(*count)));
-        manifest.rows.iter().for_each(|count| out.long(*count));
+        out.long(manifest.sequence_number);
+        out.long(manifest.min_sequence_number);
+        out.long(manifest.snapshot_id);
+        manifest.file_counts.iter().for_each(|count| out.long(i64::from(*count)));
+        manifest.row_counts.iter().for_each(|count| out.long(*count));
         out.optional(manifest.partitions, |out, (has_null, limits)| {
             out.list([(has_null, limits)].into_iter(), |out, (has_null, limits)| {
                 out.boolean(has_null);
@@ -338,17 +338,27 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
     ContainerFile::new(bytes)?.records(|input| {
         let path = input.text()?;
         let length = input.long()?;
-        let spec = input.int()?;
+        let spec_id = input.int()?;
         input.long()?;
-        let sequence = input.long()?;
-        let min_sequence = input.long()?;
-        let snapshot = input.long()?;
-        let files = [input.int()?, input.int()?, input.int()?];
-        let rows = [input.long()?, input.long()?, input.long()?];
+        let sequence_number = input.long()?;
+        let min_sequence_number = input.long()?;
+        let snapshot_id = input.long()?;
+        let file_counts = [input.int()?, input.int()?, input.int()?];
+        let row_counts = [input.long()?, input.long()?, input.long()?];
 
         let summaries = input.optional(|input| input.list(read_partition_summary))?;
         let partitions = summaries.and_then(|summaries| summaries.into_iter().next());
-        Ok(Manifest { path, length, spec, sequence, min_sequence, snapshot, files, rows, partitions })
+        Ok(Manifest {
+            path,
+            length,
+            spec_id,
+            sequence_number,
+            min_sequence_number,
+            snapshot_id,
+            file_counts,
+            row_counts,
+            partitions,
+        })
     })
 }
 
@@ -373,8 +383,8 @@ mod tests {
 
     #[test]
     fn manifest_and_manifest_list_round_trip() {
-        let column = ColumnSummary { bytes: 10, values: 3, nulls: Some(1), bounds: Some((vec![1], vec![2])) };
-        let unbounded = ColumnSummary { bytes: 7, values: 3, nulls: None, bounds: None };
+        let column = ColumnSummary { bytes: 10, value_count: 3, null_count: Some(1), bounds: Some((vec![1], vec![2])) };
+        let unbounded = ColumnSummary { bytes: 7, value_count: 3, null_count: None, bounds: None };
         let file = DataFile {
             path: "s3://b/x.parquet".to_owned(),
             partition: Some(20_000),
@@ -383,17 +393,17 @@ mod tests {
             columns: [(1, unbounded), (2, column)].into(),
         };
         let entries = [
-            Entry { status: Status::Added, snapshot: Some(7), sequence: None, file: file.clone() },
+            Entry { status: Status::Added, snapshot_id: Some(7), sequence_number: None, file: file.clone() },
             Entry {
                 status: Status::Existing,
-                snapshot: Some(6),
-                sequence: Some(2),
+                snapshot_id: Some(6),
+                sequence_number: Some(2),
                 file: DataFile { partition: None, ..file },
             },
         ];
         let (bytes, manifest) = write_manifest(&entries, &Schema::default(), &Partitioning::Day.spec(0), [9; 16]);
         assert_eq!(read_manifest(&bytes).unwrap(), entries);
-        assert_eq!((manifest.files, manifest.rows), ([1, 1, 0], [3, 3, 0]));
+        assert_eq!((manifest.file_counts, manifest.row_counts), ([1, 1, 0], [3, 3, 0]));
         assert_eq!(manifest.partitions, Some((true, Some((20_000, 20_000)))));
         let manifests = [manifest.clone(), Manifest { partitions: None, path: "m".to_owned(), ..manifest }];
         assert_eq!(read_list(&write_list(&manifests, 7, None, 3, [9; 16])).unwrap(), manifests);

@@ -347,7 +347,7 @@ impl TableMetadata {
     pub fn settle_names(&mut self) {
         let mut fields = FieldColumns::from_properties(&self.properties);
         let before = self.schemas.clone();
-        self.schemas.iter_mut().for_each(|schema| fields.notes.settle_names(schema, i32::MAX));
+        self.schemas.iter_mut().for_each(|schema| fields.annotations.settle_names(schema, i32::MAX));
         if self.schemas != before {
             fields.store(&mut self.properties);
         }

@@ -37,14 +37,14 @@ pub enum Strictness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Error {
     /// The offset of the first invalid byte, or `None` if the input ended early.
-    pub at: Option<usize>,
+    pub position: Option<usize>,
     /// What is wrong.
     pub problem: &'static str,
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.at {
+        match self.position {
             Some(at) => write!(f, "{} at byte {}", self.problem, at + 1),
             None => f.write_str(self.problem),
         }
@@ -86,9 +86,9 @@ impl<'a> Reader<'a> {
     /// Returns the reason the last method returned `None`.
     pub fn error(&self) -> Error {
         if self.position < self.text.len() {
-            Error { at: Some(self.position), problem: self.problem }
+            Error { position: Some(self.position), problem: self.problem }
         } else {
-            Error { at: None, problem: "it is incomplete" }
+            Error { position: None, problem: "it is incomplete" }
         }
     }
 
@@ -451,7 +451,7 @@ mod tests {
     #[test]
     fn truncated_value_is_reported_as_incomplete() {
         let text = br#"{"a\ud83d\udc4d\n" : [true, -Infinity, -1.5e+7, null, {}]}"#;
-        (0..text.len()).for_each(|end| assert_eq!(check(&text[..end], Python).unwrap_err().at, None, "{end}"));
+        (0..text.len()).for_each(|end| assert_eq!(check(&text[..end], Python).unwrap_err().position, None, "{end}"));
     }
 
     proptest! {

@@ -40,7 +40,7 @@ pub struct CsvOptions {
     /// Whether to omit the key column from the record values.
     pub drops_key: bool,
     /// The columns to read as text, regardless of their content.
-    pub text: Vec<String>,
+    pub text_columns: Vec<String>,
     /// The number of trailing rows to skip. By default, only rows detected as totals are skipped.
     pub skip_footer: Option<u64>,
     /// The names of the declared schema's text fields, followed by the names of its numeric and boolean fields.
@@ -72,7 +72,7 @@ pub struct Csv {
     columns: Vec<Option<(String, Type)>>,
     key: Option<usize>,
     /// The indexes of the non-data rows after the header, such as units and totals.
-    skipped: BTreeSet<u64>,
+    skipped_rows: BTreeSet<u64>,
     /// The number of rows between the header and the footer.
     row_count: u64,
     /// Messages for the user: lines that were skipped, and columns that stay text.
@@ -284,15 +284,16 @@ impl Csv {
         let as_field = |name: &String| field_name(name, &header_names, &options.fields).to_owned();
         let names: Vec<String> = header_names.iter().map(as_field).collect();
         let key = options.key.as_ref().map(as_field);
-        let options = &CsvOptions { key, text: options.text.iter().map(as_field).collect(), ..options.clone() };
-        if let Some(unknown) = options.text.iter().find(|name| !names.contains(name)) {
+        let options =
+            &CsvOptions { key, text_columns: options.text_columns.iter().map(as_field).collect(), ..options.clone() };
+        if let Some(unknown) = options.text_columns.iter().find(|name| !names.contains(name)) {
             return Err(InputError(format!("it has no column {unknown:?}: its columns are {}", names.join(", "))));
         }
 
         let Survey { columns: mut seen, odd_rows: odd, row_count: count } =
             survey(&mut rows, &names, options, &mut notices)?;
         add_row_notices(&rows, &mut notices);
-        let skipped = skip_non_data_rows(odd, count, &names, &mut seen, options, &mut notices);
+        let skipped_rows = skip_non_data_rows(odd, count, &names, &mut seen, options, &mut notices);
 
         let file_decimal = file_decimal(&seen);
         let mut columns = Vec::new();
@@ -312,7 +313,7 @@ impl Csv {
             rows_above_records: above,
             key,
             columns,
-            skipped,
+            skipped_rows,
             row_count: count,
             notices,
         })
@@ -320,7 +321,7 @@ impl Csv {
 
     /// Returns the number of records.
     pub fn record_count(&self) -> u64 {
-        self.row_count - self.skipped.len() as u64
+        self.row_count - self.skipped_rows.len() as u64
     }
 
     /// Reads the same file again, and returns its records.
@@ -339,7 +340,7 @@ impl Csv {
         let mut json = Vec::new();
         Ok(batches(move |pairs| {
             let has_row = row < self.row_count && rows.next().map_err(ArrowError::CsvError)?;
-            if has_row && !self.skipped.contains(&row) {
+            if has_row && !self.skipped_rows.contains(&row) {
                 write_row(&fields, &rows.record, &mut json);
                 let key = self.key.and_then(|key| rows.record.get(key)).filter(|key| !key.trim().is_empty());
                 pairs.push(key, &raw::lossy(Cow::Borrowed(&json)));
@@ -559,7 +560,7 @@ fn skip_non_data_rows(
     options: &CsvOptions,
     notices: &mut Vec<String>,
 ) -> BTreeSet<u64> {
-    let is_text = |index: usize| options.text.contains(&names[index]);
+    let is_text = |index: usize| options.text_columns.contains(&names[index]);
     let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
     // With `skip_footer`, pass an impossibly large row count, so that no row is detected as a trailing total.
     let [mut skipped, sent] = odd.skipped(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
@@ -623,7 +624,7 @@ fn typed_column(
     options: &CsvOptions,
     notices: &mut Vec<String>,
 ) -> Option<(String, Type)> {
-    if options.text.contains(&name) || options.declared[0].contains(&name) {
+    if options.text_columns.contains(&name) || options.declared[0].contains(&name) {
         return Some((name, Type::Text));
     }
 

@@ -71,7 +71,7 @@ impl<R: Read> Values<R> {
         // The value is sent verbatim, so validate it strictly enough that other programs can parse it.
         let mut json = Reader::with(rest, Strictness::Python);
         match (json.skip(), json.error()) {
-            (_, error) if error.at.is_none() && !self.is_at_end => {
+            (_, error) if error.position.is_none() && !self.is_at_end => {
                 self.block.drain(..std::mem::take(&mut self.consumed_bytes));
                 let read_len = self.block.len().max(BLOCK) as u64;
                 let read = self.source.by_ref().take(read_len).read_to_end(&mut self.block);
@@ -92,7 +92,7 @@ impl<R: Read> Values<R> {
                 Ok(Some(Found { line, text }))
             }
             (None, error) => {
-                let Some(at) = error.at else { return Err(format!("line {line} is not a JSON object: {error}")) };
+                let Some(at) = error.position else { return Err(format!("line {line} is not a JSON object: {error}")) };
                 let column = rest[..at].iter().rev().take_while(|byte| !b"\n\r".contains(byte)).count() + 1;
                 self.advance(at);
                 Err(format!("line {} is not a JSON object: {} at character {column}", self.line, error.problem))

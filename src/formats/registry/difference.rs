@@ -6,25 +6,25 @@ use crate::sizes::clipped;
 #[derive(Debug, Clone, Copy)]
 pub struct SchemaPair<'a> {
     /// How messages refer to the registered version, such as "version 3".
-    pub old: &'a str,
+    pub old_label: &'a str,
     /// Whether the new schema is the reader (BACKWARD). Otherwise the registered version is the reader (FORWARD).
-    pub new_reads: bool,
+    pub is_new_reader: bool,
 }
 
 impl<'a> SchemaPair<'a> {
     /// Returns how messages refer to the reader schema.
     pub fn reader(self) -> &'a str {
-        if self.new_reads { "the new schema" } else { self.old }
+        if self.is_new_reader { "the new schema" } else { self.old_label }
     }
 
     /// Returns how messages refer to the writer schema.
     pub fn writer(self) -> &'a str {
-        if self.new_reads { self.old } else { "the new schema" }
+        if self.is_new_reader { self.old_label } else { "the new schema" }
     }
 
     /// Selects the advice that applies to the new schema, which is the only one its author can change.
     pub fn advice(self, if_new_reads: &str, if_new_writes: &str) -> String {
-        if self.new_reads { if_new_reads } else { if_new_writes }.to_owned()
+        if self.is_new_reader { if_new_reads } else { if_new_writes }.to_owned()
     }
 }
 

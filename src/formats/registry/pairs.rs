@@ -33,8 +33,8 @@ fn compatibility_results_match_other_registries() {
         let old = schema(kind, old);
         let new = schema(kind, new);
         let found = [
-            (backward, new.differences(&old, SchemaPair { old: "version 1", new_reads: true }, false)),
-            (forward, old.differences(&new, SchemaPair { old: "version 1", new_reads: false }, false)),
+            (backward, new.differences(&old, SchemaPair { old_label: "version 1", is_new_reader: true }, false)),
+            (forward, old.differences(&new, SchemaPair { old_label: "version 1", is_new_reader: false }, false)),
         ];
         for (expected, differences) in found {
             if expected != "-" && (expected == "yes") != differences.is_empty() {

@@ -90,20 +90,20 @@ impl RegistryImage {
             }
             Operation::Version(subject, number, shown) => {
                 let subject = self.resolve_alias(subject);
-                self.version(&subject, *number, shown.deleted).map(|(number, version)| {
+                self.version(&subject, *number, shown.includes_deleted).map(|(number, version)| {
                     RegistryResponse::Json(self.version_json(&subject, number, version, &shown.format))
                 })
             }
             Operation::VersionText(subject, number, shown) => {
                 let subject = self.resolve_alias(subject);
-                self.version(&subject, *number, shown.deleted).map(|(_, version)| {
+                self.version(&subject, *number, shown.includes_deleted).map(|(_, version)| {
                     RegistryResponse::Text(self.schema_text(&version.definition, &subject, &shown.format))
                 })
             }
             Operation::ReferencedBy(subject, number, shown) => self.referenced_by(subject, *number, shown),
             Operation::ById(id, hint) => self.schema_response(*id, hint),
             Operation::TextById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
-                RegistryResponse::Text(self.schema_text(&definition, &Subject::all_of(&context), &hint.shown.format))
+                RegistryResponse::Text(self.schema_text(&definition, &Subject::all_of(&context), &hint.filter.format))
             }),
             Operation::SubjectsById(id, hint) => self.versions_with_id(*id, hint).map(|found| {
                 let subjects: BTreeSet<String> = found.into_iter().map(|(subject, _)| subject).collect();
@@ -160,7 +160,8 @@ impl RegistryImage {
             }
             Operation::ByGuid(hash, _) => self.by_hash(hash).next().is_some(),
             Operation::Version(subject, Some(number), shown) | Operation::VersionText(subject, Some(number), shown) => {
-                self.is_referenced(subject, *number) && self.version(subject, Some(*number), shown.deleted).is_ok()
+                self.is_referenced(subject, *number)
+                    && self.version(subject, Some(*number), shown.includes_deleted).is_ok()
             }
             _ => false,
         }
@@ -173,7 +174,7 @@ impl RegistryImage {
 
         let mut response = Map::new();
         response.insert("schemaType".to_owned(), definition.kind.name().into());
-        response.insert("schema".to_owned(), self.schema_text(&definition, &scope, &hint.shown.format).into());
+        response.insert("schema".to_owned(), self.schema_text(&definition, &scope, &hint.filter.format).into());
         response.insert("guid".to_owned(), definition.guid().into());
 
         let mut definition = (*definition).clone();
@@ -221,14 +222,14 @@ impl RegistryImage {
                         subject.context == prefix.context && subject.name.starts_with(&prefix.name)
                     }
                 };
-                is_named && versions.values().any(|version| is_shown(version, &listing.shown))
+                is_named && versions.values().any(|version| is_shown(version, &listing.filter))
             })
             .map(|(subject, _)| subject)
     }
 
     fn schemas(&self, listing: &ListQuery) -> Result<RegistryResponse, RegistryApiError> {
         let versions = self.list_subjects(listing).flat_map(|subject| {
-            let shown = self.versions(subject).filter(|(_, version)| is_shown(version, &listing.shown));
+            let shown = self.versions(subject).filter(|(_, version)| is_shown(version, &listing.filter));
             let max_versions = if listing.latest_only { 1 } else { usize::MAX };
             let mut shown: Vec<_> = shown.rev().take(max_versions).collect();
             shown.reverse();
@@ -289,7 +290,7 @@ impl RegistryImage {
         wanted: &[(String, String)],
         shown: &VersionFilter,
     ) -> Result<RegistryResponse, RegistryApiError> {
-        self.version(subject, None, shown.deleted)?;
+        self.version(subject, None, shown.includes_deleted)?;
         let has = |version: &Version| {
             let properties = version.definition.metadata.as_ref().and_then(|metadata| metadata.get("properties"));
             wanted.iter().all(|(key, value)| {
@@ -314,9 +315,9 @@ impl RegistryImage {
         let (context, _) = self.find(id, hint)?;
         let versions = self.in_context(&context).flat_map(|(subject, versions)| {
             let wanted = hint.subject.is_context() || subject.name == hint.subject.name;
-            let found = versions
-                .iter()
-                .filter(move |(_, version)| wanted && version.id == id && (hint.shown.deleted || !version.is_deleted));
+            let found = versions.iter().filter(move |(_, version)| {
+                wanted && version.id == id && (hint.filter.includes_deleted || !version.is_deleted)
+            });
             found.map(|(number, _)| (subject.to_string(), *number))
         });
         Ok(versions.collect())
@@ -335,7 +336,7 @@ impl RegistryImage {
             .subjects
             .iter()
             .flat_map(|(subject, versions)| versions.values().map(move |version| (subject, version)))
-            .filter(|(_, version)| shown.deleted || !version.is_deleted)
+            .filter(|(_, version)| shown.includes_deleted || !version.is_deleted)
             .filter(|(subject, version)| {
                 version.definition.references.iter().any(|reference| referred(reference, subject) == target)
             })
@@ -370,7 +371,7 @@ impl RegistryImage {
         purpose: SearchPurpose,
     ) -> Result<Option<(i32, &Version)>, RegistryApiError> {
         let is_lookup = purpose == SearchPurpose::Lookup;
-        let includes_deleted = is_lookup && posted.shown.deleted;
+        let includes_deleted = is_lookup && posted.filter.includes_deleted;
         let wanted = self.to_definition(subject, posted)?;
         let hash = wanted.hash();
         let known = || self.versions(subject).rev().filter(|(_, version)| includes_deleted || !version.is_deleted);
@@ -453,7 +454,7 @@ impl RegistryImage {
     }
 
     fn lookup(&self, subject: &Subject, posted: &PostedSchema) -> Result<RegistryResponse, RegistryApiError> {
-        if self.versions(subject).all(|(_, version)| version.is_deleted && !posted.shown.deleted) {
+        if self.versions(subject).all(|(_, version)| version.is_deleted && !posted.filter.includes_deleted) {
             return Err(RegistryApiError::no_subject(subject));
         }
         let found = self.find_equivalent(subject, posted, SearchPurpose::Lookup)?;
@@ -461,7 +462,7 @@ impl RegistryImage {
             self.to_valid_definition(subject, posted)?;
         }
         let (number, version) = found.ok_or_else(|| RegistryApiError::new(40403, "Schema not found"))?;
-        Ok(RegistryResponse::Json(self.version_json(subject, number, version, &posted.shown.format)))
+        Ok(RegistryResponse::Json(self.version_json(subject, number, version, &posted.filter.format)))
     }
 
     fn check(
@@ -520,10 +521,10 @@ impl RegistryImage {
             };
 
             if level.backward {
-                add(new.differences(&old, SchemaPair { old: &name, new_reads: true }, is_lenient));
+                add(new.differences(&old, SchemaPair { old_label: &name, is_new_reader: true }, is_lenient));
             }
             if level.forward {
-                add(old.differences(&new, SchemaPair { old: &name, new_reads: false }, is_lenient));
+                add(old.differences(&new, SchemaPair { old_label: &name, is_new_reader: false }, is_lenient));
             }
 
             if !messages.is_empty() {
@@ -541,7 +542,7 @@ pub(super) fn invalid(definition: &Definition, problem: &str) -> RegistryApiErro
 }
 
 fn is_shown(version: &Version, shown: &VersionFilter) -> bool {
-    if shown.deleted_only { version.is_deleted } else { shown.deleted || !version.is_deleted }
+    if shown.deleted_only { version.is_deleted } else { shown.includes_deleted || !version.is_deleted }
 }
 
 fn list(items: impl IntoIterator<Item = Value>) -> RegistryResponse {

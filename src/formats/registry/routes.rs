@@ -118,7 +118,7 @@ pub struct Page {
 #[derive(Debug, Clone, Default)]
 pub struct VersionFilter {
     /// Whether to include soft-deleted versions.
-    pub deleted: bool,
+    pub includes_deleted: bool,
     /// Whether to include only soft-deleted versions.
     pub deleted_only: bool,
     /// The requested schema format, or empty for the stored text.
@@ -131,7 +131,7 @@ pub struct LookupHint {
     /// The subject or context in which to look first.
     pub subject: Subject,
     /// The version filter and schema format.
-    pub shown: VersionFilter,
+    pub filter: VersionFilter,
     /// Whether to also return the largest assigned ID.
     pub with_max_id: bool,
 }
@@ -142,7 +142,7 @@ pub struct ListQuery {
     /// The subject name prefix.
     pub prefix: String,
     /// The version filter and schema format.
-    pub shown: VersionFilter,
+    pub filter: VersionFilter,
     /// Whether to include only the latest version of each subject.
     pub latest_only: bool,
     /// The page to return.
@@ -165,7 +165,7 @@ pub struct PostedSchema {
     /// Whether to return the reasons for an incompatibility.
     pub verbose: bool,
     /// Which versions to compare against, and the schema format for the response.
-    pub shown: VersionFilter,
+    pub filter: VersionFilter,
 }
 
 /// A parsed URL query string.
@@ -203,7 +203,7 @@ impl Query {
 
     fn shown(&self) -> VersionFilter {
         VersionFilter {
-            deleted: self.is("deleted") || self.is("lookupDeletedSchema"),
+            includes_deleted: self.is("deleted") || self.is("lookupDeletedSchema"),
             deleted_only: self.is("deletedOnly"),
             format: self.text("format").unwrap_or_default().to_owned(),
         }
@@ -237,12 +237,12 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
     let posted = || PostedSchema::read(body, &query);
     let hint = || LookupHint {
         subject: query.text("subject").map_or_else(whole_context, |text| Subject::parse(text, &context)),
-        shown: query.shown(),
+        filter: query.shown(),
         with_max_id: query.is("fetchMaxId"),
     };
     let listing = |prefix: String| ListQuery {
         prefix,
-        shown: query.shown(),
+        filter: query.shown(),
         latest_only: query.is("latestOnly"),
         page: query.page(),
     };
@@ -418,7 +418,7 @@ impl PostedSchema {
             normalize: query.is("normalize"),
             force: query.is("force"),
             verbose: query.is("verbose"),
-            shown: query.shown(),
+            filter: query.shown(),
         })
     }
 }

@@ -20,13 +20,13 @@ impl Memory {
             Err(problem) => return (problem.status(), problem.body()),
         };
         let answered = self.image.read(&operation, &RegistryEnvironment::default()).unwrap_or_else(|| {
-            let WritePlan { records, answer } = self.image.decide(&operation)?;
+            let WritePlan { records, response } = self.image.decide(&operation)?;
             for record in records {
                 let (key, value) = record.encode();
                 self.image.replay(Record::decode(&key, value.as_deref()).unwrap().unwrap());
                 self.log.push((key, value));
             }
-            Ok(answer)
+            Ok(response)
         });
         match answered {
             Ok(RegistryResponse::Json(value)) => (200, value),

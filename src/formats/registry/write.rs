@@ -19,12 +19,12 @@ pub struct WritePlan {
     /// The records to write atomically.
     pub records: Vec<Record>,
     /// The response to send once the records are stored.
-    pub answer: RegistryResponse,
+    pub response: RegistryResponse,
 }
 
 impl WritePlan {
     fn answer(answer: Value) -> WritePlan {
-        WritePlan { records: Vec::new(), answer: RegistryResponse::Json(answer) }
+        WritePlan { records: Vec::new(), response: RegistryResponse::Json(answer) }
     }
 }
 
@@ -39,8 +39,8 @@ impl RegistryImage {
                 let mut decision = self.register(subject, posted)?;
                 // Python's client caches the response's schema for its deserializer, which needs the same form that was
                 // sent.
-                if let RegistryResponse::Json(Value::Object(answer)) = &mut decision.answer
-                    && posted.shown.format.is_empty()
+                if let RegistryResponse::Json(Value::Object(answer)) = &mut decision.response
+                    && posted.filter.format.is_empty()
                     && posted.definition.is_descriptor()
                 {
                     answer.insert("schema".to_owned(), posted.definition.text.as_str().into());
@@ -61,7 +61,7 @@ impl RegistryImage {
                     level.into_iter().chain(others.map(|(key, value)| (key.clone(), value.clone()))).collect();
 
                 let records = vec![Record::Config(name(scope), Some(config))];
-                Ok(WritePlan { records, answer: RegistryResponse::Json(Value::Object(answer)) })
+                Ok(WritePlan { records, response: RegistryResponse::Json(Value::Object(answer)) })
             }
             Operation::DeleteConfig(scope) => {
                 self.check_writable(scope)?;
@@ -74,7 +74,7 @@ impl RegistryImage {
                     }
                 };
                 let records = vec![Record::Config(name(scope), None)];
-                Ok(WritePlan { records, answer: RegistryResponse::Json(old.into()) })
+                Ok(WritePlan { records, response: RegistryResponse::Json(old.into()) })
             }
             Operation::PutMode(scope, mode, force) => self.put_mode(scope, *mode, *force),
             Operation::DeleteMode(scope) => {
@@ -84,14 +84,14 @@ impl RegistryImage {
                     RegistryApiError::new(40409, message)
                 })?;
                 let records = vec![Record::Mode(name(scope), None)];
-                Ok(WritePlan { records, answer: RegistryResponse::Json(json!({"mode": old.name()})) })
+                Ok(WritePlan { records, response: RegistryResponse::Json(json!({"mode": old.name()})) })
             }
             Operation::DeleteContext(context) => {
                 if self.in_context(context).next().is_some() {
                     let message = format!("The specified context '{context}' is not empty.");
                     return Err(RegistryApiError::new(42211, message));
                 }
-                Ok(WritePlan { records: Vec::new(), answer: RegistryResponse::Nothing })
+                Ok(WritePlan { records: Vec::new(), response: RegistryResponse::Nothing })
             }
             _ => Err(RegistryApiError::new(500, "this request changes nothing")),
         }
@@ -113,7 +113,7 @@ impl RegistryImage {
             && let Some((number, version)) = self.find_equivalent(subject, posted, SearchPurpose::Registration)?
             && posted.id.is_none_or(|id| id == version.id)
         {
-            return Ok(WritePlan::answer(self.version_json(subject, number, version, &posted.shown.format)));
+            return Ok(WritePlan::answer(self.version_json(subject, number, version, &posted.filter.format)));
         }
 
         self.check_writable(subject)?;
@@ -168,7 +168,7 @@ impl RegistryImage {
         response.insert("schema".to_owned(), schema.definition.text.as_str().into());
         let mut records = vec![Record::Schema { subject: subject.to_string(), version: number, schema: Some(schema) }];
         records.extend(others);
-        WritePlan { records, answer: RegistryResponse::Json(Value::Object(response)) }
+        WritePlan { records, response: RegistryResponse::Json(Value::Object(response)) }
     }
 
     /// Imports a schema with the ID, and optionally the version number, that it has in another registry.
@@ -245,13 +245,13 @@ impl RegistryImage {
                 self.check_unreferenced(subject, permanent)?;
                 let mut records = self.removal_records(subject, &all);
                 records.extend(self.settings_tombstones(subject));
-                Ok(WritePlan { records, answer: RegistryResponse::Json(all.into()) })
+                Ok(WritePlan { records, response: RegistryResponse::Json(all.into()) })
             }
             (Some(last), false, false) => {
                 self.check_unreferenced(subject, permanent)?;
                 let mut records = vec![Record::DeleteSubject(subject.to_string(), *last)];
                 records.extend(self.settings_tombstones(subject));
-                Ok(WritePlan { records, answer: RegistryResponse::Json(live.into()) })
+                Ok(WritePlan { records, response: RegistryResponse::Json(live.into()) })
             }
         }
     }
@@ -320,7 +320,7 @@ impl RegistryImage {
             let schema = Some(StoredSchema { id: version.id, definition, is_deleted: true });
             vec![Record::Schema { subject: subject.to_string(), version: number, schema }]
         };
-        Ok(WritePlan { records, answer: RegistryResponse::Json(number.into()) })
+        Ok(WritePlan { records, response: RegistryResponse::Json(number.into()) })
     }
 
     fn put_mode(&self, scope: &Subject, mode: Mode, force: bool) -> Result<WritePlan, RegistryApiError> {
@@ -344,7 +344,7 @@ impl RegistryImage {
         }
 
         records.push(Record::Mode(name(scope), Some(mode.name().to_owned())));
-        Ok(WritePlan { records, answer: RegistryResponse::Json(json!({"mode": mode.name()})) })
+        Ok(WritePlan { records, response: RegistryResponse::Json(json!({"mode": mode.name()})) })
     }
 }
 

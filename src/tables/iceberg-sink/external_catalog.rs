@@ -235,7 +235,7 @@ impl ExternalCatalog {
     ) -> Result<CatalogResponse, String> {
         let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
         let tls = if url.is_secure { self.tls.as_ref() } else { None };
-        let content = HttpRequestSpec { method, body, largest: MAX_RESPONSE_BYTES };
+        let content = HttpRequestSpec { method, body, max_response_bytes: MAX_RESPONSE_BYTES };
 
         let (response, _) = tokio::select! {
             response = self.connections.exchange(None, tls, url, &headers, content) => response?,

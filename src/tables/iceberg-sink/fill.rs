@@ -94,7 +94,7 @@ impl DataFileSet {
 
         let Columns { schema, fields, .. } = &self.columns;
         let by = self.partitioning;
-        let new = || DataWriter::new(schema.clone(), by, FULL).with_sources(fields.notes.sources.clone());
+        let new = || DataWriter::new(schema.clone(), by, FULL).with_sources(fields.annotations.sources.clone());
         let (_, writer) = self.writer.get_or_insert_with(|| (schema.clone(), new()));
         writer.write(&BTreeMap::from_iter(columns), rows)?;
         let finished = writer.take_done();

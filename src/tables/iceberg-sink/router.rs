@@ -103,9 +103,9 @@ pub(super) struct Router {
 impl Router {
     /// Creates a router for a table's existing columns.
     pub(super) fn new(columns: &Columns) -> Router {
-        let FieldColumns { top, notes } = &columns.fields;
+        let FieldColumns { top_level_ids, annotations: notes } = &columns.fields;
         let names: HashMap<i32, &str> =
-            top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
+            top_level_ids.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
 
         let ids = FieldIdAllocator { last: columns.last_column_id };
         let first_new = columns.last_column_id + 1;
@@ -140,7 +140,7 @@ impl Router {
     /// Adds the new columns to the table's schema.
     pub(super) fn store(mut self, columns: &mut Columns) {
         self.root.store(&mut columns.schema.fields, &mut columns.fields, Nesting::TopLevel, &mut self.state.ids);
-        columns.fields.notes.settle_names(&mut columns.schema, self.state.first_new_id);
+        columns.fields.annotations.settle_names(&mut columns.schema, self.state.first_new_id);
         columns.last_column_id = self.state.ids.last;
     }
 }
@@ -312,23 +312,24 @@ impl Object {
                     };
 
                     // The first typed list column takes over the name of the column created for empty lists.
-                    let is_empty = |column: &&Column| known.notes.roles.get(&column.id) == Some(&ColumnRole::Empty);
+                    let is_empty =
+                        |column: &&Column| known.annotations.roles.get(&column.id) == Some(&ColumnRole::Empty);
                     let empty = if class.list_depth > 0 { slot.columns.iter().find(is_empty) } else { None };
                     if let Some(old) =
                         empty.and_then(|old| positions.get(&old.id)).map(|position| &mut fields[*position])
                     {
                         name = old.name.clone();
                         old.name.push_str("_empty");
-                        known.notes.roles.insert(old.id, ColumnRole::Replaced);
+                        known.annotations.roles.insert(old.id, ColumnRole::Replaced);
                         if !is_top {
-                            known.notes.sources.insert(old.id, slot.name.clone());
+                            known.annotations.sources.insert(old.id, slot.name.clone());
                         }
                     }
 
                     if is_top {
-                        known.top.entry(slot.name.clone()).or_default().push(*id);
+                        known.top_level_ids.entry(slot.name.clone()).or_default().push(*id);
                     } else if name != slot.name {
-                        known.notes.sources.insert(*id, slot.name.clone());
+                        known.annotations.sources.insert(*id, slot.name.clone());
                     }
                     positions.insert(*id, fields.len());
                     fields.push(Field { id: *id, name, required: false, kind });
@@ -336,9 +337,9 @@ impl Object {
 
                 is_named |= *class != JSON;
                 match class.leaf {
-                    Leaf::Json => known.notes.roles.insert(*id, ColumnRole::Json),
-                    Leaf::Unknown => known.notes.roles.insert(*id, ColumnRole::Empty),
-                    _ => known.notes.roles.remove(id),
+                    Leaf::Json => known.annotations.roles.insert(*id, ColumnRole::Json),
+                    Leaf::Unknown => known.annotations.roles.insert(*id, ColumnRole::Empty),
+                    _ => known.annotations.roles.remove(id),
                 };
 
                 if let Some(inner) = fields[positions[id]].kind.fields_mut()
@@ -351,7 +352,7 @@ impl Object {
 
         if let Some(id) = self.other_fields_id.filter(|id| !positions.contains_key(id)) {
             fields.push(Field { id, name: OTHERS.to_owned(), required: false, kind: JSON.new_column_type(ids) });
-            known.notes.roles.insert(id, ColumnRole::Others);
+            known.annotations.roles.insert(id, ColumnRole::Others);
         }
     }
 }

@@ -21,7 +21,7 @@ use super::IcebergTables;
 use super::table_dir::{Result, TableError};
 
 /// Retry and reconnect backoff for requests to other brokers.
-const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
+const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(1) };
 
 /// A partition's record source and readable offset range.
 #[derive(Debug, Clone)]

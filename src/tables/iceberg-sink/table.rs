@@ -103,7 +103,11 @@ impl Table {
     /// Returns the manifests that list live files. Manifests that only record deletions are not carried into later
     /// snapshots.
     pub(super) fn manifests(&self) -> Vec<Manifest> {
-        self.manifests.iter().filter(|manifest| manifest.files[0] + manifest.files[1] > 0).cloned().collect()
+        self.manifests
+            .iter()
+            .filter(|manifest| manifest.file_counts[0] + manifest.file_counts[1] > 0)
+            .cloned()
+            .collect()
     }
 
     /// Commits a change.
@@ -130,7 +134,7 @@ impl Table {
             let id = rand::random_range(1..i64::MAX);
             let name = commit_name(self.next_version());
             let added = totals(change.files.iter());
-            let entry = |file| Entry { status: Status::Added, snapshot: Some(id), sequence: None, file };
+            let entry = |file| Entry { status: Status::Added, snapshot_id: Some(id), sequence_number: None, file };
             let entries: Vec<_> = change.files.into_iter().map(entry).collect();
             manifests = self.manifests();
             manifests.push(self.write_files(&format!("{name}-files"), &entries, &next, id).await?);
@@ -161,13 +165,13 @@ impl Table {
         let added_totals = totals(added.iter());
         let removed_totals = totals(removed.iter().map(|entry| &entry.file));
 
-        let mark_added = |file| Entry { status: Status::Added, snapshot: Some(id), sequence: None, file };
+        let mark_added = |file| Entry { status: Status::Added, snapshot_id: Some(id), sequence_number: None, file };
         kept.extend(added.into_iter().map(mark_added));
 
         let mut manifests = closed;
         manifests.push(self.write_files(&format!("{name}-files"), &kept, &next, id).await?);
         if !removed.is_empty() {
-            let mark_deleted = |entry| Entry { status: Status::Deleted, snapshot: Some(id), ..entry };
+            let mark_deleted = |entry| Entry { status: Status::Deleted, snapshot_id: Some(id), ..entry };
             let removed: Vec<_> = removed.into_iter().map(mark_deleted).collect();
             manifests.push(self.write_files(&format!("{name}-removed"), &removed, &next, id).await?);
         }
@@ -203,14 +207,18 @@ impl Table {
         name: &str,
         entries: &[Entry],
         next: &TableMetadata,
-        snapshot: i64,
+        snapshot_id: i64,
     ) -> Result<Manifest> {
         let (bytes, manifest) = write_manifest(entries, &next.schema(), &next.spec(), rand::random());
         let name = format!("metadata/{name}.avro");
         self.dir.put(&name, bytes).await?;
-        let sequence = next.last_sequence_number + 1;
-        let min_sequence = entries.iter().map(|entry| entry.sequence.unwrap_or(sequence)).min().unwrap_or(sequence);
-        Ok(Manifest { path: self.dir.url_of(&name), sequence, min_sequence, snapshot, ..manifest })
+        let sequence_number = next.last_sequence_number + 1;
+        let min_sequence_number = entries
+            .iter()
+            .map(|entry| entry.sequence_number.unwrap_or(sequence_number))
+            .min()
+            .unwrap_or(sequence_number);
+        Ok(Manifest { path: self.dir.url_of(&name), sequence_number, min_sequence_number, snapshot_id, ..manifest })
     }
 
     /// Writes a new snapshot's manifest list, and adds the snapshot to `next`.

@@ -29,9 +29,9 @@ impl Columns {
         }
 
         let schema = &mut self.schema;
-        let notes = &mut self.fields.notes;
+        let notes = &mut self.fields.annotations;
         let first_new = self.last_column_id + 1;
-        let known = self.fields.top.entry(name.to_owned()).or_default();
+        let known = self.fields.top_level_ids.entry(name.to_owned()).or_default();
         let mut free_name = None;
         for id in known.iter().rev().copied() {
             let column = schema.fields.iter_mut().find(|field| field.id == id && takes_values(field, notes));

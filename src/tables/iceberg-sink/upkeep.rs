@@ -40,8 +40,8 @@ impl Table {
             let found = read_manifest(&self.dir().get(&manifest.path).await?)?;
             entries.extend(found.into_iter().filter(|entry| entry.status != Status::Deleted).map(|entry| Entry {
                 status: Status::Existing,
-                snapshot: entry.snapshot.or(Some(manifest.snapshot)),
-                sequence: entry.sequence.or(Some(manifest.sequence)),
+                snapshot_id: entry.snapshot_id.or(Some(manifest.snapshot_id)),
+                sequence_number: entry.sequence_number.or(Some(manifest.sequence_number)),
                 file: entry.file,
             }));
         }
@@ -133,7 +133,7 @@ impl Table {
         for snapshot in expired.iter().rev() {
             let manifests = self.list(snapshot).await?;
             for manifest in manifests.iter().filter(|manifest| later.iter().all(|later| later.path != manifest.path)) {
-                if manifest.files[2] > 0 {
+                if manifest.file_counts[2] > 0 {
                     // This snapshot replaced these files, so only earlier snapshots referenced them.
                     let entries = read_manifest(&self.dir().get(&manifest.path).await?)?;
                     let deleted = entries.into_iter().filter(|entry| entry.status == Status::Deleted);

@@ -76,14 +76,14 @@ impl JsonKeyColumnBuilder {
     ) -> Result<(ArrayRef, bool), ScanError> {
         let decoded = self.json.finish()?;
         let mut misfits = false;
-        for bad in &decoded.bad {
+        for bad in &decoded.bad_values {
             match &bad.reason {
                 MismatchReason::Field(misfit) => misfits |= !misfit.is_unreadable,
                 MismatchReason::Value(_) => self.nulls.set_bit(bad.row, false),
             }
         }
-        problems.add_invalid_cells("key", "json", decoded.bad);
-        notices.left_out.extend(decoded.left_out.into_iter().map(|(name, count)| (format!("key.{name}"), count)));
+        problems.add_invalid_cells("key", "json", decoded.bad_values);
+        notices.left_out.extend(decoded.omitted_fields.into_iter().map(|(name, count)| (format!("key.{name}"), count)));
         let rows = self.nulls.len();
         let keys = StructArray::try_new_with_length(self.fields, decoded.columns, self.nulls.finish(), rows)?;
         Ok((Arc::new(keys), misfits))

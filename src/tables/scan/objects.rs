@@ -54,7 +54,7 @@ impl JsonEncodingPlan {
     /// Makes the plan prefix each value with a schema ID and reject infinite numbers.
     pub(super) fn with_schema(self, framing: Framing) -> JsonEncodingPlan {
         let warning = framing.warning.clone().map(OnceLock::from).unwrap_or_default();
-        let format = Format { refuses_infinity: true, ..self.format };
+        let format = Format { rejects_infinity: true, ..self.format };
         JsonEncodingPlan { format, framing: Some(framing), warning, ..self }
     }
 }
@@ -77,7 +77,7 @@ impl<'a> JsonRowWriter<'a> {
     /// Creates a writer for `columns`, which must match the plan.
     pub(super) fn new(encoding: &'a JsonEncodingPlan, columns: &[ArrayRef]) -> Result<JsonRowWriter<'a>, ArrowError> {
         let row = match (&encoding.framing, &encoding.fields[..], columns) {
-            (Some(framing), [field], [column]) if framing.top.is_alone() => {
+            (Some(framing), [field], [column]) if framing.layout.is_alone() => {
                 Encoder::new(field, column, encoding.format).map(JsonRowEncoder::Alone)
             }
             (_, fields, columns) => {

@@ -83,7 +83,7 @@ impl PartitionBatchRange {
                 break;
             }
             if let Some(aborted) = &mut aborted {
-                aborted.drops(&batch).ok()?;
+                aborted.is_batch_aborted(&batch).ok()?;
             }
             kept += batch.size_in_bytes();
             capacity.bytes = capacity.bytes.saturating_sub(sizes.decompressed_size(&batch));

@@ -189,7 +189,7 @@ impl TopicScan {
             for batch in batches(&bytes) {
                 let batch = batch.map_err(corrupt)?;
                 let aborted = aborted.as_mut();
-                let dropped = aborted.map_or(Ok(false), |aborted| aborted.drops(&batch)).map_err(corrupt)?;
+                let dropped = aborted.map_or(Ok(false), |aborted| aborted.is_batch_aborted(&batch)).map_err(corrupt)?;
                 if dropped
                     || batch.is_control()
                     || batch.last_offset() < range.start

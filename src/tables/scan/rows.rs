@@ -233,7 +233,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             position += batch.size_in_bytes();
 
             let is_aborted = match &mut aborted {
-                Some(aborted) => aborted.drops(&batch).map_err(batch_error)?,
+                Some(aborted) => aborted.is_batch_aborted(&batch).map_err(batch_error)?,
                 None => false,
             };
             let offsets = batch.base_offset()..batch.next_offset();
@@ -425,8 +425,8 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut keys = None;
         if let Some(builder) = self.schema_keys.take() {
             let decoded = builder.finish()?;
-            problems.add_invalid_cells("key", "valid for its schema", decoded.bad);
-            misfits |= decoded.outgrown || !decoded.left_out.is_empty();
+            problems.add_invalid_cells("key", "valid for its schema", decoded.bad_values);
+            misfits |= decoded.needs_wider_types || !decoded.omitted_fields.is_empty();
             keys = decoded.columns.into_iter().next();
         }
         if let Some(builder) = self.json_keys.take() {
@@ -493,7 +493,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         notices.warnings.extend(decoded.warnings.into_iter().chain(self.scan_schema.text_warnings()));
 
         let mut misfits = false;
-        for bad in &mut decoded.bad {
+        for bad in &mut decoded.bad_values {
             if let MismatchReason::Field(misfit) = &mut bad.reason
                 && self.scan_schema.inferred != SchemaOrigin::No
                 && !misfit.is_unreadable
@@ -510,9 +510,9 @@ impl<'a> ArrowRowsBuilder<'a> {
             }
         }
 
-        notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad));
-        problems.add_invalid_cells("value", "json", decoded.bad);
-        notices.left_out = decoded.left_out;
+        notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad_values));
+        problems.add_invalid_cells("value", "json", decoded.bad_values);
+        notices.left_out = decoded.omitted_fields;
         Ok(ValueColumns { columns: decoded.columns, has_misfits: misfits })
     }
 
@@ -533,14 +533,14 @@ impl<'a> ArrowRowsBuilder<'a> {
                     if decoded.is_protobuf {
                         *column = declared_types::with_null_vectors(column, field)?;
                     }
-                    *column = declared_types::narrow(column, field, raw, &mut decoded.bad)?;
+                    *column = declared_types::narrow(column, field, raw, &mut decoded.bad_values)?;
                 }
             }
         }
 
-        problems.add_invalid_cells("value", "valid for its schema", decoded.bad);
-        notices.left_out = decoded.left_out;
-        Ok(ValueColumns { columns: decoded.columns, has_misfits: decoded.outgrown })
+        problems.add_invalid_cells("value", "valid for its schema", decoded.bad_values);
+        notices.left_out = decoded.omitted_fields;
+        Ok(ValueColumns { columns: decoded.columns, has_misfits: decoded.needs_wider_types })
     }
 
     /// Returns the arrays of the batch, in the order of the scan's schema.

@@ -166,7 +166,7 @@ impl<'a> ArrowTableProducer<'a> {
     fn prepare_slice(&mut self, batches: &mut Batches<'_>) -> Result<bool, ArrowProduceError> {
         let data_error = |row| move |source| ArrowProduceError::Data { row, source };
         // Collect delivery results, since most earlier rows have completed by this point.
-        self.bulk.harvest();
+        self.bulk.collect_completed();
 
         loop {
             let batch = match self.batch.take() {
@@ -227,11 +227,11 @@ impl<'a> ArrowTableProducer<'a> {
                     bulk.send(number, &record, deadline)
                 }
                 Err(ClientError::Invalid(problem)) if self.plan.is_declared => {
-                    bulk.refuse(number, ClientError::Invalid(format!("row {number}: {problem}").into()));
+                    bulk.reject_record(number, ClientError::Invalid(format!("row {number}: {problem}").into()));
                     Ok(true)
                 }
                 Err(error) => {
-                    bulk.refuse(number, error);
+                    bulk.reject_record(number, error);
                     Ok(true)
                 }
             };

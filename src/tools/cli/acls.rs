@@ -13,7 +13,7 @@ use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
-use super::topics::each;
+use super::topics::report_results;
 
 #[derive(Debug, Args)]
 #[command(
@@ -169,7 +169,10 @@ impl Acls {
             Action::List(selection) => self.show(admin.describe_acls(&selection.filter()).await?, output),
             Action::Create(create) => {
                 let created = admin.create_acls(&create.acls()?).await?;
-                each(created.into_iter().map(|(acl, result)| (acl.principal.to_string(), result)).collect(), |_, ()| {})
+                report_results(
+                    created.into_iter().map(|(acl, result)| (acl.principal.to_string(), result)).collect(),
+                    |_, ()| {},
+                )
             }
             Action::Delete(selection) => {
                 let filter = selection.filter();

@@ -22,7 +22,7 @@ pub(super) struct Balance {
     #[arg(long)]
     dry_run: bool,
     /// Limit reassignment traffic to this many bytes per second per broker until the moves complete
-    #[arg(long, value_name = "BYTES", value_parser = super::connect::throttle::<1>)]
+    #[arg(long, value_name = "BYTES", value_parser = super::connect::parse_throttle::<1>)]
     throttle: Option<u64>,
 }
 

@@ -91,7 +91,7 @@ impl Cluster {
             // Report an unreachable cluster immediately instead of after `default.api.timeout.ms`, except with
             // `--wait`, where it may still be starting.
             if !matches!(self.action, Action::Status { wait: true }) {
-                admin.network().any().await?;
+                admin.network().any_connection().await?;
             }
 
             if self.bootstrap_controller.is_some()
@@ -110,9 +110,11 @@ impl Cluster {
                     let status = Status::load(&admin, health).await?;
                     status.write(&mut output, self.json)?;
                     output.flush()?;
-                    status.check_room()?;
+                    status.check_disk_space()?;
                 }
-                Action::Status { wait: true } => Status::healthy(&admin).await?.write(&mut output, self.json)?,
+                Action::Status { wait: true } => {
+                    Status::wait_until_healthy(&admin).await?.write(&mut output, self.json)?
+                }
                 Action::Balance(balance) => balance.act(&admin, &mut output, self.json).await?,
                 Action::Drain(drain) => drain.act(&admin, &mut output, self.json).await?,
                 Action::Uncordon { id } => {
@@ -188,7 +190,7 @@ impl Partition {
     }
 
     /// Returns a label for each of the partition's problems.
-    fn troubles(&self) -> Vec<&'static str> {
+    fn problem_labels(&self) -> Vec<&'static str> {
         let troubles = [
             (self.view.leader.is_none(), "no leader"),
             (self.is_under_replicated, "under-replicated"),
@@ -202,7 +204,7 @@ impl Partition {
 
 impl Status {
     async fn load(admin: &Admin, health: ClusterHealth) -> Result<Status, Failure> {
-        let source = health.source(admin);
+        let source = health.freshest_client(admin);
         let admin = source.as_ref().unwrap_or(admin);
         let cluster = admin.describe_cluster().await?;
         let brokers = admin.describe_brokers().await?;
@@ -210,10 +212,10 @@ impl Status {
         let mut omissions = Vec::new();
         let described = admin.describe_quorum().await;
         let uses_zookeeper = described.as_ref().is_err_and(ClientError::is_unsupported);
-        let quorum = optional(described, &mut omissions)?;
+        let quorum = unless_unavailable(described, &mut omissions)?;
 
         let topics = admin.list_topics(true).await?;
-        let moving = optional(admin.list_reassignments(None).await, &mut omissions)?;
+        let moving = unless_unavailable(admin.list_reassignments(None).await, &mut omissions)?;
         let has_reassignments = moving.is_some();
         let moving: HashMap<&TopicPartition, &Reassignment> =
             moving.iter().flatten().map(|reassignment| (&reassignment.partition, reassignment)).collect();
@@ -254,7 +256,7 @@ impl Status {
 
     /// Waits until all brokers are active and all replicas are in sync, printing what it is waiting for whenever that
     /// changes.
-    async fn healthy(admin: &Admin) -> Result<Status, Failure> {
+    async fn wait_until_healthy(admin: &Admin) -> Result<Status, Failure> {
         let mut printed = String::new();
         loop {
             let status = Status::load(admin, admin.health().await?).await?;
@@ -286,7 +288,7 @@ impl Status {
     }
 
     /// Fails if full disks cause any partition to reject writes, or if every active broker is full.
-    fn check_room(&self) -> Result<(), Failure> {
+    fn check_disk_space(&self) -> Result<(), Failure> {
         let full = self.full_brokers();
         let has_no_room =
             !full.is_empty() && self.brokers.iter().all(|entry| entry.is_fenced || full.contains(&entry.broker.id));
@@ -303,7 +305,7 @@ impl Status {
     }
 
     /// Returns each problem's label and the number of affected partitions, which is `None` if it could not be checked.
-    fn counts(&self) -> [(&'static str, Option<usize>); 5] {
+    fn problem_counts(&self) -> [(&'static str, Option<usize>); 5] {
         let checked = |count: usize| (count > 0 || self.has_all_min_isrs).then_some(count);
         [
             ("without leader", Some(self.count(|partition| partition.view.leader.is_none()))),
@@ -324,17 +326,17 @@ impl Status {
         let partition_columns = ["topic", "partition", "leader", "replicas", "isr", "min_isr", "trouble"];
         if as_json {
             let json_key = |word: &str| word.to_lowercase().replace([' ', '-'], "_");
-            let counts = self.counts().into_iter().map(|(word, count)| (json_key(word), json!(count)));
+            let counts = self.problem_counts().into_iter().map(|(word, count)| (json_key(word), json!(count)));
             let status = json!({
                 "cluster": self.id,
                 "controller": self.controller,
                 "topics": self.topics,
                 "partitions": self.partitions.len(),
                 "counts": counts.collect::<serde_json::Map<_, _>>(),
-                "brokers": named(&broker_columns, self.broker_rows()),
-                "quorum": self.quorum.as_ref().map(|quorum| named(&quorum_columns, Status::quorum_rows(quorum))),
-                "troubles": named(&partition_columns, self.partitions.iter().filter_map(trouble_row).collect()),
-                "health": named(&health::COLUMNS, health::rows(&self.health)),
+                "brokers": to_json_objects(&broker_columns, self.broker_rows()),
+                "quorum": self.quorum.as_ref().map(|quorum| to_json_objects(&quorum_columns, Status::quorum_rows(quorum))),
+                "troubles": to_json_objects(&partition_columns, self.partitions.iter().filter_map(problem_row).collect()),
+                "health": to_json_objects(&health::COLUMNS, health::rows(&self.health)),
                 "problems": health::problems(&self.health),
             });
             writeln!(output, "{status}")?;
@@ -358,8 +360,10 @@ impl Status {
         health::write(&self.health, output)?;
         let partitions = counted(self.partitions.len() as u64, "partition", "partitions");
         let topics = counted(self.topics as u64, "topic", "topics");
-        let counts =
-            self.counts().into_iter().filter_map(|(word, count)| Some((word, count.filter(|count| *count > 0)?)));
+        let counts = self
+            .problem_counts()
+            .into_iter()
+            .filter_map(|(word, count)| Some((word, count.filter(|count| *count > 0)?)));
         let mut counts: Vec<String> = counts.map(|(word, count)| format!("{count} {word}")).collect();
         if self.health.problems().iter().any(|problem| problem.cause == "log-lost") {
             counts.push("data loss reported above".to_owned());
@@ -367,7 +371,7 @@ impl Status {
         let summary = if counts.is_empty() { "all in sync".to_owned() } else { counts.join(", ") };
         writeln!(output, "\n{partitions} of {topics}: {summary}")?;
 
-        let troubles = self.trouble_rows();
+        let troubles = self.problem_rows();
         if !troubles.is_empty() {
             write_table(output, &partition_columns, troubles)?;
         }
@@ -415,20 +419,20 @@ impl Status {
 
     /// Returns one row per unhealthy partition. An internal topic's partitions share a row if they have the same
     /// problems.
-    fn trouble_rows(&self) -> Vec<Vec<Value>> {
+    fn problem_rows(&self) -> Vec<Vec<Value>> {
         let mut rows = Vec::new();
         let mut internal: BTreeMap<(&str, Vec<&str>), Vec<&Partition>> = BTreeMap::new();
         for partition in &self.partitions {
             if is_internal(&partition.id.topic) {
-                internal.entry((&partition.id.topic, partition.troubles())).or_default().push(partition);
+                internal.entry((&partition.id.topic, partition.problem_labels())).or_default().push(partition);
             } else {
-                rows.extend(trouble_row(partition));
+                rows.extend(problem_row(partition));
             }
         }
 
         for ((topic, troubles), partitions) in internal.into_iter().filter(|((_, troubles), _)| !troubles.is_empty()) {
             match partitions[..] {
-                [only] => rows.extend(trouble_row(only)),
+                [only] => rows.extend(problem_row(only)),
                 _ => {
                     let count = format!("{} of them", partitions.len());
                     let min_isr = partitions[0].min_isr;
@@ -449,7 +453,10 @@ impl Status {
 }
 
 /// Converts a denied or unsupported request to `None`, and records the error in `omissions`.
-fn optional<T>(result: Result<T, ClientError>, omissions: &mut Vec<ClientError>) -> Result<Option<T>, ClientError> {
+fn unless_unavailable<T>(
+    result: Result<T, ClientError>,
+    omissions: &mut Vec<ClientError>,
+) -> Result<Option<T>, ClientError> {
     match result {
         Err(error) if error.is_unavailable() => {
             omissions.push(error);
@@ -460,9 +467,9 @@ fn optional<T>(result: Result<T, ClientError>, omissions: &mut Vec<ClientError>)
 }
 
 /// Returns the row of a partition, if it has a problem.
-fn trouble_row(partition: &Partition) -> Option<Vec<Value>> {
+fn problem_row(partition: &Partition) -> Option<Vec<Value>> {
     let Partition { id, view, min_isr, .. } = partition;
-    let troubles = partition.troubles();
+    let troubles = partition.problem_labels();
     if troubles.is_empty() {
         return None;
     }
@@ -472,7 +479,7 @@ fn trouble_row(partition: &Partition) -> Option<Vec<Value>> {
 }
 
 /// Returns rows as JSON objects.
-pub(super) fn named(columns: &[&str], rows: Vec<Vec<Value>>) -> Vec<Value> {
+pub(super) fn to_json_objects(columns: &[&str], rows: Vec<Vec<Value>>) -> Vec<Value> {
     rows.into_iter().map(|row| columns.iter().map(|name| (*name).to_owned()).zip(row).collect()).collect()
 }
 
@@ -495,7 +502,8 @@ async fn min_isrs<'a>(
     let mut denials = Vec::new();
     for (resource, configs) in admin.describe_configs(&resources, false).await? {
         // Skip topics whose configs are unavailable, such as a topic that was just deleted.
-        let (ConfigResource::Topic(name), Ok(Some(configs))) = (resource, optional(configs, &mut denials)) else {
+        let (ConfigResource::Topic(name), Ok(Some(configs))) = (resource, unless_unavailable(configs, &mut denials))
+        else {
             continue;
         };
         let min = configs.into_iter().find(|config| config.name == "min.insync.replicas");

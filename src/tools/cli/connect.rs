@@ -42,7 +42,7 @@ pub(super) struct Connect {
 
 impl Connect {
     /// Returns connection options for a second cluster, which a command specifies with its own flags.
-    pub(super) fn to(servers: &str, option: &'static str, file: Option<PathBuf>) -> Connect {
+    pub(super) fn for_second_cluster(servers: &str, option: &'static str, file: Option<PathBuf>) -> Connect {
         let bootstrap_server = Some(servers.to_owned());
         Connect { bootstrap_server, command_config: file, client_configs: Vec::new(), file_option: Some(option) }
     }
@@ -64,7 +64,7 @@ impl Connect {
         scope: ConfigScope,
         overrides: &[(&str, &str)],
     ) -> Result<ConfigValues, Failure> {
-        let file = self.file()?;
+        let file = self.read_config_file()?;
         let mut pairs = vec![("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
         // One file is often shared by producers, consumers and tools, so ignore keys that belong to other client types.
         let file_pairs = file.pairs.iter().filter(|(key, _)| find(scope, key).is_some());
@@ -73,7 +73,7 @@ impl Connect {
         pairs.extend(overrides);
 
         let flag_pairs: Vec<_> =
-            self.client_configs.iter().map(|text| pair("-X", text.reveal())).collect::<Result<_, _>>()?;
+            self.client_configs.iter().map(|text| parse_key_value("-X", text.reveal())).collect::<Result<_, _>>()?;
         pairs.extend(flag_pairs.iter().map(|(key, value)| (*key, value.as_str())));
         pairs.retain(|(key, _)| !is_for_registry(key));
 
@@ -87,13 +87,13 @@ impl Connect {
 
     /// Returns the schema registry settings, using `url` or else the client configs. Returns `None` if no registry is
     /// configured.
-    pub(super) fn registry(&self, url: Option<&str>) -> Result<Option<Settings>, Failure> {
-        let file = self.file()?;
+    pub(super) fn registry_settings(&self, url: Option<&str>) -> Result<Option<Settings>, Failure> {
+        let file = self.read_config_file()?;
         let mut pairs: Vec<(String, String)> =
             file.pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
         pairs.extend(file.registry);
         for config in &self.client_configs {
-            let (key, value) = pair("-X", config.reveal())?;
+            let (key, value) = parse_key_value("-X", config.reveal())?;
             pairs.push((key.to_owned(), value));
         }
 
@@ -103,18 +103,18 @@ impl Connect {
         Ok(settings)
     }
 
-    /// Returns a schema lookup backed by the registry that [`Connect::registry`] resolves.
+    /// Returns a schema lookup backed by the registry that [`Connect::registry_settings`] resolves.
     pub(super) fn catalog(&self, url: Option<&str>, connector: &ConnectionFactory) -> Result<SchemaLookup, Failure> {
         let client =
             |settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()));
-        let registry = self.registry(url)?.map(client);
+        let registry = self.registry_settings(url)?.map(client);
         let runtime = connector.runtime.clone();
         Ok(Arc::new(move |form| Ok(registry.clone().map(|client| ValueSchemas::new(client, runtime.clone(), form)))))
     }
 
     /// Returns the configs to pass to a Python client. Later entries override earlier ones.
-    pub(super) fn pairs(&self) -> Result<Vec<(String, String)>, Failure> {
-        let file = self.file()?;
+    pub(super) fn python_configs(&self) -> Result<Vec<(String, String)>, Failure> {
+        let file = self.read_config_file()?;
         file.notices.iter().for_each(|notice| eprintln!("strandline: {notice}"));
 
         let defaults = [("bootstrap.servers", "127.0.0.1:9092"), ("client.id", "strandline")];
@@ -124,13 +124,13 @@ impl Connect {
         pairs.extend(file_pairs.map(|(key, value)| (key.to_owned(), value)).chain(file.registry));
         pairs.extend(self.bootstrap_server.clone().map(|servers| ("bootstrap.servers".to_owned(), servers)));
         for config in &self.client_configs {
-            pairs.push(pair("-X", config.reveal()).map(|(key, value)| (key.to_owned(), value))?);
+            pairs.push(parse_key_value("-X", config.reveal()).map(|(key, value)| (key.to_owned(), value))?);
         }
         Ok(pairs)
     }
 
     /// Reads the configs from the `--command-config` file.
-    fn file(&self) -> Result<NormalizedClientSettings, Failure> {
+    fn read_config_file(&self) -> Result<NormalizedClientSettings, Failure> {
         let Some(path) = &self.command_config else { return Ok(NormalizedClientSettings::default()) };
         let option = self.file_option.unwrap_or("--command-config");
         let fail = |cause: &dyn Display| Failure::Message(format!("{option} {}: {cause}", path.display()));
@@ -141,7 +141,7 @@ impl Connect {
 }
 
 /// Parses a number of bytes, which may have a unit.
-pub(super) fn size<T: std::str::FromStr>(text: &str) -> Result<T, String> {
+pub(super) fn parse_size<T: std::str::FromStr>(text: &str) -> Result<T, String> {
     let bytes = strandline_common::units::bytes(text).map(|bytes| bytes.to_string());
     bytes
         .as_deref()
@@ -151,14 +151,14 @@ pub(super) fn size<T: std::str::FromStr>(text: &str) -> Result<T, String> {
 }
 
 /// Parses a throttle of at least `LEAST` bytes per second.
-pub(super) fn throttle<const LEAST: i64>(text: &str) -> Result<u64, String> {
-    let bytes = Some(size::<i64>(text)?).filter(|bytes| *bytes >= LEAST);
+pub(super) fn parse_throttle<const LEAST: i64>(text: &str) -> Result<u64, String> {
+    let bytes = Some(parse_size::<i64>(text)?).filter(|bytes| *bytes >= LEAST);
     bytes.map(i64::unsigned_abs).ok_or_else(|| format!("it must be at least {LEAST}"))
 }
 
 /// Splits the `KEY=VALUE` argument of `option`. A duration or size with a unit is converted to the plain number that
 /// the key expects.
-pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, String), Failure> {
+pub(super) fn parse_key_value<'a>(option: &str, text: &'a str) -> Result<(&'a str, String), Failure> {
     text.split_once('=')
         .filter(|(key, _)| !key.is_empty())
         .map(|(key, value)| (key, strandline_common::units::config_text(key, value)))
@@ -207,7 +207,7 @@ pub(super) fn run_admin(
     run(async |connector| {
         let admin = Admin::new(connector, values)?;
         // Report an unreachable cluster immediately instead of after `default.api.timeout.ms`.
-        admin.network().any().await?;
+        admin.network().any_connection().await?;
 
         let mut output = Output::stdout();
         let result = command(&admin, &mut output).await;

@@ -47,7 +47,7 @@ impl Console {
         let mut overrides = vec![TIMEOUT];
         overrides.extend(self.bootstrap.as_deref().map(|servers| ("bootstrap.servers", servers)));
         let values = self.connect.values(ConfigScope::Admin, &overrides)?;
-        let registry = self.connect.registry(self.schema_registry.as_deref())?;
+        let registry = self.connect.registry_settings(self.schema_registry.as_deref())?;
 
         connect::run(async |connector| {
             let registry = registry.map(|settings| {
@@ -56,7 +56,7 @@ impl Console {
             let mut terminate = os::terminations()?;
             let admin = Admin::new(connector, &values)?;
             // Report a wrong address on the command line rather than in the page.
-            admin.network().any().await?;
+            admin.network().any_connection().await?;
 
             let options = Options { can_change: self.allow_changes, registry, ..Options::default() };
             let served = console::serve(admin, options, host, port).await;

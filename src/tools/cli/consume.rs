@@ -201,11 +201,11 @@ impl Consume {
                 output: Output::stdout(),
                 scratch: Vec::new(),
                 format,
-                left: self.count.unwrap_or(u64::MAX),
-                bounded: self.exit || until.is_some(),
+                remaining_records: self.count.unwrap_or(u64::MAX),
+                is_bounded: self.exit || until.is_some(),
                 until: until.unwrap_or(LATEST),
-                joined: self.group.is_none(),
-                ends: HashMap::new(),
+                has_joined: self.group.is_none(),
+                end_offsets: HashMap::new(),
                 is_quiet: self.quiet,
                 expects_no_commits: self.group.is_some() && start.is_some_and(|start| start != Start::Stored),
             };
@@ -229,7 +229,7 @@ impl Consume {
                         return Ok(());
                     }
                 }
-                () = &mut interrupt => return reading.reach_ends().await,
+                () = &mut interrupt => return reading.finish_ended_partitions().await,
             }
         }
     }
@@ -262,13 +262,13 @@ impl Consume {
             return Ok(reading.consumer.subscribe(&self.topics)?);
         }
 
-        let starts = reading.starts(&partitions, start).await?;
+        let starts = reading.start_offsets(&partitions, start).await?;
         // Nothing is awaited between `assign` and `seek`, so the first fetch starts at the right offset.
         reading.consumer.assign(partitions.iter().cloned())?;
         for (partition, offset) in &starts {
             reading.consumer.seek(partition, *offset)?;
         }
-        reading.bound(&partitions).await
+        reading.look_up_end_offsets(&partitions).await
     }
 }
 
@@ -279,15 +279,15 @@ struct Reading<'a> {
     scratch: Vec<u8>,
     format: Format,
     /// The number of records left to write.
-    left: u64,
+    remaining_records: u64,
     /// Whether to stop at the end offsets.
-    bounded: bool,
+    is_bounded: bool,
     /// The timestamp used to look up the end offsets.
     until: Timestamp,
     /// Whether the assignment is known.
-    joined: bool,
+    has_joined: bool,
     /// The end offsets that have not been reached yet.
-    ends: HashMap<TopicPartition, Offset>,
+    end_offsets: HashMap<TopicPartition, Offset>,
     /// Whether to suppress informational messages.
     is_quiet: bool,
     /// Whether `-o` specifies a start position that committed offsets would override, and the user has not been warned
@@ -298,22 +298,22 @@ struct Reading<'a> {
 impl Reading<'_> {
     /// Writes the records of one poll, and returns whether there is more to read.
     async fn poll(&mut self) -> Result<bool, Failure> {
-        self.reach_ends().await?;
-        if self.left == 0 || (self.bounded && self.joined && self.ends.is_empty()) {
+        self.finish_ended_partitions().await?;
+        if self.remaining_records == 0 || (self.is_bounded && self.has_joined && self.end_offsets.is_empty()) {
             return Ok(false);
         }
 
-        let max_records = usize::try_from(self.left).unwrap_or(MAX_POLL_RECORDS).min(MAX_POLL_RECORDS);
+        let max_records = usize::try_from(self.remaining_records).unwrap_or(MAX_POLL_RECORDS).min(MAX_POLL_RECORDS);
         let polled = self.consumer.poll(Some(max_records), POLL).await?;
         for event in polled.events {
             match event {
                 RebalanceEvent::Assigned(partitions) => {
-                    self.joined = true;
-                    self.bound(&partitions).await?;
+                    self.has_joined = true;
+                    self.look_up_end_offsets(&partitions).await?;
                     self.note_commits(&partitions).await?;
                 }
                 RebalanceEvent::Revoked(partitions) | RebalanceEvent::Lost(partitions) => {
-                    self.ends.retain(|partition, _| !partitions.contains(partition));
+                    self.end_offsets.retain(|partition, _| !partitions.contains(partition));
                 }
             }
         }
@@ -344,29 +344,29 @@ impl Reading<'_> {
 
     fn write(&mut self, batch: &FetchedBatch) -> Result<(), Failure> {
         let partition = batch.partition();
-        let end = self.ends.get(&**partition).copied();
-        let end = end.unwrap_or(if self.bounded { Offset::MIN } else { Offset::MAX });
+        let end = self.end_offsets.get(&**partition).copied();
+        let end = end.unwrap_or(if self.is_bounded { Offset::MIN } else { Offset::MAX });
         let timestamp_type = batch.header().timestamp_type();
 
         self.scratch.clear();
         for record in batch.records().take_while(|record| record.offset < end) {
             let message = Message { topic: &partition.topic, partition: partition.partition, timestamp_type, record };
             self.format.put(&mut self.scratch, &message);
-            self.left -= 1;
+            self.remaining_records -= 1;
         }
         self.output.bytes(&self.scratch)
     }
 
     /// Returns the start offset of each partition, clamped to the log's bounds.
-    async fn starts(
+    async fn start_offsets(
         &self,
         partitions: &[TopicPartition],
         start: Start,
     ) -> Result<Vec<(TopicPartition, Offset)>, Failure> {
-        let first = self.list(partitions, EARLIEST).await?;
-        let last = self.list(partitions, LATEST).await?;
+        let first = self.list_offsets(partitions, EARLIEST).await?;
+        let last = self.list_offsets(partitions, LATEST).await?;
         let since = match start {
-            Start::Since(timestamp) => self.list(partitions, timestamp).await?,
+            Start::Since(timestamp) => self.list_offsets(partitions, timestamp).await?,
             _ => HashMap::new(),
         };
 
@@ -394,22 +394,22 @@ impl Reading<'_> {
     }
 
     /// Looks up the end offsets of these partitions, if the read is bounded.
-    async fn bound(&mut self, partitions: &[TopicPartition]) -> Result<(), Failure> {
-        if !self.bounded {
+    async fn look_up_end_offsets(&mut self, partitions: &[TopicPartition]) -> Result<(), Failure> {
+        if !self.is_bounded {
             return Ok(());
         }
-        let mut ends = self.list(partitions, self.until).await?;
+        let mut ends = self.list_offsets(partitions, self.until).await?;
         // Partitions with no record at or after `until` stop at the end of the log.
         let open: Vec<_> = ends.iter().filter(|(_, end)| **end < 0).map(|(partition, _)| partition.clone()).collect();
-        ends.extend(self.list(&open, LATEST).await?);
-        self.ends.extend(ends);
+        ends.extend(self.list_offsets(&open, LATEST).await?);
+        self.end_offsets.extend(ends);
         Ok(())
     }
 
     /// Pauses the partitions that have reached their end offsets. Any records fetched past the end are left for the
     /// next consumer.
-    async fn reach_ends(&mut self) -> Result<(), Failure> {
-        let open: Vec<_> = self.ends.iter().map(|(partition, end)| (partition.clone(), *end)).collect();
+    async fn finish_ended_partitions(&mut self) -> Result<(), Failure> {
+        let open: Vec<_> = self.end_offsets.iter().map(|(partition, end)| (partition.clone(), *end)).collect();
         for (partition, end) in open {
             match self.consumer.position(&partition, Duration::ZERO).await {
                 Ok(position) if position >= end => {
@@ -417,7 +417,7 @@ impl Reading<'_> {
                     if position > end {
                         self.consumer.seek(&partition, end)?;
                     }
-                    self.ends.remove(&partition);
+                    self.end_offsets.remove(&partition);
                 }
                 // The position is not known yet.
                 Ok(_) | Err(ClientError::Timeout { .. }) => {}
@@ -427,7 +427,7 @@ impl Reading<'_> {
         Ok(())
     }
 
-    async fn list(
+    async fn list_offsets(
         &self,
         partitions: &[TopicPartition],
         timestamp: Timestamp,

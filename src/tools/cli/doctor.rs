@@ -37,7 +37,7 @@ impl Doctor {
             Some(servers) => self.connect.values_at(servers, ConfigScope::Admin)?,
             None => self.connect.values(ConfigScope::Admin, &[])?,
         };
-        let scope = DiagnosisScope { topics: self.topics, group: self.group, reader: None };
+        let scope = DiagnosisScope { topics: self.topics, group: self.group, idle_consumer: None };
 
         connect::run(async |connector| {
             let config = NetworkConfig::new(&connector, &values)?;

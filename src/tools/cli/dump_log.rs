@@ -44,7 +44,7 @@ pub(super) struct DumpLog {
     #[arg(long, conflicts_with_all = ["print_data_log", "deep_iteration", "json"])]
     verify: bool,
     /// Read at most this many bytes of each segment
-    #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<u64>)]
+    #[arg(long, value_name = "BYTES", value_parser = super::connect::parse_size::<u64>)]
     max_bytes: Option<u64>,
     /// Print one JSON object per line
     #[arg(long)]
@@ -55,13 +55,13 @@ pub(super) struct DumpLog {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Depth {
     /// Whether to read individual records.
-    records: bool,
+    shows_records: bool,
     /// Whether to print each record's offset, timestamp and sizes.
-    metadata: bool,
+    shows_metadata: bool,
     /// Whether to print each record's key and value.
-    data: bool,
+    shows_data: bool,
     /// Whether to verify everything without printing the contents.
-    verify: bool,
+    verifies: bool,
     /// Maximum number of bytes to read from a segment.
     max_bytes: Option<u64>,
 }
@@ -116,10 +116,10 @@ impl Kind {
 impl DumpLog {
     pub(super) fn run(self) -> Result<(), Failure> {
         let depth = Depth {
-            records: self.deep_iteration || self.print_data_log || self.verify,
-            metadata: !self.skip_record_metadata,
-            data: self.print_data_log,
-            verify: self.verify,
+            shows_records: self.deep_iteration || self.print_data_log || self.verify,
+            shows_metadata: !self.skip_record_metadata,
+            shows_data: self.print_data_log,
+            verifies: self.verify,
             max_bytes: self.max_bytes,
         };
 
@@ -128,18 +128,18 @@ impl DumpLog {
         for path in self.files.iter().chain(&self.listed) {
             let Some(kind) = Kind::from_path(path) else {
                 eprintln!("strandline: {}: its name is not one of a file that this command can read", path.display());
-                all_ok &= depth.verify;
+                all_ok &= depth.verifies;
                 continue;
             };
 
             let mut findings = Findings::default();
             if self.json {
                 writeln!(output, "{}", serde_json::json!({"kind": "file", "file": path.display().to_string()}))?;
-            } else if !depth.verify {
+            } else if !depth.verifies {
                 writeln!(output, "Dumping {}", path.display())?;
             }
 
-            let mut fields = Fields::new(&mut output, self.json, depth.verify);
+            let mut fields = Fields::new(&mut output, self.json, depth.verifies);
             let dumped = match kind {
                 Kind::Segment => segment::dump(path, depth, &mut fields, &mut findings),
                 Kind::OffsetIndex => index::dump_offsets(path, &mut fields, &mut findings),
@@ -157,7 +157,7 @@ impl DumpLog {
                 Err(other) => return Err(other),
             }
 
-            if depth.verify {
+            if depth.verifies {
                 let verdict = if findings.problems.is_empty() { "sound" } else { "DAMAGED" };
                 writeln!(output, "{}: {verdict}{}", path.display(), findings.summary)?;
             }

@@ -62,21 +62,22 @@ impl Find {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.format.check()?;
         let now = SystemClock::shared().now();
-        let positions = [scan::position("--start", &self.start, now)?, scan::position("--end", &self.end, now)?];
+        let positions =
+            [scan::parse_position("--start", &self.start, now)?, scan::parse_position("--end", &self.end, now)?];
         let finder = TopicSearcher::new(&self.text, self.limit)?;
 
         connect::run_outside(|connector| match &self.data_dir {
-            Some(dir) => self.in_dir(dir, &connector, finder, &positions),
+            Some(dir) => self.search_data_dir(dir, &connector, finder, &positions),
             None => {
                 let admin = Admin::new(connector.clone(), &self.connect.values(ConfigScope::Admin, &[])?)?;
-                let result = self.in_cluster(&admin, &connector, finder, &positions);
+                let result = self.search_cluster(&admin, &connector, finder, &positions);
                 admin.close();
                 result
             }
         })
     }
 
-    fn in_cluster(
+    fn search_cluster(
         &self,
         admin: &Admin,
         connector: &ConnectionFactory,
@@ -86,8 +87,8 @@ impl Find {
         let catalog = self.connect.catalog(self.schema_registry.as_deref(), connector)?;
         let topics = connector.runtime.block_on(async {
             // Report an unreachable cluster immediately instead of after `default.api.timeout.ms`.
-            admin.network().any().await?;
-            super::topics::known(admin, &self.topics).await
+            admin.network().any_connection().await?;
+            super::topics::fetch_topics(admin, &self.topics).await
         })?;
 
         let stop = stop_signal(connector)?;
@@ -110,7 +111,7 @@ impl Find {
         self.print(&found, groups, searched, &stop)
     }
 
-    fn in_dir(
+    fn search_data_dir(
         &self,
         dir: &Path,
         connector: &ConnectionFactory,
@@ -132,7 +133,7 @@ impl Find {
         names.sort_unstable();
         names.dedup();
 
-        let catalog = scan::catalog_in(&dir);
+        let catalog = scan::catalog_in_dir(&dir);
         for name in names {
             let missing = || format!("topic {name} not found in {}", dir.root().display());
             let topic = DataDirTopicSource::open(&dir, &name, &ObjectStoreOptions::default(), &connector.runtime)?

@@ -80,7 +80,7 @@ impl Format {
             None => BrokerSettings::new(),
         };
         for pair in &self.overrides {
-            let (key, value) = super::connect::pair("--override", pair.reveal())?;
+            let (key, value) = super::connect::parse_key_value("--override", pair.reveal())?;
             settings.set(key, &value);
         }
         match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {

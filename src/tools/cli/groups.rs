@@ -22,7 +22,7 @@ use super::Failure;
 use super::connect::{self, Connect};
 use super::output::{Output, counted};
 use super::table::Table;
-use super::topics::each;
+use super::topics::report_results;
 
 /// How long to wait for an unresponsive leader while counting a group's unread records.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -158,7 +158,7 @@ impl Groups {
                 table.write(output, self.json)
             }
             Action::Describe { group } => self.describe(admin, group, output).await,
-            Action::Delete { groups } => each(admin.delete_groups(groups).await?, |_, ()| {}),
+            Action::Delete { groups } => report_results(admin.delete_groups(groups).await?, |_, ()| {}),
             Action::Reset(reset) => self.reset(admin, reset, output).await,
             Action::Redrive { group, from } => self.redrive(admin, group, from, output).await,
         }

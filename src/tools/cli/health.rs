@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use strandline_admin::health::{BrokerHealth, ClusterHealth, HealthProblem};
 
 use super::Failure;
-use super::cluster::{named, write_table};
+use super::cluster::{to_json_objects, write_table};
 use super::output::Output;
 
 /// A day, in milliseconds.
@@ -57,7 +57,11 @@ pub(super) fn write(health: &ClusterHealth, output: &mut Output) -> Result<(), F
 pub(super) fn require_current(health: &ClusterHealth, output: &mut Output, as_json: bool) -> Result<(), Failure> {
     let Some(age) = health.outdated_for() else { return Ok(()) };
     if as_json {
-        writeln!(output, "{}", json!({"health": named(&COLUMNS, rows(health)), "problems": problems(health)}))?;
+        writeln!(
+            output,
+            "{}",
+            json!({"health": to_json_objects(&COLUMNS, rows(health)), "problems": problems(health)})
+        )?;
     } else {
         write(health, output)?;
     }

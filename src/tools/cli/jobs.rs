@@ -67,7 +67,7 @@ impl Jobs {
         if let Action::Delete { name, outputs, url: Some(url) } = &self.action {
             let delete = delete_with_database
                 .ok_or("--url requires the Python package: run this command as `python -m strandline jobs delete`")?;
-            return Ok(delete(self.connect.pairs()?, name, *outputs, url)?);
+            return Ok(delete(self.connect.python_configs()?, name, *outputs, url)?);
         }
         let values = self.connect.values(ConfigScope::Admin, &[])?;
         connect::run_admin(&values, async |admin, output| match &self.action {
@@ -162,7 +162,7 @@ fn write_field(output: &mut Output, mut label: &str, value: &Value) -> Result<()
     if let Value::Object(fields) = value {
         return fields.iter().try_for_each(|(name, value)| write_field(output, name, value));
     }
-    for line in super::table::shown(value).lines() {
+    for line in super::table::cell_text(value).lines() {
         writeln!(output, "{label:<15} {}", line.replace(char::is_control, " "))?;
         label = "";
     }

@@ -126,7 +126,7 @@ impl Load {
 
         let handle = open(&self.file).map_err(|error| file_error(error.to_string()))?;
         let mut file = InputFile::new(handle.try_clone()?).map_err(|error| file_error(error.0))?;
-        let format = self.format(file.inner_name()).or_else(|error| {
+        let format = self.detect_format(file.inner_name()).or_else(|error| {
             // If the content is not text, report that instead: it is more informative than an unknown extension.
             file.check_text().map_err(|error| file_error(error.0)).and(Err(error))
         })?;
@@ -145,26 +145,26 @@ impl Load {
                     if format == Format::Parquet {
                         parquet::read(file)
                     } else {
-                        arrow(file).map_err(|error| error.to_string())
+                        read_arrow(file).map_err(|error| error.to_string())
                     }
                 };
                 let rows = count_rows(with_progress(read().map_err(file_error)?, status, "checked"));
                 let rows = rows.map_err(|error| file_error(error.to_string()))?;
 
-                let table = || self.table(with_index(read().map_err(file_error)?, rows));
-                declared.as_ref().map(|_| self.check(table()?, &declared, status)).transpose()?;
+                let table = || self.prepare_table(with_index(read().map_err(file_error)?, rows));
+                declared.as_ref().map(|_| self.check_rows(table()?, &declared, status)).transpose()?;
                 let oldest = self.oldest_timestamp(table, status)?;
                 self.send(table()?, rows as u64, declared, oldest, status)
             }
             Format::Jsonl => {
-                let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
+                let source = ProgressReader { source: self.open_as_utf8(&mut file)?, file: handle, status };
                 let rows = count_rows(lines::records(Box::new(source), None, false));
-                let rows = rows.map_err(|error| file_error(plain(&error)))?;
+                let rows = rows.map_err(|error| file_error(arrow_error_message(&error)))?;
                 self.send_text(&mut file, None, rows as u64, declared, status)
             }
             Format::Csv => {
                 let options = self.csv_options(&declared)?;
-                let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
+                let source = ProgressReader { source: self.open_as_utf8(&mut file)?, file: handle, status };
                 let csv = Csv::inspect(Box::new(source), &options).map_err(|error| file_error(error.0))?;
                 status.clear();
                 csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
@@ -180,7 +180,7 @@ impl Load {
             header: self.header,
             key: self.key.clone(),
             drops_key: self.no_keep_key,
-            text: self.text.clone(),
+            text_columns: self.text.clone(),
             skip_footer: self.skip_footer,
             fields: declared.as_ref().and_then(|schema| schema.fields()).unwrap_or_default(),
             declared: declared.as_ref().map(|schema| schema.text_and_number_fields()).unwrap_or_default(),
@@ -188,13 +188,13 @@ impl Load {
     }
 
     /// Reads the file from its start, as UTF-8.
-    fn decode<'a>(&self, file: &'a mut InputFile) -> io::Result<Box<dyn Read + 'a>> {
+    fn open_as_utf8<'a>(&self, file: &'a mut InputFile) -> io::Result<Box<dyn Read + 'a>> {
         Ok(Box::new(Utf8Reader::new(file.read()?, self.encoding)))
     }
 
     /// Reads the records of a text file from its start. Without `csv`, the file is JSON.
-    fn records<'a>(&'a self, file: &'a mut InputFile, csv: Option<&'a Csv>) -> Result<RecordBatches<'a>, Failure> {
-        let source = self.decode(file)?;
+    fn read_records<'a>(&'a self, file: &'a mut InputFile, csv: Option<&'a Csv>) -> Result<RecordBatches<'a>, Failure> {
+        let source = self.open_as_utf8(file)?;
         match csv {
             Some(csv) => {
                 csv.records(source).map_err(|error| Failure::Message(format!("{}: {error}", self.file.display())))
@@ -213,18 +213,18 @@ impl Load {
         status: &StatusLine,
     ) -> Result<(), Failure> {
         if declared.is_some() {
-            self.check(self.pairs(self.records(file, csv)?, true), &declared, status)?;
+            self.check_rows(self.prepare_pairs(self.read_records(file, csv)?, true), &declared, status)?;
         }
 
-        let records = self.records(file, csv)?;
-        let oldest = self.oldest_timestamp(|| Ok(self.pairs(records, false)), status)?;
+        let records = self.read_records(file, csv)?;
+        let oldest = self.oldest_timestamp(|| Ok(self.prepare_pairs(records, false)), status)?;
 
-        let rows = self.pairs(self.records(file, csv)?, declared.is_some());
+        let rows = self.prepare_pairs(self.read_records(file, csv)?, declared.is_some());
         self.send(rows, total, declared, oldest, status)
     }
 
     /// Determines the file's format. `inner_name` is the original filename stored in a compressed file, if any.
-    fn format(&self, inner_name: Option<&str>) -> Result<Format, Failure> {
+    fn detect_format(&self, inner_name: Option<&str>) -> Result<Format, Failure> {
         let extension = |path: &Path| {
             path.extension().and_then(|extension| extension.to_str()).unwrap_or_default().to_ascii_lowercase()
         };
@@ -260,7 +260,7 @@ impl Load {
     }
 
     /// Prepares the rows of an Arrow or Parquet file for sending. The key is sent as text unless its column is binary.
-    fn table(&self, reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
+    fn prepare_table(&self, reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
         let schema = reader.schema();
         let options = ArrowProduceOptions {
             value: KeyOrValueColumnMapping::Rest,
@@ -283,7 +283,7 @@ impl Load {
 
     /// Prepares key-value batches from a text file for sending. Set `is_json` to parse the values as JSON for a
     /// declared schema.
-    fn pairs<'a>(&self, mut batches: RecordBatches<'a>, is_json: bool) -> Rows<'a> {
+    fn prepare_pairs<'a>(&self, mut batches: RecordBatches<'a>, is_json: bool) -> Rows<'a> {
         let key = if self.key.is_some() {
             KeyOrValueColumnMapping::Column(files::KEY.to_owned())
         } else {
@@ -310,7 +310,7 @@ impl Load {
     }
 
     /// Checks that all rows match the schema.
-    fn check(&self, rows: Rows<'_>, declared: &Declaration, status: &StatusLine) -> Result<(), Failure> {
+    fn check_rows(&self, rows: Rows<'_>, declared: &Declaration, status: &StatusLine) -> Result<(), Failure> {
         let (batches, options) = rows;
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let mut batches = with_progress(batches, status, "checked the schema of");
@@ -334,12 +334,12 @@ impl Load {
         let mut oldest: Option<Timestamp> = None;
         let mut has_rows = false;
         for batch in with_progress(batches, status, "checked the timestamps of") {
-            let batch = batch.map_err(|error| not_sent(plain(&error)))?;
+            let batch = batch.map_err(|error| not_sent(arrow_error_message(&error)))?;
             let visited = plan.each_record(&batch, &self.topic, |_, record| {
                 has_rows = true;
                 oldest = oldest.into_iter().chain(record.ok().and_then(|record| record.timestamp)).min();
             });
-            visited.map_err(|error| not_sent(plain(&error)))?;
+            visited.map_err(|error| not_sent(arrow_error_message(&error)))?;
         }
 
         match oldest {
@@ -424,7 +424,7 @@ fn with_progress(
 }
 
 /// Returns the record batches of a file in one of Arrow's formats.
-fn arrow(mut file: File) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
+fn read_arrow(mut file: File) -> Result<Box<dyn RecordBatchReader>, ArrowError> {
     let mut magic = [0; 6];
     file.rewind()?;
     let read = file.read(&mut magic)?;
@@ -444,7 +444,7 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Returns an Arrow error's message without the error kind prefix.
-fn plain(error: &ArrowError) -> String {
+fn arrow_error_message(error: &ArrowError) -> String {
     match error {
         ArrowError::JsonError(text) | ArrowError::CsvError(text) | ArrowError::ParseError(text) => text.clone(),
         error => error.to_string(),

@@ -103,14 +103,15 @@ impl Mirror {
         connect::run(async |connector| {
             let target = network(&self.connect, &connector)?;
             let mirror = |source: &Source, start, config| -> Result<_, Failure> {
-                let connect = Connect::to(&source.source, "--source-config", source.source_config.clone());
+                let connect =
+                    Connect::for_second_cluster(&source.source, "--source-config", source.source_config.clone());
                 let options = Options {
                     topics: self.topics.clone(),
                     start,
                     config,
-                    has_groups: !source.no_groups,
-                    has_schemas: !source.no_schemas,
-                    has_acls: source.acls,
+                    copies_groups: !source.no_groups,
+                    copies_schemas: !source.no_schemas,
+                    copies_acls: source.acls,
                 };
                 Ok(strandline_mirror::Mirror::new(network(&connect, &connector)?, target.clone(), options))
             };
@@ -119,7 +120,7 @@ impl Mirror {
                 Action::Run { source, start, config, until, metrics } => {
                     let config = config
                         .iter()
-                        .map(|text| connect::pair("--config", text).map(|(key, value)| (key.into(), value)));
+                        .map(|text| connect::parse_key_value("--config", text).map(|(key, value)| (key.into(), value)));
                     let mirror = mirror(source, start_of(start, &connector)?, config.collect::<Result<_, _>>()?)?;
                     let stopped = connect::stop_signal()?;
                     tokio::select! {
@@ -129,20 +130,22 @@ impl Mirror {
                 }
                 Action::Status { source, json } => {
                     let status =
-                        mirror(source, Start::Earliest, Default::default())?.status().await.map_err(failure)?;
+                        mirror(source, Start::Earliest, Default::default())?.status().await.map_err(to_failure)?;
                     show(&status, *json)?;
-                    summarize(&states(&status), &status.summary);
-                    status.check().map_err(failure)
+                    summarize(&format_state_counts(&status), &status.summary);
+                    status.check().map_err(to_failure)
                 }
                 Action::Promote { source, timeout } => {
                     let mirror = mirror(source, Start::Earliest, Default::default())?;
-                    let promoted = mirror.promote(*timeout).await.map_err(failure)?;
+                    let promoted = mirror.promote(*timeout).await.map_err(to_failure)?;
                     writable(&promoted.topics)?;
                     let topics = counted(promoted.topics.len() as u64, "topic", "topics");
                     summarize(&format!("promoted {topics}"), &promoted.summary);
                     Ok(())
                 }
-                Action::Failover => writable(&failover(target.clone(), self.topics.as_deref()).await.map_err(failure)?),
+                Action::Failover => {
+                    writable(&failover(target.clone(), self.topics.as_deref()).await.map_err(to_failure)?)
+                }
             }
         })
     }
@@ -165,7 +168,7 @@ fn start_of(text: &str, connector: &ConnectionFactory) -> Result<Start, Failure>
 }
 
 /// Converts a mirror error to a `Failure`, printing one line per failed topic.
-fn failure(error: MirrorError) -> Failure {
+fn to_failure(error: MirrorError) -> Failure {
     let MirrorError::Topics(topics) = error else { return error.into() };
     topics.values().for_each(|message| eprintln!("strandline: {message}"));
     Failure::Reported
@@ -177,33 +180,33 @@ async fn copy(
     metrics: Option<&str>,
     connector: &ConnectionFactory,
 ) -> Result<(), Failure> {
-    let run = Arc::new(mirror.begin().await.map_err(failure)?);
+    let run = Arc::new(mirror.begin().await.map_err(to_failure)?);
     if let Some(address) = metrics {
         let (host, port) = address.rsplit_once(':').unwrap_or(("127.0.0.1", address));
         let port = port.parse().map_err(|_| format!("--metrics {address}: it must be PORT or HOST:PORT"))?;
         let listener = connector.transport.bind(host.trim_matches(['[', ']']), port).await;
         let listener = listener.map_err(|error| format!("--metrics {address}: {error}"))?;
         let run = run.clone();
-        let page = Router::new().route("/metrics", get(async move || metrics_of(&run)));
+        let page = Router::new().route("/metrics", get(async move || prometheus_metrics(&run)));
         tokio::spawn(strandline_console::http::serve(listener, connector.clock.clone(), page, std::future::pending()));
     }
 
     let copied = run.status().topics.values().filter(|(state, _)| state.is_copied()).count();
     eprintln!("strandline: mirroring {}", counted(copied as u64, "topic", "topics"));
-    run.run(is_once).await.map_err(failure)?;
-    eprintln!("strandline: copied {}", counted(run.status().copied, "record", "records"));
+    run.run(is_once).await.map_err(to_failure)?;
+    eprintln!("strandline: copied {}", counted(run.status().copied_records, "record", "records"));
     Ok(())
 }
 
 /// Returns the status in the Prometheus text format.
-fn metrics_of(run: &Run) -> String {
+fn prometheus_metrics(run: &Run) -> String {
     let status = run.status();
     let mut page = String::new();
-    let copied = [(Vec::new(), status.copied as f64)];
+    let copied = [(Vec::new(), status.copied_records as f64)];
     write_metric(&mut page, "strandline_mirror_records_total", MetricType::Counter, "Records copied.", copied);
 
     let name = "strandline_mirror_last_round_timestamp_seconds";
-    let last_round = [(Vec::new(), (status.last_round / 1000) as f64)];
+    let last_round = [(Vec::new(), (status.last_round_at / 1000) as f64)];
     write_metric(&mut page, name, MetricType::Gauge, "Time of the last complete round.", last_round);
 
     let mut lags = Vec::new();
@@ -240,7 +243,7 @@ fn as_start(offsets: &[Offset]) -> String {
 }
 
 /// Formats the number of topics in each state, for the summary line.
-fn states(status: &Status) -> String {
+fn format_state_counts(status: &Status) -> String {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for (state, _) in status.topics.values() {
         *counts.entry(state.name()).or_default() += 1;
@@ -255,7 +258,7 @@ fn summarize(topics: &str, summary: &MirrorSummary) {
     let here = summary.groups.values().filter(|is_here| **is_here).count();
     let groups = counted(summary.groups.len() as u64, "group", "groups");
     eprintln!("strandline: {topics}; the target has {here} of {groups}");
-    for message in &summary.left_out {
+    for message in &summary.omissions {
         eprintln!("strandline: not copied: {message}");
     }
 }

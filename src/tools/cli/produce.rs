@@ -123,14 +123,14 @@ impl Produce {
                 delimiter: (!self.whole_file).then_some(&delimiter[..]),
                 lines: splits_lines.then(Lines::default),
                 key_delimiter: key_delimiter.as_deref(),
-                null: self.null,
+                empty_is_null: self.null,
                 declared: declared.as_deref(),
                 warned_fields: BTreeSet::new(),
-                waiting: VecDeque::new(),
-                written: 0,
+                pending_deliveries: VecDeque::new(),
+                written_count: 0,
             };
 
-            let result = sender.all(&self.files).await;
+            let result = sender.send_all(&self.files).await;
             producer.close(CLOSE_TIMEOUT).await;
             result
         })
@@ -197,18 +197,18 @@ struct RecordSender<'a> {
     /// The detected format of the current file's lines, if records are lines.
     lines: Option<Lines>,
     key_delimiter: Option<&'a [u8]>,
-    null: bool,
+    empty_is_null: bool,
     /// The schema for values. If set, each value is parsed as JSON and encoded with it.
     declared: Option<&'a DeclaredSchema>,
     /// The fields that have already been warned about.
     warned_fields: BTreeSet<String>,
     /// Records awaiting a delivery result, in input order.
-    waiting: VecDeque<RecordDeliveryFuture>,
-    written: u64,
+    pending_deliveries: VecDeque<RecordDeliveryFuture>,
+    written_count: u64,
 }
 
 impl RecordSender<'_> {
-    async fn all(&mut self, files: &[PathBuf]) -> Result<(), Failure> {
+    async fn send_all(&mut self, files: &[PathBuf]) -> Result<(), Failure> {
         let (sender, mut blocks) = mpsc::channel(MAX_QUEUED_BLOCKS);
         let files = files.to_vec();
         let is_text = self.lines.is_some();
@@ -228,7 +228,7 @@ impl RecordSender<'_> {
             };
             match input {
                 Some(Ok(Input::Block(block))) => tokio::select! {
-                    result = self.block(&mut partial_record, block) => result?,
+                    result = self.send_block(&mut partial_record, block) => result?,
                     () = &mut interrupt => break,
                 },
                 Some(Ok(Input::End)) => {
@@ -238,7 +238,7 @@ impl RecordSender<'_> {
                     self.lines = self.lines.take().map(|_| Lines::default());
                 }
                 Some(Err(failure)) => {
-                    self.settle().await?;
+                    self.flush_and_check().await?;
                     return Err(failure);
                 }
                 None => break,
@@ -246,14 +246,14 @@ impl RecordSender<'_> {
         }
 
         tokio::select! {
-            result = self.settle() => result,
-            () = connect::stop_signal()? => Err(Failure::Message(format!("stopped with {} records not sent", self.waiting.len()))),
+            result = self.flush_and_check() => result,
+            () = connect::stop_signal()? => Err(Failure::Message(format!("stopped with {} records not sent", self.pending_deliveries.len()))),
         }
     }
 
     /// Sends the complete records in `block`. Trailing bytes are saved in `partial_record` and prepended to the next
     /// block.
-    async fn block(&mut self, partial_record: &mut Vec<u8>, mut block: Vec<u8>) -> Result<(), Failure> {
+    async fn send_block(&mut self, partial_record: &mut Vec<u8>, mut block: Vec<u8>) -> Result<(), Failure> {
         if !partial_record.is_empty() {
             partial_record.append(&mut block);
             block = std::mem::take(partial_record);
@@ -270,8 +270,8 @@ impl RecordSender<'_> {
 
         let limit = self.producer.config().max_request_size;
         if partial_record.len() > limit {
-            self.settle().await?;
-            let number = self.written + 1;
+            self.flush_and_check().await?;
+            let number = self.written_count + 1;
             return Err(Failure::Message(format!(
                 "record {number} is longer than max.request.size, which is {limit} bytes"
             )));
@@ -285,7 +285,7 @@ impl RecordSender<'_> {
             Some(lines) => match lines.record(bytes) {
                 Ok(Some(line)) => line,
                 Ok(None) => return Ok(()),
-                Err(reason) => return self.refuse(reason.to_owned()).await,
+                Err(reason) => return self.fail_after_deliveries(reason.to_owned()).await,
             },
         };
 
@@ -296,7 +296,7 @@ impl RecordSender<'_> {
             record.key = Some(&bytes[..len]);
             record.value = Some(&bytes[len + delimiter.len()..]);
         }
-        if self.null && record.value == Some(&[]) {
+        if self.empty_is_null && record.value == Some(&[]) {
             record.value = None;
         }
 
@@ -308,7 +308,7 @@ impl RecordSender<'_> {
             let written = json
                 .and_then(|json| declared.write(Datum::Json(json), TypeCoercion::Exact, &mut encoded, &mut warnings));
             if let Err(problem) = written {
-                return self.refuse(problem).await;
+                return self.fail_after_deliveries(problem).await;
             }
             for (field, warning) in warnings {
                 if self.warned_fields.insert(field) {
@@ -324,34 +324,34 @@ impl RecordSender<'_> {
             Err(ProducerTrySendError::Failed(error)) => Err(error),
         };
         match sent {
-            Ok(delivery) => self.waiting.push_back(delivery),
-            Err(error) => return self.refuse(error.to_string()).await,
+            Ok(delivery) => self.pending_deliveries.push_back(delivery),
+            Err(error) => return self.fail_after_deliveries(error.to_string()).await,
         }
         Ok(())
     }
 
     /// Waits for the earlier records to be delivered, then fails with the reason that the next record was not sent.
-    async fn refuse(&mut self, reason: String) -> Result<(), Failure> {
-        let number = self.written + self.waiting.len() as u64 + 1;
-        self.settle().await?;
+    async fn fail_after_deliveries(&mut self, reason: String) -> Result<(), Failure> {
+        let number = self.written_count + self.pending_deliveries.len() as u64 + 1;
+        self.flush_and_check().await?;
         Err(Failure::Message(format!("record {number} was not sent: {reason}")))
     }
 
     /// Pops the completed deliveries from the front of the queue, and fails on the first delivery error.
     fn check_deliveries(&mut self) -> Result<(), Failure> {
-        while let Some(result) = self.waiting.front().and_then(RecordDeliveryFuture::result) {
+        while let Some(result) = self.pending_deliveries.front().and_then(RecordDeliveryFuture::result) {
             if let Err(error) = result {
-                let number = self.written + 1;
+                let number = self.written_count + 1;
                 return Err(Failure::Message(format!("record {number} was not written: {error}")));
             }
-            self.waiting.pop_front();
-            self.written += 1;
+            self.pending_deliveries.pop_front();
+            self.written_count += 1;
         }
         Ok(())
     }
 
     /// Flushes the producer and checks every record's delivery result.
-    async fn settle(&mut self) -> Result<(), Failure> {
+    async fn flush_and_check(&mut self) -> Result<(), Failure> {
         self.producer.flush().await;
         self.check_deliveries()
     }
@@ -361,9 +361,9 @@ impl RecordSender<'_> {
 #[derive(Debug, Default)]
 struct Lines {
     /// Whether the first line ended with CR, which indicates Windows line endings.
-    cr: Option<bool>,
+    has_crlf: Option<bool>,
     /// Whether the first non-empty line is a JSON object.
-    json: Option<bool>,
+    is_json: Option<bool>,
 }
 
 impl Lines {
@@ -372,15 +372,15 @@ impl Lines {
     /// # Errors
     /// The line contains several JSON objects separated by bare CRs.
     fn record<'a>(&mut self, line: &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
-        let cr = *self.cr.get_or_insert(line.ends_with(b"\r"));
+        let cr = *self.has_crlf.get_or_insert(line.ends_with(b"\r"));
         let line = line.strip_suffix(b"\r").filter(|_| cr).unwrap_or(line);
         match line.trim_ascii() {
-            [] if self.json == Some(true) => return Ok(None),
+            [] if self.is_json == Some(true) => return Ok(None),
             [] => {}
-            [first, ..] => drop(self.json.get_or_insert(*first == b'{')),
+            [first, ..] => drop(self.is_json.get_or_insert(*first == b'{')),
         }
         // JSON strings cannot contain a raw CR, so a CR before `{` is treated as a line ending.
-        if self.json == Some(true) && find(line, b"\r{").is_some() {
+        if self.is_json == Some(true) && find(line, b"\r{").is_some() {
             return Err("it contains multiple JSON objects with CR line endings: convert them with tr '\\r' '\\n'");
         }
         Ok(Some(line))

@@ -16,26 +16,26 @@ pub(super) const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct StatusLine {
     is_terminal: bool,
     clock: SharedClock,
-    due: Cell<Duration>,
+    next_update_at: Cell<Duration>,
     width: Cell<usize>,
 }
 
 impl StatusLine {
     pub(super) fn start() -> StatusLine {
         let clock = SystemClock::shared();
-        let due = Cell::new(clock.monotonic() + INITIAL_DELAY);
-        StatusLine { is_terminal: io::stderr().is_terminal(), clock, due, width: Cell::new(0) }
+        let next_update_at = Cell::new(clock.monotonic() + INITIAL_DELAY);
+        StatusLine { is_terminal: io::stderr().is_terminal(), clock, next_update_at, width: Cell::new(0) }
     }
 
     /// Replaces the text, if an update is due.
     pub(super) fn show(&self, text: impl FnOnce() -> String) {
-        if !self.is_terminal || self.clock.monotonic() < self.due.get() {
+        if !self.is_terminal || self.clock.monotonic() < self.next_update_at.get() {
             return;
         }
         let line = format!("{:width$}", text(), width = self.width.get());
         draw(&format!("\r{line}"));
         self.width.set(line.len());
-        self.due.set(self.clock.monotonic() + UPDATE_INTERVAL);
+        self.next_update_at.set(self.clock.monotonic() + UPDATE_INTERVAL);
     }
 
     /// Erases the line, to make room for other output.

@@ -34,10 +34,10 @@ enum Action {
         #[command(flatten)]
         entity: Entity,
         /// Maximum produce throughput, in bytes per second per broker
-        #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<f64>, group = "limits")]
+        #[arg(long, value_name = "BYTES", value_parser = super::connect::parse_size::<f64>, group = "limits")]
         producer_byte_rate: Option<f64>,
         /// Maximum fetch throughput, in bytes per second per broker
-        #[arg(long, value_name = "BYTES", value_parser = super::connect::size::<f64>, group = "limits")]
+        #[arg(long, value_name = "BYTES", value_parser = super::connect::parse_size::<f64>, group = "limits")]
         consumer_byte_rate: Option<f64>,
         /// Maximum request handling time per broker, as a percentage of one thread
         #[arg(long, value_name = "PERCENT", group = "limits")]
@@ -94,7 +94,7 @@ impl Entity {
     }
 
     /// Returns the entity to change.
-    fn required(&self) -> Result<QuotaEntity, Failure> {
+    fn required_entity(&self) -> Result<QuotaEntity, Failure> {
         let entity = self.quota();
         if entity == QuotaEntity::default() {
             let message = "specify a quota entity: --user, --client-id or --ip, or the defaults with --user-defaults, \
@@ -149,10 +149,10 @@ impl Quotas {
 
                 let changes = limits.into_iter().filter(|(_, value)| value.is_some());
                 let changes: Vec<_> = changes.map(|(name, value)| (name.to_owned(), *value)).collect();
-                Ok(admin.alter_quotas(&entity.required()?, &changes, false).await?)
+                Ok(admin.alter_quotas(&entity.required_entity()?, &changes, false).await?)
             }
             Action::Delete { entity, limits } => {
-                let entity = entity.required()?;
+                let entity = entity.required_entity()?;
                 let mut removed: Vec<_> = limits.iter().map(|limit| (limit.replace('-', "_"), None)).collect();
                 if removed.is_empty() {
                     let existing =

@@ -15,7 +15,7 @@ use strandline_common::ids::{NodeId, TopicPartition};
 use super::Failure;
 use super::output::Output;
 use super::table::Table;
-use super::topics::{each, known};
+use super::topics::{fetch_topics, report_results};
 
 /// How often to check whether a move is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,7 +35,7 @@ pub(super) struct Reassign {
     #[arg(long, value_name = "BROKER,..", value_delimiter = ',', requires = "name", conflicts_with = "cancel")]
     replicas: Vec<NodeId>,
     /// Limit reassignment traffic to this many bytes per second per broker. Remove the limit afterwards with --verify
-    #[arg(long, value_name = "BYTES", requires = "replicas", value_parser = super::connect::throttle::<0>)]
+    #[arg(long, value_name = "BYTES", requires = "replicas", value_parser = super::connect::parse_throttle::<0>)]
     throttle: Option<u64>,
     /// Remove the throttle if all reassignments have completed
     #[arg(long, requires = "name", conflicts_with_all = ["replicas", "cancel"])]
@@ -76,7 +76,7 @@ impl Reassign {
             if let (Some(name), Some(rate)) = (&self.name, self.throttle) {
                 let targets: Vec<_> =
                     partitions.iter().map(|partition| (partition.clone(), self.replicas.clone())).collect();
-                each(admin.throttle_moves(&targets, rate).await?, |_, ()| {})?;
+                report_results(admin.throttle_moves(&targets, rate).await?, |_, ()| {})?;
                 if !self.wait {
                     eprintln!(
                         "strandline: throttled to {rate} bytes/s: after the reassignment, `strandline topics reassign \
@@ -86,7 +86,7 @@ impl Reassign {
             }
 
             if !moves.is_empty() {
-                result = each(admin.alter_reassignments(&moves).await?, |_, ()| {});
+                result = report_results(admin.alter_reassignments(&moves).await?, |_, ()| {});
             }
         }
 
@@ -98,13 +98,13 @@ impl Reassign {
 
         table_of(&moving).write_rows(output, json)?;
         if let Some(name) = &self.name {
-            self.lift(admin, name).await?;
+            self.remove_throttle(admin, name).await?;
         }
         result
     }
 
     /// Removes the throttle if the options call for it and no reassignment is in progress.
-    async fn lift(&self, admin: &Admin, name: &str) -> Result<(), Failure> {
+    async fn remove_throttle(&self, admin: &Admin, name: &str) -> Result<(), Failure> {
         let should_lift = if self.cancel {
             // The cancelled move may have had no throttle.
             admin.is_throttled(name).await?
@@ -119,7 +119,7 @@ impl Reassign {
             eprintln!("strandline: partitions are still being moved: their throttle remains in place");
             return Ok(());
         }
-        each(admin.lift_throttles(&[name.to_owned()]).await?, |_, ()| {})
+        report_results(admin.lift_throttles(&[name.to_owned()]).await?, |_, ()| {})
     }
 
     /// Returns the selected partitions.
@@ -128,7 +128,7 @@ impl Reassign {
         if !self.partitions.is_empty() {
             return Ok(self.partitions.iter().map(named).collect());
         }
-        let topics = known(admin, &[name.to_owned()]).await?;
+        let topics = fetch_topics(admin, &[name.to_owned()]).await?;
         Ok(topics.iter().flat_map(|topic| (0..).zip(&topic.partitions)).map(|(index, _)| named(&index)).collect())
     }
 }

@@ -71,7 +71,7 @@ impl Restore {
         if BTreeSet::from_iter(&self.node_ids).len() < self.node_ids.len() {
             return Err(Failure::Message(format!(
                 "--node-ids {}: each id may appear only once",
-                joined(&self.node_ids)
+                format_node_ids(&self.node_ids)
             )));
         }
 
@@ -89,7 +89,7 @@ impl Restore {
     /// Returns the manual steps needed for the restored cluster to match the original.
     fn next_steps(&self, RestoreResult { manifest, nodes, tables, .. }: &RestoreResult) -> Vec<String> {
         let dir = self.data_dir.display();
-        let ids = joined(nodes);
+        let ids = format_node_ids(nodes);
         let mut steps = vec![match nodes.len() {
             1 => format!(
                 "start node {ids} with the original cluster's properties (not included in snapshots) and --data-dir \
@@ -105,7 +105,7 @@ impl Restore {
         if self.node_ids.is_empty() && original_ids.iter().any(|id| !nodes.contains(id)) {
             steps.push(format!(
                 "to keep the original node ids, restore with --node-ids {} instead",
-                joined(original_ids)
+                format_node_ids(original_ids)
             ));
         }
 
@@ -127,7 +127,7 @@ impl Restore {
 }
 
 /// Formats node ids as a comma-separated list for `--node-ids`.
-fn joined<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
+fn format_node_ids<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
     ids.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 

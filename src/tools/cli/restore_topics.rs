@@ -22,10 +22,10 @@ use strandline_store::ObjectStoreOptions;
 use strandline_tiered::topics::{RemoteStorageTopic, RemoteTopicCatalog};
 
 use super::Failure;
-use super::connect::pair;
+use super::connect::parse_key_value;
 use super::output::Output;
 use super::table::Table;
-use super::topics::each;
+use super::topics::report_results;
 
 /// An object store on the command line.
 #[derive(Debug, Args)]
@@ -41,12 +41,12 @@ pub(super) struct StoreArgs {
 
 impl StoreArgs {
     /// Returns the options under the names used by Python's `open_log`.
-    pub(super) fn pairs(&self) -> Result<Vec<(String, String)>, Failure> {
+    pub(super) fn python_options(&self) -> Result<Vec<(String, String)>, Failure> {
         let id = self.cluster_id.clone().map(|id| ("cluster_id".to_owned(), id));
         let given = self
             .options
             .iter()
-            .map(|option| pair("--store-option", option).map(|(name, value)| (name.to_owned(), value)));
+            .map(|option| parse_key_value("--store-option", option).map(|(name, value)| (name.to_owned(), value)));
         given.chain(id.map(Ok)).collect()
     }
 
@@ -78,7 +78,7 @@ impl StoreArgs {
 
 /// Parses the arguments of `--store-option`.
 pub(super) fn store_options(given: &[String]) -> Result<ObjectStoreOptions, Failure> {
-    let pairs = given.iter().map(|option| pair("--store-option", option));
+    let pairs = given.iter().map(|option| parse_key_value("--store-option", option));
     pairs.map(|pair| pair.map(|(name, value)| (name.to_owned(), value))).collect()
 }
 
@@ -120,7 +120,7 @@ fn keep_retention(new: &mut NewTopic, topic: &RemoteStorageTopic, defaults: &BTr
 }
 
 /// Returns a warning if retention would immediately delete some of the restored topic's records.
-fn expired(new: &NewTopic, topic: &RemoteStorageTopic, defaults: &BTreeMap<&str, i64>) -> Option<String> {
+fn expiry_warning(new: &NewTopic, topic: &RemoteStorageTopic, defaults: &BTreeMap<&str, i64>) -> Option<String> {
     let name = key::RETENTION_MS.name();
     let limit = new.configs.get(name).map_or(defaults.get(name).copied(), |value| value.parse().ok())?;
     let oldest =
@@ -160,7 +160,7 @@ impl Restore {
 
             let mut new = self.new_topic(&name, &topic);
             let mut messages = keep_retention(&mut new, &topic, &defaults);
-            messages.extend(expired(&new, &topic, &defaults));
+            messages.extend(expiry_warning(&new, &topic, &defaults));
             notes.insert(name.clone(), messages);
             topics.push(new);
             stored_topics.insert(name, topic);
@@ -168,7 +168,7 @@ impl Restore {
 
         let mut table = Table::new(&["topic", "partition", "start", "end", "newest", "bytes"]);
         let mut restored = HashMap::new();
-        let result = each(admin.create_topics(&topics, false).await?, |name, _| {
+        let result = report_results(admin.create_topics(&topics, false).await?, |name, _| {
             notes.get(&name).into_iter().flatten().for_each(|note| eprintln!("strandline: {note}"));
             let indexes = stored_topics.get(&name).into_iter().flat_map(|topic| topic.partitions.keys());
             restored.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));

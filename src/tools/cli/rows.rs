@@ -66,16 +66,16 @@ impl RowWriter {
                 output.bytes(&file.write(batch)?)?;
                 self.parquet = Some(file);
             }
-            Format::Json => output.bytes(&lines(batch)?)?,
+            Format::Json => output.bytes(&to_json_lines(batch)?)?,
             Format::Csv => {
                 if self.rows == 0 {
                     self.write_names(output)?;
                 }
-                output.bytes(render::csv_rows(&lines(batch)?).as_bytes())?;
+                output.bytes(render::csv_rows(&to_json_lines(batch)?).as_bytes())?;
             }
             Format::Table => {
-                for row in render::parse_rows(&lines(batch)?) {
-                    let values = row.into_iter().map(clipped);
+                for row in render::parse_rows(&to_json_lines(batch)?) {
+                    let values = row.into_iter().map(clip_cell);
                     if self.max_rows.is_none_or(|max_rows| self.rows < max_rows) {
                         self.table.row(values);
                     }
@@ -123,10 +123,15 @@ impl RowWriter {
 }
 
 /// Returns the rows as JSON, one object per line.
-fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
-    let columns: Vec<ArrayRef> = batch.columns().iter().map(readable).collect::<Result<_, _>>()?;
-    let fields =
-        batch.schema().fields().iter().zip(&columns).map(|(field, column)| retyped(field, column)).collect::<Fields>();
+fn to_json_lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
+    let columns: Vec<ArrayRef> = batch.columns().iter().map(to_readable).collect::<Result<_, _>>()?;
+    let fields = batch
+        .schema()
+        .fields()
+        .iter()
+        .zip(&columns)
+        .map(|(field, column)| readable_type(field, column))
+        .collect::<Fields>();
     let objects = ObjectEncoder::new(&fields, &columns, Style::Arrow.into());
     let objects = objects.ok_or_else(|| ArrowError::JsonError("a column type is missing".into()))?;
 
@@ -138,12 +143,12 @@ fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     Ok(lines)
 }
 
-fn retyped(field: &Arc<Field>, column: &ArrayRef) -> Field {
+fn readable_type(field: &Arc<Field>, column: &ArrayRef) -> Field {
     field.as_ref().clone().with_data_type(column.data_type().clone())
 }
 
 /// Converts binary values and millisecond timestamps to strings, at any nesting depth.
-fn readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+fn to_readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     Ok(match column.data_type() {
         DataType::Binary | DataType::LargeBinary | DataType::BinaryView => {
             let column = cast(column, &DataType::LargeBinary)?;
@@ -157,14 +162,14 @@ fn readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         DataType::Utf8View | DataType::LargeUtf8 => cast(column, &DataType::Utf8)?,
         DataType::Struct(fields) => {
             let parts = column.as_struct();
-            let columns: Vec<ArrayRef> = parts.columns().iter().map(readable).collect::<Result<_, _>>()?;
-            let fields = fields.iter().zip(&columns).map(|(field, column)| retyped(field, column)).collect();
+            let columns: Vec<ArrayRef> = parts.columns().iter().map(to_readable).collect::<Result<_, _>>()?;
+            let fields = fields.iter().zip(&columns).map(|(field, column)| readable_type(field, column)).collect();
             Arc::new(StructArray::try_new_with_length(fields, columns, parts.nulls().cloned(), parts.len())?)
         }
         DataType::List(item) => {
             let list = column.as_list::<i32>();
-            let values = readable(list.values())?;
-            let item = Arc::new(retyped(item, &values));
+            let values = to_readable(list.values())?;
+            let item = Arc::new(readable_type(item, &values));
             Arc::new(ListArray::try_new(item, list.offsets().clone(), values, list.nulls().cloned())?)
         }
         _ => column.clone(),
@@ -172,7 +177,7 @@ fn readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
 }
 
 /// Truncates a value to the maximum cell width, and escapes control characters so that it fits on one line.
-fn clipped(value: Value) -> Value {
+fn clip_cell(value: Value) -> Value {
     let text = match &value {
         Value::String(text) => text.clone(),
         Value::Array(_) | Value::Object(_) => value.to_string(),
@@ -236,7 +241,7 @@ mod tests {
     }
 
     fn cells_of(column: ArrayRef) -> Vec<String> {
-        let lines = lines(&RecordBatch::try_from_iter([("x", column)]).unwrap()).unwrap();
+        let lines = to_json_lines(&RecordBatch::try_from_iter([("x", column)]).unwrap()).unwrap();
         render::parse_rows(&lines).flatten().map(|cell| render::cell_text(&cell)).collect()
     }
 
@@ -274,7 +279,7 @@ mod tests {
         partition  at                        value               mean  headers
                 0  2013-01-01T05:15:00.250Z  a "long",\nvalue �   2.5  [{"key":"a","value":"é"}]
         "#);
-        let Value::String(shown) = clipped(Value::String("x".repeat(200))) else { panic!("a text stays one") };
+        let Value::String(shown) = clip_cell(Value::String("x".repeat(200))) else { panic!("a text stays one") };
         assert_eq!(shown.chars().count(), MAX_CELL_CHARS + 1);
     }
 

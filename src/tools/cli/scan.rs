@@ -172,9 +172,15 @@ impl ScanTopic {
         };
 
         if let Some(opened) = opened {
-            let schemas = self.schemas(|form| in_dir(&opened, form))?;
+            let schemas = self.schemas(|form| scan_data_dir(&opened, form))?;
             return connect::run_outside(|connector| {
-                self.write(self.topic_in(&opened, &connector)?, options, schemas, &catalog_in(&opened), &Ok)
+                self.write(
+                    self.open_topic_in_dir(&opened, &connector)?,
+                    options,
+                    schemas,
+                    &catalog_in_dir(&opened),
+                    &Ok,
+                )
             });
         }
 
@@ -233,7 +239,7 @@ impl ScanTopic {
     }
 
     fn selected_columns(&self) -> Option<Vec<(String, String)>> {
-        self.columns.as_ref().map(|columns| columns.iter().map(|column| named(column)).collect())
+        self.columns.as_ref().map(|columns| columns.iter().map(|column| parse_column(column)).collect())
     }
 
     /// Returns the key and value schemas for the formats that need them, loading each with `lookup`.
@@ -252,7 +258,7 @@ impl ScanTopic {
 
     /// Returns the schemas in a registry.
     fn in_registry(&self, connector: &ConnectionFactory, form: ColumnForm) -> Result<Arc<ValueSchemas>, Failure> {
-        match self.connect.registry(self.schema_registry.as_deref())? {
+        match self.connect.registry_settings(self.schema_registry.as_deref())? {
             Some(settings) => {
                 let client = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
                 Ok(ValueSchemas::new(Arc::new(client), connector.runtime.clone(), form))
@@ -267,7 +273,11 @@ impl ScanTopic {
     }
 
     /// Opens the topic in a data directory.
-    fn topic_in(&self, dir: &ReadOnlyDataDir, connector: &ConnectionFactory) -> Result<SharedScanSource, Failure> {
+    fn open_topic_in_dir(
+        &self,
+        dir: &ReadOnlyDataDir,
+        connector: &ConnectionFactory,
+    ) -> Result<SharedScanSource, Failure> {
         let Some(topic) = DataDirTopicSource::open(dir, &self.topic, &self.store.options()?, &connector.runtime)?
         else {
             let message = format!("topic {} not found in {}", self.topic, dir.root().display());
@@ -290,8 +300,8 @@ impl ScanTopic {
             ..ScanSchema::default()
         };
         Ok(ScanOptions {
-            start: position("--start", &self.start, now)?,
-            end: position("--end", &self.end, now)?,
+            start: parse_position("--start", &self.start, now)?,
+            end: parse_position("--end", &self.end, now)?,
             partitions: self.partitions.clone(),
             scan_schema,
             batch_rows: BATCH_ROWS,
@@ -422,7 +432,7 @@ pub(super) fn print<E: std::fmt::Display>(
 }
 
 /// Returns a schema lookup backed by a data directory's schemas topic.
-pub(super) fn catalog_in(dir: &ReadOnlyDataDir) -> SchemaLookup {
+pub(super) fn catalog_in_dir(dir: &ReadOnlyDataDir) -> SchemaLookup {
     let log = LocalLogSource::in_dir(dir, SCHEMAS_TOPIC).map_err(|error| error.to_string());
     Arc::new(move |form| {
         let log = log.clone().map_err(ScanError::Store)?;
@@ -437,7 +447,7 @@ struct Schemas {
 }
 
 /// Loads the schemas stored in a data directory.
-fn in_dir(dir: &ReadOnlyDataDir, form: ColumnForm) -> Result<Arc<ValueSchemas>, Failure> {
+fn scan_data_dir(dir: &ReadOnlyDataDir, form: ColumnForm) -> Result<Arc<ValueSchemas>, Failure> {
     match LocalLogSource::in_dir(dir, SCHEMAS_TOPIC)? {
         Some((source, _)) => Ok(strandline_scan::stored_schemas(Arc::new(source), form)?),
         None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
@@ -449,7 +459,7 @@ fn in_dir(dir: &ReadOnlyDataDir, form: ColumnForm) -> Result<Arc<ValueSchemas>, 
 }
 
 /// Parses a `--columns` entry into its output name and source column.
-fn named(text: &str) -> (String, String) {
+fn parse_column(text: &str) -> (String, String) {
     match text.split_once('=') {
         Some((name, column)) => (name.to_owned(), column.to_owned()),
         None => (text.strip_prefix("value.").unwrap_or(text).to_owned(), text.to_owned()),
@@ -457,7 +467,7 @@ fn named(text: &str) -> (String, String) {
 }
 
 /// Parses the value of `--start` or `--end`.
-pub(super) fn position(option: &str, text: &str, now: Timestamp) -> Result<ScanBound, String> {
+pub(super) fn parse_position(option: &str, text: &str, now: Timestamp) -> Result<ScanBound, String> {
     let by_partition = || {
         let pairs = text.split(',').map(|pair| {
             let (index, offset) = pair.split_once(':')?;
@@ -496,10 +506,10 @@ mod tests {
             ("2013-01-01", ScanBound::Time(1_356_998_400_000)),
             ("2013-01-01T05:15:00Z", ScanBound::Time(1_357_017_300_000)),
         ] {
-            assert_eq!(position("--start", text, now), Ok(meant), "{text}");
+            assert_eq!(parse_position("--start", text, now), Ok(meant), "{text}");
         }
         for text in ["", "middle", "0:x", "5y", "2013-13-01"] {
-            let message = position("--end", text, now).unwrap_err();
+            let message = parse_position("--end", text, now).unwrap_err();
             assert!(message.starts_with(&format!("--end {text:?}: it must be earliest")), "{message}");
         }
     }
@@ -509,7 +519,7 @@ mod tests {
         for (text, name, column) in
             [("key", "key", "key"), ("carrier=key", "carrier", "key"), ("value.key", "key", "value.key")]
         {
-            assert_eq!(named(text), (name.to_owned(), column.to_owned()));
+            assert_eq!(parse_column(text), (name.to_owned(), column.to_owned()));
         }
     }
 }

@@ -56,7 +56,7 @@ impl SchemaFile {
         connector: &ConnectionFactory,
     ) -> Result<(), Failure> {
         let Some(declared) = declared.filter(|schema| schema.needs_id()) else { return Ok(()) };
-        let settings = connect.registry(self.schema_registry.as_deref())?;
+        let settings = connect.registry_settings(self.schema_registry.as_deref())?;
         let settings = settings.ok_or(
             "--schema needs a schema registry: pass --schema-registry URL, or a --value-format that needs none",
         )?;

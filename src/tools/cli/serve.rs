@@ -69,7 +69,7 @@ impl Serve {
         }
 
         let level = self.log_level.as_deref().unwrap_or(if self.command.is_empty() { "info" } else { "warn" });
-        log_levels::start(level, colours(std::env::var_os("NO_COLOR").as_deref()))?;
+        log_levels::start(level, uses_colours(std::env::var_os("NO_COLOR").as_deref()))?;
         if let Err(error) = strandline_log::fs::raise_open_files_limit() {
             eprintln!("strandline: could not raise the limit on open files: {error}. Set it with `ulimit -n`");
         }
@@ -119,7 +119,7 @@ impl Serve {
             println!("strandline is ready at {}", broker.advertised().join(","));
             std::io::stdout().flush()?;
 
-            let died = broker.died();
+            let died = broker.wait_for_unexpected_exit();
             tokio::pin!(died);
             tokio::select! {
                 _ = terminate.recv() => {}
@@ -151,11 +151,11 @@ impl Serve {
             settings = settings.with_variables(std::env::vars_os().filter_map(as_text))?;
         }
         for pair in &self.overrides {
-            let (key, value) = super::connect::pair("--override", pair.reveal())?;
+            let (key, value) = super::connect::parse_key_value("--override", pair.reveal())?;
             settings.set(key, &value);
         }
 
-        let mut settings = settings.resolved(|name| std::env::var(name).ok())?;
+        let mut settings = settings.resolve_providers(|name| std::env::var(name).ok())?;
         let has_command = !self.command.is_empty();
         match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {
             (Some(dir), _) => settings.set("log.dirs", &dir.display().to_string()),
@@ -187,6 +187,6 @@ impl Serve {
 }
 
 /// Returns whether to colour the log: only on a terminal, and only if `NO_COLOR` is unset or empty.
-fn colours(no_color: Option<&OsStr>) -> bool {
+fn uses_colours(no_color: Option<&OsStr>) -> bool {
     std::io::stderr().is_terminal() && no_color.is_none_or(OsStr::is_empty) && os::enable_colours()
 }

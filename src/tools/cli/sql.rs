@@ -84,7 +84,7 @@ pub(super) struct Sql {
     #[arg(long, value_parser = DecodeErrorPolicy::parse, value_name = "WHAT", default_value = "raise")]
     errors: DecodeErrorPolicy,
     /// String to bind to $NAME in the query (may be repeated)
-    #[arg(long, value_parser = param, value_name = "NAME=VALUE")]
+    #[arg(long, value_parser = parse_param, value_name = "NAME=VALUE")]
     param: Vec<(String, String)>,
     /// Schema registry URL [default: the schema.registry.url client config]
     #[arg(long, value_name = "URL")]
@@ -118,10 +118,10 @@ impl Sql {
 
         let keywords = self.keywords()?.to_string();
         let options = match self.data_dir {
-            Some(_) => self.store.pairs()?,
+            Some(_) => self.store.python_options()?,
             None => {
                 let registry = self.schema_registry.map(|url| ("schema.registry.url".to_owned(), url));
-                self.connect.pairs()?.into_iter().chain(registry).collect()
+                self.connect.python_configs()?.into_iter().chain(registry).collect()
             }
         };
 
@@ -145,18 +145,19 @@ impl Sql {
     /// Returns the read options as Python keyword arguments.
     fn keywords(&self) -> Result<Value, Failure> {
         let now = SystemClock::shared().now();
-        let start = Some(scan::position("--start", &self.start, now)?).filter(|bound| *bound != ScanBound::Earliest);
-        let end = Some(scan::position("--end", &self.end, now)?).filter(|bound| *bound != ScanBound::Latest);
+        let start =
+            Some(scan::parse_position("--start", &self.start, now)?).filter(|bound| *bound != ScanBound::Earliest);
+        let end = Some(scan::parse_position("--end", &self.end, now)?).filter(|bound| *bound != ScanBound::Latest);
         let params: Map<_, _> = self.param.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
 
         // With `--watch`, pass a relative start through unresolved, so that it is re-evaluated on every refresh.
         let is_moving = self.watch && ScanBound::ago(&self.start, now).is_some();
-        let start = if is_moving { Some(self.start.as_str().into()) } else { start.map(json) };
+        let start = if is_moving { Some(self.start.as_str().into()) } else { start.map(position_to_json) };
 
         Ok(serde_json::json!({
             "watch": self.watch,
             "start": start,
-            "end": end.map(json),
+            "end": end.map(position_to_json),
             "partitions": self.partitions,
             "key_format": self.key_format,
             "value_format": self.value_format,
@@ -178,13 +179,13 @@ fn declaration(schema: &PlainSchema) -> Value {
 }
 
 /// Parses the value of `--param`.
-fn param(text: &str) -> Result<(String, String), String> {
+fn parse_param(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("it must be NAME=VALUE, for $NAME in the query")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Converts a position to the JSON value that Python's scan functions accept.
-fn json(position: ScanBound) -> Value {
+fn position_to_json(position: ScanBound) -> Value {
     match position {
         ScanBound::Earliest => "earliest".into(),
         ScanBound::Latest => "latest".into(),

@@ -16,22 +16,22 @@ const ELLIPSIS: &str = "...";
 pub(super) struct Table {
     columns: Vec<String>,
     /// The column headings of the text table.
-    heads: Vec<String>,
+    headings: Vec<String>,
     rows: Vec<Vec<Value>>,
 }
 
 impl Table {
     /// Creates a table without rows.
     pub(super) fn new(columns: &[&str]) -> Table {
-        let heads = columns.iter().map(|column| column.to_uppercase().replace('_', "-")).collect();
-        Table { heads, ..Table::verbatim(columns) }
+        let headings = columns.iter().map(|column| column.to_uppercase().replace('_', "-")).collect();
+        Table { headings, ..Table::verbatim(columns) }
     }
 
     /// Creates a table whose headings are the column names as given, for names that the user chose.
     pub(super) fn verbatim(columns: &[&str]) -> Table {
         let columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
-        let heads = columns.iter().map(|column| escape_controls(column, &[])).collect();
-        Table { heads, columns, rows: Vec::new() }
+        let headings = columns.iter().map(|column| escape_controls(column, &[])).collect();
+        Table { headings, columns, rows: Vec::new() }
     }
 
     /// Adds a row: a value for each column, which may be null.
@@ -48,7 +48,7 @@ impl Table {
                 && let Some(index) = self.columns.iter().position(|column| column == name)
             {
                 self.columns.remove(index);
-                self.heads.remove(index);
+                self.headings.remove(index);
                 for row in &mut self.rows {
                     row.remove(index);
                 }
@@ -69,17 +69,17 @@ impl Table {
     }
 
     fn widths(&self) -> Vec<usize> {
-        let mut widths: Vec<usize> = self.heads.iter().map(|head| head.chars().count()).collect();
+        let mut widths: Vec<usize> = self.headings.iter().map(|head| head.chars().count()).collect();
         for row in &self.rows {
             for (width, cell) in widths.iter_mut().zip(row) {
-                *width = shown(cell).chars().count().max(*width);
+                *width = cell_text(cell).chars().count().max(*width);
             }
         }
         widths
     }
 
     fn line_width(&self) -> usize {
-        self.widths().iter().sum::<usize>() + GAP.len() * self.heads.len().saturating_sub(1)
+        self.widths().iter().sum::<usize>() + GAP.len() * self.headings.len().saturating_sub(1)
     }
 
     /// Writes the table, as JSON or as text.
@@ -104,8 +104,8 @@ impl Table {
     }
 
     fn write_text(&self, output: &mut Output) -> Result<(), Failure> {
-        let heads = &self.heads;
-        let rows: Vec<Vec<String>> = self.rows.iter().map(|row| row.iter().map(shown).collect()).collect();
+        let heads = &self.headings;
+        let rows: Vec<Vec<String>> = self.rows.iter().map(|row| row.iter().map(cell_text).collect()).collect();
         let widths = self.widths();
 
         // Numbers are aligned to the right, so that they are easy to compare.
@@ -130,13 +130,13 @@ impl Table {
 }
 
 /// Returns the text of a value in a table's cell.
-pub(super) fn shown(value: &Value) -> String {
+pub(super) fn cell_text(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => escape_controls(text, &[]),
-        Value::Array(items) => items.iter().map(shown).collect::<Vec<_>>().join(","),
+        Value::Array(items) => items.iter().map(cell_text).collect::<Vec<_>>().join(","),
         Value::Object(fields) => {
-            fields.iter().map(|(key, value)| format!("{key}={}", shown(value))).collect::<Vec<_>>().join(",")
+            fields.iter().map(|(key, value)| format!("{key}={}", cell_text(value))).collect::<Vec<_>>().join(",")
         }
         other => other.to_string(),
     }

@@ -101,14 +101,14 @@ impl Tokens {
             }
             Action::Renew { id, period } => {
                 let token = find(admin, id).await?;
-                let expires = admin.renew_delegation_token(&token.hmac, *period).await?;
-                self.show(&[DelegationToken { expires, ..token }], false, output)
+                let expires_at = admin.renew_delegation_token(&token.hmac, *period).await?;
+                self.show(&[DelegationToken { expires_at, ..token }], false, output)
             }
             Action::Expire { id, after } => {
                 let token = find(admin, id).await?;
-                let expires = admin.expire_delegation_token(&token.hmac, *after).await?;
+                let expires_at = admin.expire_delegation_token(&token.hmac, *after).await?;
                 match after {
-                    Some(_) => self.show(&[DelegationToken { expires, ..token }], false, output),
+                    Some(_) => self.show(&[DelegationToken { expires_at, ..token }], false, output),
                     None => Ok(()),
                 }
             }
@@ -127,9 +127,9 @@ impl Tokens {
                 json!(token.owner.to_string()),
                 json!(token.requester.as_ref().map(Principal::to_string)),
                 json!(renewers),
-                json!(datetime::show(token.issued)),
-                json!(datetime::show(token.expires)),
-                json!(datetime::show(token.max)),
+                json!(datetime::show(token.issued_at)),
+                json!(datetime::show(token.expires_at)),
+                json!(datetime::show(token.max_expires_at)),
                 json!(token.hmac.reveal()),
             ];
             table.row(row.into_iter().take(count));

@@ -23,7 +23,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Builds the long topic listing. Values that cannot be read are null, with the reason on stderr. With `is_json`, sizes
 /// are plain byte counts.
-pub(super) async fn long(
+pub(super) async fn long_listing(
     admin: &Admin,
     internal: bool,
     catalog: &SchemaLookup,
@@ -38,8 +38,8 @@ pub(super) async fn long(
     let [earliest, latest] = [EARLIEST, LATEST]
         .map(|timestamp| all_partitions.iter().map(|partition| (partition.clone(), timestamp)).collect::<Vec<_>>());
     let (starts, ends) = tokio::join!(
-        admin.offsets_soon(&earliest, true, LOOKUP_TIMEOUT),
-        admin.offsets_soon(&latest, true, LOOKUP_TIMEOUT)
+        admin.list_offsets_best_effort(&earliest, true, LOOKUP_TIMEOUT),
+        admin.list_offsets_best_effort(&latest, true, LOOKUP_TIMEOUT)
     );
 
     let range = |name: &TopicPartition| Some((name.clone(), starts.get(name)?.offset, ends.get(name)?.offset));
@@ -55,7 +55,7 @@ pub(super) async fn long(
 
     let counts = counts.iter().map(|count| count.records);
     let counts: HashMap<_, _> = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
-    let sizes = sizes(admin).await;
+    let sizes = partition_sizes(admin).await;
 
     let columns =
         ["topic", "partitions", "replication_factor", "records", "size", "key_format", "value_format", "topic_id"];
@@ -67,7 +67,7 @@ pub(super) async fn long(
         };
         let size = if is_json { json!(sum(&sizes)) } else { json!(sum(&sizes).map(bytes)) };
         let [key, value] = match sum(&counts) {
-            Some(1..) => formats(admin, &topic.name, catalog).await,
+            Some(1..) => detect_formats(admin, &topic.name, catalog).await,
             _ => [None; 2],
         };
 
@@ -89,7 +89,7 @@ pub(super) async fn long(
 }
 
 /// Returns each partition's size in bytes: its largest replica, including remote records.
-async fn sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
+async fn partition_sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
     let brokers = admin.describe_log_dirs(&[]).await.unwrap_or_else(|error| vec![(0, Err(error))]);
     let dirs =
         brokers.into_iter().filter_map(|(_, dirs)| dirs.inspect_err(|error| eprintln!("strandline: {error}")).ok());
@@ -103,7 +103,7 @@ async fn sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
 }
 
 /// Returns the formats that `auto` chooses for the keys and the values of a topic.
-async fn formats(admin: &Admin, topic: &str, catalog: &SchemaLookup) -> [Option<&'static str>; 2] {
+async fn detect_formats(admin: &Admin, topic: &str, catalog: &SchemaLookup) -> [Option<&'static str>; 2] {
     let source = KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout());
     let catalog = catalog.clone();
     let reading = tokio::task::spawn_blocking(move || {

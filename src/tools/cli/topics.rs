@@ -17,7 +17,7 @@ use strandline_network::offsets::{
 };
 
 use super::Failure;
-use super::connect::{self, Connect, pair};
+use super::connect::{self, Connect, parse_key_value};
 use super::output::{Output, counted};
 use super::table::Table;
 
@@ -132,12 +132,12 @@ impl Topics {
             Action::List { internal, long: false, .. } => list(admin, *internal).await?.write(output, self.json),
             Action::List { internal, schema_registry, .. } => {
                 let catalog = self.connect.catalog(schema_registry.as_deref(), admin.network().connector())?;
-                super::topic_list::long(admin, *internal, &catalog, self.json).await?.write(output, self.json)
+                super::topic_list::long_listing(admin, *internal, &catalog, self.json).await?.write(output, self.json)
             }
             Action::Describe { names } => self.describe(admin, names, output).await,
             Action::Offsets { name, time } => self.offsets(admin, name, time).await?.write(output, self.json),
             Action::Create { name, partitions, replication_factor, configs, if_not_exists } => {
-                let configs = pairs("--config", configs)?.into_iter();
+                let configs = parse_key_values("--config", configs)?.into_iter();
                 let topic = NewTopic {
                     name: name.clone(),
                     partitions: *partitions,
@@ -155,7 +155,7 @@ impl Topics {
                     results.clear();
                 }
 
-                let result = each(results, |name, created| {
+                let result = report_results(results, |name, created| {
                     let id = (!created.id.is_zero()).then(|| created.id.to_string());
                     table.row([json!(name), json!(created.partitions), json!(created.replication_factor), json!(id)]);
                 });
@@ -166,18 +166,18 @@ impl Topics {
                 result
             }
             Action::Alter { name, partitions, configs, deleted } => {
-                alter(admin, name, *partitions, &pairs("--config", configs)?, deleted).await
+                alter(admin, name, *partitions, &parse_key_values("--config", configs)?, deleted).await
             }
             Action::Reassign(reassign) => {
                 reassign.act(admin, &admin.network().connector().clock, output, self.json).await
             }
             Action::Restore(restore) => restore.act(admin, output, self.json).await,
-            Action::Delete { names } => each(admin.delete_topics(names).await?, |_, ()| {}),
+            Action::Delete { names } => report_results(admin.delete_topics(names).await?, |_, ()| {}),
             Action::DeleteRecords { name, partition, before } => {
-                known(admin, std::slice::from_ref(name)).await?;
+                fetch_topics(admin, std::slice::from_ref(name)).await?;
                 let before = [(TopicPartition::new(name.as_str(), *partition), *before)];
                 let mut table = Table::new(&["topic", "partition", "log_start_offset"]);
-                let result = each(admin.delete_records(&before).await?, |partition, start| {
+                let result = report_results(admin.delete_records(&before).await?, |partition, start| {
                     table.row([json!(partition.topic), json!(partition.partition), json!(start)]);
                 });
                 table.write_rows(output, self.json)?;
@@ -187,7 +187,7 @@ impl Topics {
     }
 
     async fn describe(&self, admin: &Admin, names: &[String], output: &mut Output) -> Result<(), Failure> {
-        let topics = known(admin, names).await?;
+        let topics = fetch_topics(admin, names).await?;
         let resources: Vec<_> = topics.iter().map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
         let configs = admin.describe_configs(&resources, false).await?;
         for (index, (topic, (_, configs))) in topics.iter().zip(configs).enumerate() {
@@ -257,7 +257,7 @@ impl Topics {
             })?,
         };
 
-        let topics = known(admin, &[name.to_owned()]).await?;
+        let topics = fetch_topics(admin, &[name.to_owned()]).await?;
         let partitions = topics
             .iter()
             .flat_map(|topic| (0..topic.partitions.len()).map(|index| TopicPartition::new(&*topic.name, index as i32)));
@@ -299,18 +299,18 @@ async fn alter(
     }
 
     if let Some(count) = partitions {
-        each(admin.create_partitions(&[(name.to_owned(), count)], false).await?, |_, ()| {})?;
+        report_results(admin.create_partitions(&[(name.to_owned(), count)], false).await?, |_, ()| {})?;
     }
     if !alterations.is_empty() {
         let changes = [(ConfigResource::Topic(name.to_owned()), alterations)];
-        each(admin.alter_configs(&changes, false).await?, |_, ()| {})?;
+        report_results(admin.alter_configs(&changes, false).await?, |_, ()| {})?;
     }
     Ok(())
 }
 
 /// Returns fresh metadata for `names`, or for all non-internal topics if it is empty. An unknown topic fails
 /// immediately, because waiting for it, as a producer does, would not help with a misspelled name.
-pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<CachedTopicMetadata>>, Failure> {
+pub(super) async fn fetch_topics(admin: &Admin, names: &[String]) -> Result<Vec<Arc<CachedTopicMetadata>>, Failure> {
     if names.is_empty() {
         return Ok(admin.list_topics(false).await?);
     }
@@ -326,7 +326,7 @@ pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<Cac
 }
 
 /// Passes successful results to `done`, and prints the errors to stderr.
-pub(super) fn each<K, T>(results: PerItemResults<K, T>, mut done: impl FnMut(K, T)) -> Result<(), Failure> {
+pub(super) fn report_results<K, T>(results: PerItemResults<K, T>, mut done: impl FnMut(K, T)) -> Result<(), Failure> {
     let mut all_ok = true;
     for (key, result) in results {
         match result {
@@ -344,6 +344,6 @@ pub(super) fn replication(topic: &CachedTopicMetadata) -> usize {
     topic.partitions.first().map_or(0, |partition| partition.replicas.len())
 }
 
-fn pairs<'a>(option: &str, texts: &'a [String]) -> Result<Vec<(&'a str, String)>, Failure> {
-    texts.iter().map(|text| pair(option, text)).collect()
+fn parse_key_values<'a>(option: &str, texts: &'a [String]) -> Result<Vec<(&'a str, String)>, Failure> {
+    texts.iter().map(|text| parse_key_value(option, text)).collect()
 }

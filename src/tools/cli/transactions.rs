@@ -9,7 +9,7 @@ use super::Failure;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
-use super::topics::each;
+use super::topics::report_results;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline transactions list --state Ongoing\n         \
@@ -91,7 +91,7 @@ impl Transactions {
             "partitions",
         ]);
 
-        let result = each(admin.describe_transactions(ids).await?, |_, transaction| {
+        let result = report_results(admin.describe_transactions(ids).await?, |_, transaction| {
             let partitions: Vec<String> = transaction.partitions.iter().map(ToString::to_string).collect();
             table.row([
                 json!(transaction.id),
@@ -99,7 +99,7 @@ impl Transactions {
                 json!(transaction.producer_id),
                 json!(transaction.producer_epoch),
                 json!(transaction.timeout.as_millis() as u64),
-                json!(transaction.started),
+                json!(transaction.started_at),
                 if self.json { json!(partitions) } else { json!(partitions.join(",")) },
             ]);
         });

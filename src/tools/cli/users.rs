@@ -14,7 +14,7 @@ use tokio::runtime::Builder;
 use super::connect::{self, Connect};
 use super::output::Output;
 use super::table::Table;
-use super::topics::each;
+use super::topics::report_results;
 use super::{Failure, os};
 
 #[derive(Debug, Args)]
@@ -79,7 +79,7 @@ impl Users {
             Action::List { users } => {
                 let mut table = Table::new(&["user", "mechanisms"]);
                 let described = admin.describe_users(users).await?;
-                let result = each(described, |user, mechanisms| {
+                let result = report_results(described, |user, mechanisms| {
                     let names: Vec<&str> = mechanisms.iter().map(|(mechanism, _)| mechanism.name()).collect();
                     table.row([json!(user), json!(names)]);
                 });
@@ -93,7 +93,7 @@ impl Users {
                 let password = password.clone().unwrap_or_default();
                 Ok(admin.set_password(user, &password, mechanisms, *iterations).await?)
             }
-            Action::Delete { users } => each(admin.delete_users(users).await?, |_, ()| {}),
+            Action::Delete { users } => report_results(admin.delete_users(users).await?, |_, ()| {}),
         }
     }
 }

@@ -67,7 +67,7 @@ impl AddVoter {
             None => BrokerSettings::new(),
         };
         for pair in &self.overrides {
-            let (key, value) = super::connect::pair("--override", pair.reveal())?;
+            let (key, value) = super::connect::parse_key_value("--override", pair.reveal())?;
             settings.set(key, &value);
         }
 

@@ -31,7 +31,7 @@ pub(super) async fn run(program: &OsStr, arguments: &[OsString], broker: &Runnin
     let status = tokio::select! {
         status = &mut ended => status??,
         never = signals.pass_on(pid) => match never {},
-        Some(reason) = broker.died() => {
+        Some(reason) = broker.wait_for_unexpected_exit() => {
             os::terminate(pid);
             ended.await??;
             return Err(format!("the broker has exited: {reason}").into());

@@ -38,13 +38,13 @@ pub struct ClusterAccess {
     /// The security protocol of the main listener.
     pub protocol: SecurityProtocol,
     /// The CA certificate, in PEM.
-    pub authority: Option<String>,
+    pub ca_certificate: Option<String>,
     /// User names and passwords. The cluster's internal user comes first.
     pub users: Vec<(String, Secret)>,
     /// The protocols of the additional listeners.
-    pub further: Vec<SecurityProtocol>,
+    pub additional_protocols: Vec<SecurityProtocol>,
     /// `(user, certificate, key)` in PEM for each user. Empty unless the SSL listener requires client certificates.
-    certificates: Vec<(String, String, Secret)>,
+    client_certificates: Vec<(String, String, Secret)>,
 }
 
 /// Security options for a new cluster.
@@ -65,10 +65,10 @@ impl ClusterAccess {
     pub fn open() -> ClusterAccess {
         ClusterAccess {
             protocol: SecurityProtocol::Plaintext,
-            authority: None,
+            ca_certificate: None,
             users: Vec::new(),
-            further: Vec::new(),
-            certificates: Vec::new(),
+            additional_protocols: Vec::new(),
+            client_certificates: Vec::new(),
         }
     }
 
@@ -76,7 +76,7 @@ impl ClusterAccess {
     ///
     /// # Errors
     /// Returns a message if a user, a protocol or the host is invalid.
-    pub fn protect(
+    pub fn configure_security(
         settings: &mut BrokerSettings,
         host: &str,
         protection: ClusterSecurity,
@@ -91,7 +91,7 @@ impl ClusterAccess {
         let further = SecurityProtocol::ALL
             .into_iter()
             .filter(|candidate| *candidate != protocol && protocols.contains(candidate));
-        let mut access = ClusterAccess { protocol, further: further.collect(), ..ClusterAccess::open() };
+        let mut access = ClusterAccess { protocol, additional_protocols: further.collect(), ..ClusterAccess::open() };
 
         let all_protocols: Vec<SecurityProtocol> = access.protocols().collect();
         if all_protocols != [SecurityProtocol::Plaintext] {
@@ -113,24 +113,24 @@ impl ClusterAccess {
             ));
         }
         if all_protocols.iter().any(|protocol| protocol.has_tls()) {
-            let authority = certify(settings, host)?;
+            let authority = generate_certificates(settings, host)?;
             if has_client_certificates {
                 access.require_client_certificates(settings, &authority)?;
             }
-            access.authority = Some(authority.certificate);
+            access.ca_certificate = Some(authority.certificate);
         }
         Ok(access)
     }
 
     /// Returns the protocols of all listeners, the main one first.
     pub fn protocols(&self) -> impl Iterator<Item = SecurityProtocol> {
-        std::iter::once(self.protocol).chain(self.further.iter().copied())
+        std::iter::once(self.protocol).chain(self.additional_protocols.iter().copied())
     }
 
     /// Returns the client certificate and key of `user`, or `None` if the listener does not require client
     /// certificates. `user` defaults to the cluster's internal user.
     pub fn certificate(&self, protocol: SecurityProtocol, user: Option<&str>) -> Option<(&str, &Secret)> {
-        let found = self.certificates.iter().find(|(name, ..)| name == user.unwrap_or(OWN_USER));
+        let found = self.client_certificates.iter().find(|(name, ..)| name == user.unwrap_or(OWN_USER));
         found.filter(|_| protocol == SecurityProtocol::Ssl).map(|(_, certificate, key)| (certificate.as_str(), key))
     }
 
@@ -142,15 +142,15 @@ impl ClusterAccess {
         settings.set("listener.name.ssl.ssl.client.auth", "required");
         settings.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/,DEFAULT");
         for user in std::iter::once(OWN_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
-            let (certificate, key) = ca.certify(user, subject_alt_names(""), None)?;
-            self.certificates.push((user.to_owned(), certificate, Secret::new(key)));
+            let (certificate, key) = ca.issue_certificate(user, subject_alt_names(""), None)?;
+            self.client_certificates.push((user.to_owned(), certificate, Secret::new(key)));
         }
         Ok(())
     }
 
     /// Enables authentication on the controller listener if the cluster has users. Call this after all other settings
     /// are in place.
-    pub fn protect_controllers(&self, settings: &mut BrokerSettings) {
+    pub fn secure_controller_listener(&self, settings: &mut BrokerSettings) {
         let Some((user, password)) = self.users.first() else { return };
 
         let by_name = || SecurityProtocol::ALL.map(|protocol| format!("{protocol}:{protocol}")).join(",");
@@ -158,7 +158,7 @@ impl ClusterAccess {
         settings.set("listener.security.protocol.map", &format!("{protocols},{CONTROLLERS}:{}", self.protocol));
 
         let listener = format!("listener.name.{}", CONTROLLERS.to_ascii_lowercase());
-        let password = quoted(password);
+        let password = quote_for_jaas(password);
         let login = format!("{PLAIN} required username=\"{user}\" password={password} user_{user}={password};");
         settings.set("sasl.mechanism.controller.protocol", "PLAIN");
         settings.set(&format!("{listener}.sasl.enabled.mechanisms"), "PLAIN");
@@ -169,7 +169,7 @@ impl ClusterAccess {
     ///
     /// # Errors
     /// Returns a message if the cluster has no users.
-    pub fn authorize(&self, settings: &mut BrokerSettings) -> Result<(), ClusterAccessError> {
+    pub fn enable_authorization(&self, settings: &mut BrokerSettings) -> Result<(), ClusterAccessError> {
         if self.users.is_empty() {
             return Err(ClusterAccessError(
                 "acls requires users: ACLs cannot identify a client without authentication".to_owned(),
@@ -194,13 +194,13 @@ impl ClusterAccess {
 
     /// Returns the client config for the listener that uses `protocol`. If `user` is `None`, the config has no SASL
     /// credentials.
-    pub fn client(&self, protocol: SecurityProtocol, user: Option<(&str, &Secret)>) -> Vec<(String, String)> {
+    pub fn client_config(&self, protocol: SecurityProtocol, user: Option<(&str, &Secret)>) -> Vec<(String, String)> {
         let mut pairs = Vec::new();
         let mut set = |key: &str, value: &str| pairs.push((key.to_owned(), value.to_owned()));
         if protocol != SecurityProtocol::Plaintext {
             set("security.protocol", protocol.name());
         }
-        if let Some(authority) = self.authority.as_ref().filter(|_| protocol.has_tls()) {
+        if let Some(authority) = self.ca_certificate.as_ref().filter(|_| protocol.has_tls()) {
             set("ssl.truststore.certificates", authority);
         }
         if let Some((certificate, key)) = self.certificate(protocol, user.map(|(user, _)| user)) {
@@ -216,8 +216,8 @@ impl ClusterAccess {
     }
 
     /// Returns the config for the cluster's internal clients.
-    pub fn own_client(&self) -> Vec<(String, String)> {
-        self.client(self.protocol, self.users.first().map(|(user, password)| (user.as_str(), password)))
+    pub fn internal_client_config(&self) -> Vec<(String, String)> {
+        self.client_config(self.protocol, self.users.first().map(|(user, password)| (user.as_str(), password)))
     }
 
     /// Configures the users of a listener for every password-based SASL mechanism.
@@ -238,11 +238,13 @@ impl ClusterAccess {
             if password.reveal().is_empty() {
                 return Err(format!("users has an empty password for {user:?}"));
             }
-            options.push_str(&format!(" user_{user}={}", quoted(password)));
+            options.push_str(&format!(" user_{user}={}", quote_for_jaas(password)));
         }
 
-        let broker_login =
-            self.users.first().map(|(user, password)| format!("username=\"{user}\" password={}", quoted(password)));
+        let broker_login = self
+            .users
+            .first()
+            .map(|(user, password)| format!("username=\"{user}\" password={}", quote_for_jaas(password)));
         let listener = format!("listener.name.{}", protocol.name().to_ascii_lowercase());
         settings.set("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512");
         settings.set("sasl.mechanism.inter.broker.protocol", "PLAIN");
@@ -261,19 +263,19 @@ impl ClusterAccess {
 }
 
 /// Quotes and escapes a password for a JAAS config.
-fn quoted(password: &Secret) -> String {
+fn quote_for_jaas(password: &Secret) -> String {
     format!("\"{}\"", password.reveal().replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 /// Generates a CA and a broker certificate for localhost and `host`, adds them to `settings`, and returns the CA.
-fn certify(settings: &mut BrokerSettings, host: &str) -> Result<CertificateAuthority, String> {
+fn generate_certificates(settings: &mut BrokerSettings, host: &str) -> Result<CertificateAuthority, String> {
     let authority = CertificateAuthority::new("Strandline test CA", None)?;
     let mut names = subject_alt_names("");
     names.extend(subject_alt_names(host));
     names.sort();
     names.dedup();
 
-    let (certificate, key) = authority.certify("broker", names, None)?;
+    let (certificate, key) = authority.issue_certificate("broker", names, None)?;
     settings.set("ssl.keystore.certificate.chain", &certificate);
     settings.set("ssl.keystore.key", &key);
     settings.set("ssl.truststore.certificates", &authority.certificate);
@@ -287,7 +289,7 @@ mod tests {
     fn protect(has_tls: bool, users: &[(&str, &str)]) -> Result<(ClusterAccess, BrokerSettings), ClusterAccessError> {
         let mut settings = BrokerSettings::new();
         let users = users.iter().map(|(user, password)| ((*user).to_owned(), Secret::new(*password))).collect();
-        ClusterAccess::protect(
+        ClusterAccess::configure_security(
             &mut settings,
             "127.0.0.1",
             ClusterSecurity { has_tls, users, ..ClusterSecurity::default() },
@@ -314,9 +316,9 @@ mod tests {
     fn authorize_adds_internal_user_to_super_users() {
         let (access, mut settings) = protect(false, &[("a", "b")]).unwrap();
         settings.set("super.users", "User:boss");
-        access.authorize(&mut settings).unwrap();
+        access.enable_authorization(&mut settings).unwrap();
         assert_eq!(settings.get("super.users"), Some("User:boss;User:strandline"));
-        assert!(ClusterAccess::open().authorize(&mut settings).unwrap_err().contains("acls requires users"));
+        assert!(ClusterAccess::open().enable_authorization(&mut settings).unwrap_err().contains("acls requires users"));
     }
 
     #[test]
@@ -324,7 +326,7 @@ mod tests {
         let (access, mut settings) = protect(false, &[("a", "b")]).unwrap();
         settings.set("listeners", "SASL_PLAINTEXT://:0,OPEN://:0");
         settings.set("listener.security.protocol.map", "SASL_PLAINTEXT:SASL_PLAINTEXT,OPEN:PLAINTEXT");
-        access.protect_controllers(&mut settings);
+        access.secure_controller_listener(&mut settings);
         let values = settings.values().unwrap();
         let protocol = |name| strandline_config::listener::protocol_of(&values, name);
         assert_eq!(protocol("CONTROLLER"), Ok(SecurityProtocol::SaslPlaintext));
@@ -334,7 +336,7 @@ mod tests {
         assert_eq!(module.option("user_strandline"), access.password("strandline"));
         assert_eq!(module.option("user_a"), None);
         let mut open = BrokerSettings::new();
-        ClusterAccess::open().protect_controllers(&mut open);
+        ClusterAccess::open().secure_controller_listener(&mut open);
         assert!(open.properties.is_empty());
     }
 

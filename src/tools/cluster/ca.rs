@@ -96,7 +96,7 @@ impl CertificateAuthority {
 
     /// Issues a certificate for the given host names and addresses, and returns the certificate and its key in PEM. If
     /// `validity` is `None`, the certificate never expires.
-    pub(super) fn certify(
+    pub(super) fn issue_certificate(
         &self,
         name: &str,
         hosts: Vec<String>,

@@ -63,9 +63,9 @@ pub(super) struct Gone;
 struct Pipe {
     stdin: ChildStdin,
     /// Whether the child is stopped (SIGSTOP), and therefore not reading.
-    paused: bool,
+    is_paused: bool,
     /// Commands buffered until the child resumes. Writing them during the pause could fill the pipe and block.
-    later: Vec<u8>,
+    deferred_commands: Vec<u8>,
 }
 
 /// A handle to a broker subprocess.
@@ -73,12 +73,12 @@ struct Pipe {
 pub(super) struct Child {
     pid: Pid,
     pipe: Mutex<Pipe>,
-    next: AtomicU64,
+    next_request_id: AtomicU64,
     /// In-flight requests by id, or `None` after the child has exited.
-    pending: Mutex<Option<HashMap<u64, oneshot::Sender<FromChild>>>>,
+    pending_requests: Mutex<Option<HashMap<u64, oneshot::Sender<FromChild>>>>,
     /// Whether the pid is still safe to signal. The lock serializes signalling with reaping.
-    alive: Mutex<bool>,
-    ended: watch::Sender<Option<Exit>>,
+    is_alive: Mutex<bool>,
+    exit_status: watch::Sender<Option<Exit>>,
     log: Mutex<VecDeque<String>>,
 }
 
@@ -108,9 +108,9 @@ impl Child {
 
     /// Sends a command and waits for the response.
     pub(super) async fn call(&self, message: ToChild) -> Result<FromChild, Gone> {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
-        self.pending.lock().as_mut().ok_or(Gone)?.insert(id, sender);
+        self.pending_requests.lock().as_mut().ok_or(Gone)?.insert(id, sender);
         let mut line = serde_json::to_vec(&ProcessLine { id, message }).map_err(|_| Gone)?;
         line.push(b'\n');
         self.send(&line);
@@ -119,8 +119,8 @@ impl Child {
 
     fn send(&self, line: &[u8]) {
         let mut pipe = self.pipe.lock();
-        if pipe.paused {
-            pipe.later.extend(line);
+        if pipe.is_paused {
+            pipe.deferred_commands.extend(line);
         } else {
             // A failed write means that the child has exited, so no response will arrive.
             let _ = pipe.stdin.write_all(line);
@@ -129,8 +129,8 @@ impl Child {
 
     /// Suspends the child with SIGSTOP, and waits until it has stopped.
     pub(super) fn pause(&self) {
-        self.pipe.lock().paused = true;
-        let alive = self.alive.lock();
+        self.pipe.lock().is_paused = true;
+        let alive = self.is_alive.lock();
         if *alive && kill_process(self.pid, Signal::STOP).is_ok() {
             // Signal delivery is asynchronous, so wait until the child has stopped or exited.
             let either = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
@@ -142,18 +142,18 @@ impl Child {
     pub(super) fn resume(&self) {
         let mut pipe = self.pipe.lock();
         self.signal(Signal::CONT);
-        pipe.paused = false;
-        let later = std::mem::take(&mut pipe.later);
+        pipe.is_paused = false;
+        let later = std::mem::take(&mut pipe.deferred_commands);
         let _ = pipe.stdin.write_all(&later);
     }
 
     pub(super) fn is_paused(&self) -> bool {
-        self.pipe.lock().paused
+        self.pipe.lock().is_paused
     }
 
     /// Sends a signal unless the child has exited.
     pub(super) fn signal(&self, signal: Signal) {
-        let alive = self.alive.lock();
+        let alive = self.is_alive.lock();
         if *alive {
             // This cannot fail: the process is our child, and not reaped yet.
             let _ = kill_process(self.pid, signal);
@@ -162,12 +162,12 @@ impl Child {
 
     /// Returns the exit status, or `None` while the child is running.
     pub(super) fn exit(&self) -> Option<Exit> {
-        *self.ended.borrow()
+        *self.exit_status.borrow()
     }
 
     /// Waits for the child to exit.
     pub(super) async fn ended(&self) -> Exit {
-        let mut ended = self.ended.subscribe();
+        let mut ended = self.exit_status.subscribe();
         loop {
             if let Some(exit) = *ended.borrow_and_update() {
                 return exit;
@@ -214,11 +214,11 @@ fn supervise(
 
     let child = Arc::new(Child {
         pid,
-        pipe: Mutex::new(Pipe { stdin, paused: false, later: Vec::new() }),
-        next: AtomicU64::new(0),
-        pending: Mutex::new(Some(HashMap::new())),
-        alive: Mutex::new(true),
-        ended: watch::Sender::new(None),
+        pipe: Mutex::new(Pipe { stdin, is_paused: false, deferred_commands: Vec::new() }),
+        next_request_id: AtomicU64::new(0),
+        pending_requests: Mutex::new(Some(HashMap::new())),
+        is_alive: Mutex::new(true),
+        exit_status: watch::Sender::new(None),
         log: Mutex::default(),
     });
     if started.send(Ok(child.clone())).is_err() {
@@ -232,19 +232,19 @@ fn supervise(
                 tracing::warn!(%line, "unexpected output of a broker process");
                 continue;
             };
-            let pending = child.pending.lock().as_mut().and_then(|pending| pending.remove(&id));
+            let pending = child.pending_requests.lock().as_mut().and_then(|pending| pending.remove(&id));
             // The caller may have stopped waiting.
             pending.map(|pending| pending.send(message));
         }
     });
 
-    // Leave the child a zombie, which reserves its pid, until `alive` is cleared and nothing can signal it.
+    // Leave the child a zombie, which reserves its pid, until `is_alive` is cleared and nothing can signal it.
     let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
-    *child.alive.lock() = false;
+    *child.is_alive.lock() = false;
     let exit = process.wait().unwrap_or_else(|_| ExitStatus::from_raw(0));
 
-    child.pending.lock().take();
-    child.ended.send_replace(Some(Exit(exit)));
+    child.pending_requests.lock().take();
+    child.exit_status.send_replace(Some(Exit(exit)));
     changed();
 }
 

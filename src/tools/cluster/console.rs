@@ -70,7 +70,7 @@ impl LocalControl {
 impl ClusterControl for LocalControl {
     fn state(&self) -> ControlFuture<'_, ClusterState> {
         Box::pin(async {
-            let links = self.cluster.links.lock().await.clone();
+            let links = self.cluster.link_faults.lock().await.clone();
             let ids = self.cluster.ids();
 
             let brokers = ids.iter().filter_map(|id| {

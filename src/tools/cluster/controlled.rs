@@ -45,18 +45,24 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     let (sender, mut requests) = mpsc::unbounded_channel();
     let target = Arc::new(Mutex::default());
     let reader_target = target.clone();
-    Supervisor::default().spawn_thread("strandline-orders", move || listen(&sender, &reader_target))?;
+    Supervisor::default().spawn_thread("strandline-orders", move || read_commands(&sender, &reader_target))?;
 
     let settings = BrokerSettings::new();
     let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
-    let mut child =
-        Controlled { network, settings, disk: DiskFaults::default(), stage: Stage::Begun, died: None, target };
+    let mut child = Controlled {
+        network,
+        settings,
+        disk: DiskFaults::default(),
+        stage: Stage::Begun,
+        unexpected_exit: None,
+        target,
+    };
 
     tokio::pin!(terminated);
     let (request, hand_over) = loop {
         tokio::select! {
             () = &mut terminated => break (None, true),
-            reason = died(&mut child.died) => return Err(ControlError::Died(reason)),
+            reason = wait_for_unexpected_exit(&mut child.unexpected_exit) => return Err(ControlError::Died(reason)),
             request = requests.recv() => match request {
                 Some(ProcessLine { id, message: ToChild::Stop }) => break (Some(id), false),
                 Some(request) => child.execute(request).await?,
@@ -73,7 +79,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     };
     let stopped = stopped.map_err(StartError::Open);
     if let Some(id) = request {
-        reply(id, stopped.as_ref().map_or_else(StartError::report, |()| FromChild::Stopped))?;
+        reply(id, stopped.as_ref().map_or_else(StartError::to_response, |()| FromChild::Stopped))?;
     }
     Ok(stopped?)
 }
@@ -82,7 +88,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
 type Running = Arc<Mutex<Option<CommandTarget>>>;
 
 /// Reads the parent's commands, and kills this process when the parent exits.
-fn listen(requests: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Running) {
+fn read_commands(requests: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running: &Running) {
     let mut lines = io::stdin().lock().lines().map_while(Result::ok);
     let mut next_request = || {
         loop {
@@ -133,7 +139,7 @@ fn reply(id: u64, message: FromChild) -> io::Result<()> {
 type UnexpectedExit = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
 
 /// Waits until the broker exits unexpectedly, and returns the reason. Never completes after a clean stop.
-async fn died(death: &mut Option<UnexpectedExit>) -> String {
+async fn wait_for_unexpected_exit(death: &mut Option<UnexpectedExit>) -> String {
     if let Some(death) = death
         && let Some(reason) = death.await
     {
@@ -153,7 +159,7 @@ struct Controlled {
     settings: BrokerSettings,
     disk: DiskFaults,
     stage: Stage,
-    died: Option<UnexpectedExit>,
+    unexpected_exit: Option<UnexpectedExit>,
     /// Shared with the stdin reader thread, which handles `Lock` and `Unlock` itself.
     target: Running,
 }
@@ -166,20 +172,20 @@ impl Controlled {
                 self.settings.durable = durable;
                 self.settings.cluster_id = cluster_id;
                 self.settings.has_metrics = has_metrics;
-                self.settings.http = http;
+                self.settings.http_address = http;
                 self.settings.disk_faults = Some(self.disk.clone());
                 self.disk.set(disk);
                 self.bind().await.map(|bound| FromChild::Bound(Box::new(bound)))
             }
             ToChild::Start(birth) => self.start(birth).await.map(FromChild::Started),
             ToChild::Do(command) => {
-                return Ok(self.answer(request.id, command)?);
+                return Ok(self.start_command(request.id, command)?);
             }
             // The stdin reader thread handles `Lock` and `Unlock`, and the main loop handles `Stop`.
             ToChild::Stop | ToChild::Lock | ToChild::Unlock => return Ok(()),
         };
 
-        reply(request.id, result.as_ref().map_or_else(StartError::report, Clone::clone))?;
+        reply(request.id, result.as_ref().map_or_else(StartError::to_response, Clone::clone))?;
         result?;
         Ok(())
     }
@@ -189,7 +195,7 @@ impl Controlled {
         let id = strandline_config::rules::node_id(&self.settings.values()?);
         let settings = self.settings.clone().with_transport(self.network.transport_for(id));
         let broker = BoundBroker::bind_with_retry(&settings).await?;
-        let bound = broker.bound();
+        let bound = broker.bound_addresses();
         self.stage = Stage::Bound(Box::new(broker));
         Ok(bound)
     }
@@ -199,12 +205,12 @@ impl Controlled {
             return Err(StartError::Listeners("it has no open port, or is already running".to_owned()));
         };
 
-        birth.ports.iter().for_each(|(port, id)| self.network.learn(*port, *id));
+        birth.ports.iter().for_each(|(port, id)| self.network.register_port(*port, *id));
         self.network.set(&birth.links);
 
         let running = broker.start(birth.voters()).await?;
         let bootstrap = running.bootstrap_servers();
-        self.died = Some(Box::pin(running.died()));
+        self.unexpected_exit = Some(Box::pin(running.wait_for_unexpected_exit()));
 
         let network = self.network.clone();
         let disk = self.disk.clone();
@@ -215,9 +221,9 @@ impl Controlled {
     }
 
     /// Starts a command immediately. If it does not complete on the first poll, a background task sends the response.
-    fn answer(&self, id: u64, command: BrokerCommand) -> io::Result<()> {
+    fn start_command(&self, id: u64, command: BrokerCommand) -> io::Result<()> {
         let Stage::Runs(_, target) = &self.stage else {
-            return reply(id, StartError::Listeners("it is not running yet".to_owned()).report());
+            return reply(id, StartError::Listeners("it is not running yet".to_owned()).to_response());
         };
 
         let supervisor = target.broker.node().shutdown.supervisor().clone();

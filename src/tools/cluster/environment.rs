@@ -63,7 +63,8 @@ impl BrokerSettings {
                 }
                 ("create.topics", _) => {
                     let separator = variables.get("KAFKA_CREATE_TOPICS_SEPARATOR").filter(|text| !text.is_empty());
-                    self.first_topics = value.split(separator.map_or(",", String::as_str)).filter_map(topic).collect();
+                    self.first_topics =
+                        value.split(separator.map_or(",", String::as_str)).filter_map(parse_topic).collect();
                 }
                 ("create.topics.separator", _) => {}
                 (_, Some((store, "filename"))) => self.set(&format!("{store}.location"), &secret.to_string_lossy()),
@@ -72,7 +73,10 @@ impl BrokerSettings {
                     let password = String::from_utf8_lossy(&contents);
                     self.set(&format!("{store}.password"), password.trim_end_matches(['\r', '\n']));
                 }
-                _ if BrokerSettings::knows(&key) || key.starts_with("listener.name.") || key.starts_with(PROVIDERS) => {
+                _ if BrokerSettings::is_known_key(&key)
+                    || key.starts_with("listener.name.")
+                    || key.starts_with(PROVIDERS) =>
+                {
                     self.set(&key, &unescape_property(value));
                 }
                 _ if JVM_KEY_PREFIXES.iter().any(|start| key.starts_with(start)) => {}
@@ -179,7 +183,7 @@ fn unescape_property(value: String) -> String {
 }
 
 /// Parses one entry of `KAFKA_CREATE_TOPICS`.
-fn topic(text: &str) -> Option<CreateTopic> {
+fn parse_topic(text: &str) -> Option<CreateTopic> {
     let mut parts = text.trim().splitn(4, ':').map(Some).chain(std::iter::repeat(None));
     let name = parts.next()?.filter(|name| !name.is_empty())?.to_owned();
     let partitions = parts.next()?.map_or(Ok(-1), str::parse);

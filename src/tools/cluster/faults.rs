@@ -16,7 +16,7 @@ use strandline_log::fs::faulty::DiskFault;
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::links::LinkFaults;
-use super::local::{LocalCluster, LocalError, up};
+use super::local::{LocalCluster, LocalError, require_up};
 use super::orders::{BrokerCommand, BrokerReply};
 
 /// Selects requests for a broker to reject with an error.
@@ -54,7 +54,7 @@ pub struct InterruptedRequests {
 impl LocalCluster {
     /// Applies `change` to the faults on the links between brokers. A paused broker applies the change when it resumes.
     pub async fn change_links(&self, change: impl FnOnce(&mut LinkFaults)) {
-        let mut links = self.links.lock().await;
+        let mut links = self.link_faults.lock().await;
         change(&mut links);
         let sends = self.members.iter().map(|member| member.runner.send(BrokerCommand::Links(links.clone())));
         futures_util::future::join_all(sends).await;
@@ -68,10 +68,10 @@ impl LocalCluster {
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn break_disk(&self, id: NodeId, fault: DiskFault) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let mut disk = member.disk.lock().await;
+        let mut disk = member.disk_faults.lock().await;
         match fault.times {
             None => disk.push(fault.clone()),
-            Some(_) => up(member)?,
+            Some(_) => require_up(member)?,
         }
         member.runner.send(BrokerCommand::BreakDisk(fault)).await;
         Ok(())
@@ -83,7 +83,7 @@ impl LocalCluster {
     /// [`LocalError::Unknown`].
     pub async fn heal_disk(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let mut disk = member.disk.lock().await;
+        let mut disk = member.disk_faults.lock().await;
         disk.clear();
         member.runner.send(BrokerCommand::HealDisk).await;
         Ok(())
@@ -94,7 +94,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`LocalError::CannotRefuse`], [`LocalError::CannotRefuseTopic`], [`LocalError::State`], [`LocalError::Unknown`].
-    pub async fn refuse(&self, id: NodeId, requests: RefusedRequests) -> Result<u64, LocalError> {
+    pub async fn reject_requests(&self, id: NodeId, requests: RefusedRequests) -> Result<u64, LocalError> {
         let RefusedRequests { api, code, times, topic, client_id } = requests;
         if !can_be_refused(api) {
             return Err(LocalError::CannotRefuse { api });
@@ -103,7 +103,7 @@ impl LocalCluster {
             return Err(LocalError::CannotRefuseTopic { api });
         }
 
-        let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
+        let fault = self.next_fault_id.fetch_add(1, Ordering::Relaxed);
         let effect = RequestFaultEffect::Refuse(code.code());
         let request_fault = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
         self.send_to_running(id, BrokerCommand::Refuse(request_fault)).await.map(|_| fault)
@@ -114,9 +114,9 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
-    pub async fn interrupt(&self, id: NodeId, requests: InterruptedRequests) -> Result<u64, LocalError> {
+    pub async fn interrupt_requests(&self, id: NodeId, requests: InterruptedRequests) -> Result<u64, LocalError> {
         let InterruptedRequests { api, interruption, times, topic, client_id, selection } = requests;
-        let fault = self.refusals.fetch_add(1, Ordering::Relaxed);
+        let fault = self.next_fault_id.fetch_add(1, Ordering::Relaxed);
         let effect = RequestFaultEffect::Interrupt(interruption, selection);
         let request_fault = RequestFault { id: fault, api: api as i16, effect, left: times, topic, client_id };
         self.send_to_running(id, BrokerCommand::Refuse(request_fault)).await.map(|_| fault)
@@ -134,7 +134,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
-    pub async fn requests(&self, id: NodeId, start: u64) -> Result<Option<Vec<RequestLogEntry>>, LocalError> {
+    pub async fn recorded_requests(&self, id: NodeId, start: u64) -> Result<Option<Vec<RequestLogEntry>>, LocalError> {
         match self.send_to_running(id, BrokerCommand::Requests(start)).await? {
             BrokerReply::Requests(requests) => Ok(requests),
             _ => Ok(None),
@@ -161,7 +161,8 @@ impl LocalCluster {
     /// UNKNOWN_MEMBER_ID, or the reason why the group has no coordinator.
     pub async fn end_session(&self, group_id: &str, member_id: &str) -> Result<(), ErrorCode> {
         let command = BrokerCommand::EndSession(group_id.to_owned(), member_id.to_owned());
-        let requests = self.responsive().into_iter().map(|member| self.send_to_running(member.id, command.clone()));
+        let requests =
+            self.responsive_members().into_iter().map(|member| self.send_to_running(member.id, command.clone()));
         let responses = futures_util::future::join_all(requests).await;
         let mut codes = responses.into_iter().filter_map(|answer| match answer {
             Ok(BrokerReply::Code(code)) => Some(ErrorCode::from_code(code)),
@@ -170,7 +171,7 @@ impl LocalCluster {
         codes.find(|code| *code != ErrorCode::NOT_COORDINATOR).unwrap_or(ErrorCode::COORDINATOR_NOT_AVAILABLE).ok()
     }
 
-    /// Removes a fault injected by [`LocalCluster::refuse`] or [`LocalCluster::interrupt`].
+    /// Removes a fault injected by [`LocalCluster::reject_requests`] or [`LocalCluster::interrupt_requests`].
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
@@ -206,7 +207,7 @@ impl LocalCluster {
     /// Sends a command to a running broker. Fails if the broker is down, or goes down before it responds.
     async fn send_to_running(&self, id: NodeId, command: BrokerCommand) -> Result<BrokerReply, LocalError> {
         let member = self.member(id)?;
-        up(member)?;
+        require_up(member)?;
 
         let mut changes = self.changes.subscribe();
         let ended = async {

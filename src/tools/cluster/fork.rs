@@ -35,7 +35,7 @@ use strandline_tiered::RemoteSegmentStore;
 use strandline_tiered::topics::RemoteTopicLookupError;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-use super::local::{LocalCluster, LocalError, Member, voters};
+use super::local::{LocalCluster, LocalError, Member, voter_count};
 use super::members::Roster;
 use super::network::Network;
 use super::orders::{Bound, BrokerCommand, BrokerReply};
@@ -66,11 +66,11 @@ pub(super) struct Selection<'a> {
     /// The topics to copy in addition to the internal topics, or `None` for all.
     pub(super) topics: Option<&'a [String]>,
     /// If set, the copy has this single broker. Otherwise it has the same brokers as the original.
-    pub(super) only: Option<NodeId>,
+    pub(super) single_broker: Option<NodeId>,
     /// An earlier copy to share files with when the brokers' own files cannot be shared.
-    pub(super) earlier: Option<&'a Path>,
+    pub(super) earlier_copy: Option<&'a Path>,
     /// Whether to verify every batch. Forks skip verification, so that their cost does not depend on the data size.
-    pub(super) verify: bool,
+    pub(super) verifies_batches: bool,
 }
 
 impl LocalCluster {
@@ -164,9 +164,14 @@ impl LocalCluster {
         }
 
         let warehouse = self.members.first().settings.warehouse.as_deref();
-        if let Some(from) = warehouse {
-            let stores =
-                Warehouses { fs: fs.as_ref(), from, to: &dir.join(WAREHOUSE), origin: &origin, fork: &cluster_id };
+        if let Some(source_dir) = warehouse {
+            let stores = Warehouses {
+                fs: fs.as_ref(),
+                source_dir,
+                target_dir: &dir.join(WAREHOUSE),
+                origin_id: &origin,
+                fork_id: &cluster_id,
+            };
             stores.fill(files.as_ref(), &copy.image).await?;
         }
 
@@ -214,9 +219,10 @@ impl LocalCluster {
             Ok(founders)
         };
 
-        let mut fork =
-            LocalCluster::from_members(members, changes, |bound| run_blocking(|| finish(founders(bound, &targets))))
-                .await?;
+        let mut fork = LocalCluster::from_members(members, changes, |bound| {
+            run_blocking(|| finish(initial_voters(bound, &targets)))
+        })
+        .await?;
         *fork.next_id.get_mut() = next_id;
         Ok(fork)
     }
@@ -231,13 +237,13 @@ impl LocalCluster {
                 self.cut_in_process(root, selection).await
             };
             let Some((parts, image)) = parts? else {
-                if self.up().is_empty() || self.clock.monotonic() >= deadline {
+                if self.live_members().is_empty() || self.clock.monotonic() >= deadline {
                     return Err(LocalError::State { id: self.members.first().id, state: "is not running" });
                 }
                 continue;
             };
 
-            let spec = CopySpec { topics: selection.topics, only: selection.only };
+            let spec = CopySpec { topics: selection.topics, single_broker: selection.single_broker };
             let fs = self.file_system();
             match run_blocking(|| assemble(&fs, root, &image, &parts, &spec)) {
                 Err(CopyError::Leaderless { .. }) if self.clock.monotonic() < deadline => {
@@ -272,12 +278,16 @@ impl LocalCluster {
             let write = |(broker, cut): (&Arc<Broker>, BrokerSnapshot)| -> Result<BrokerCopyParts, CopyError> {
                 let id = broker.node().id;
                 let dir = part_dir(root, is_alone, id);
-                let led =
-                    cut.write(files_of(broker, fs.clone()).as_ref(), &dir, selection.topics, selection.earlier)?;
-                if selection.verify {
+                let led_partitions = cut.write(
+                    file_system_for(broker, fs.clone()).as_ref(),
+                    &dir,
+                    selection.topics,
+                    selection.earlier_copy,
+                )?;
+                if selection.verifies_batches {
                     cut.verify(selection.topics)?;
                 }
-                Ok(BrokerCopyParts { broker: id, dir, led, followed: cut.followed().to_vec() })
+                Ok(BrokerCopyParts { broker: id, dir, led_partitions, followed_partitions: cut.followed().to_vec() })
             };
             let parts = brokers.iter().zip(cuts).map(write).collect::<Result<_, _>>()?;
             Ok(Some((parts, image)))
@@ -292,7 +302,7 @@ impl LocalCluster {
         selection: &Selection<'_>,
     ) -> Result<Option<(Vec<BrokerCopyParts>, MetadataImage)>, LocalError> {
         let running: &Vec<&Member> =
-            &self.up().into_iter().filter(|member| member.state() == BrokerState::Running).collect();
+            &self.live_members().into_iter().filter(|member| member.state() == BrokerState::Running).collect();
         let is_alone = self.members.len() == 1;
         join_all(running.iter().map(|member| member.runner.call(BrokerCommand::PrepareCut))).await;
 
@@ -313,16 +323,18 @@ impl LocalCluster {
         for member in running.iter().zip(locked).filter(|(_, locked)| *locked).map(|(member, _)| member) {
             let dir = part_dir(root, is_alone, member.id);
             let topics = selection.topics.map(<[String]>::to_vec);
-            let earlier = selection.earlier.map(Path::to_owned);
-            let command = BrokerCommand::WriteCut(dir.clone(), topics, earlier, selection.verify);
+            let earlier = selection.earlier_copy.map(Path::to_owned);
+            let command = BrokerCommand::WriteCut(dir.clone(), topics, earlier, selection.verifies_batches);
             match member.runner.call(command).await {
-                Some(BrokerReply::Written(led, followed, applied)) => {
+                Some(BrokerReply::Written(led_partitions, followed_partitions, applied)) => {
                     if newest.as_ref().is_none_or(|(known, _)| *known < applied) {
                         newest = Some((applied, dir.clone()));
                     }
-                    let followed =
-                        followed.into_iter().map(|(topic, index)| TopicPartition::new(topic, index)).collect();
-                    parts.push(BrokerCopyParts { broker: member.id, dir, led, followed });
+                    let followed_partitions = followed_partitions
+                        .into_iter()
+                        .map(|(topic, index)| TopicPartition::new(topic, index))
+                        .collect();
+                    parts.push(BrokerCopyParts { broker: member.id, dir, led_partitions, followed_partitions });
                 }
                 Some(BrokerReply::NotWritten(problem)) => {
                     return Err(CopyError::File { path: dir, source: std::io::Error::other(problem) }.into());
@@ -348,7 +360,7 @@ impl LocalCluster {
 }
 
 /// Returns a file system that can access both the broker's data directory and the paths in `local`.
-pub(super) fn files_of(broker: &Broker, local: SharedFs) -> SharedFs {
+pub(super) fn file_system_for(broker: &Broker, local: SharedFs) -> SharedFs {
     broker.node().bucket.clone().map_or(local, |bucket| bucket)
 }
 
@@ -358,12 +370,12 @@ fn part_dir(root: &Path, is_alone: bool, id: NodeId) -> PathBuf {
 }
 
 /// Returns the initial voters of a fork, with their new addresses.
-fn founders(bound: &[Bound], targets: &[TargetLogDir]) -> Vec<QuorumNode> {
+fn initial_voters(bound: &[Bound], targets: &[TargetLogDir]) -> Vec<QuorumNode> {
     let voter = |(bound, target): (&Bound, &TargetLogDir)| {
         let HostPort { host, port } = bound.controller_address().unwrap_or_default();
         QuorumNode { id: target.meta.node_id, directory_id: target.meta.directory_id, host, port }
     };
-    bound.iter().zip(targets).take(voters(bound.len())).map(voter).collect()
+    bound.iter().zip(targets).take(voter_count(bound.len())).map(voter).collect()
 }
 
 /// Runs work that blocks on locks or disk I/O. On a multi-threaded runtime, other tasks keep running.

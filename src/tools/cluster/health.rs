@@ -46,11 +46,11 @@ pub(super) async fn check(broker: &Broker, conditions: &Conditions) -> Option<St
 
 /// Waits until the cluster is healthy. Never completes if the broker stops first.
 pub(super) async fn until_healthy(broker: &Arc<Broker>, conditions: &Conditions) {
-    until(broker, |image| problem(image, conditions).is_none().then_some(())).await;
+    wait_for_metadata(broker, |image| problem(image, conditions).is_none().then_some(())).await;
 }
 
 /// Waits until `find` returns `Some` for the broker's metadata. Never completes if the broker stops first.
-pub(super) async fn until<T>(broker: &Arc<Broker>, find: impl Fn(&MetadataImage) -> Option<T>) -> T {
+pub(super) async fn wait_for_metadata<T>(broker: &Arc<Broker>, find: impl Fn(&MetadataImage) -> Option<T>) -> T {
     let mut updates = broker.controller().subscribe();
     loop {
         if let Some(found) = broker.controller().read(&find) {
@@ -82,17 +82,17 @@ pub(super) fn in_sync(image: &MetadataImage, topic: &str, conditions: &Condition
 }
 
 /// Returns whether these topics exist.
-pub(super) fn known(image: &MetadataImage, topics: &[String]) -> Option<()> {
+pub(super) fn topics_exist(image: &MetadataImage, topics: &[String]) -> Option<()> {
     topics.iter().all(|topic| image.topic(topic).is_some()).then_some(())
 }
 
 /// Returns whether a broker is fenced.
-pub(super) fn fenced(image: &MetadataImage, id: NodeId) -> Option<()> {
+pub(super) fn is_fenced(image: &MetadataImage, id: NodeId) -> Option<()> {
     image.broker(id).is_none_or(|broker| broker.fenced).then_some(())
 }
 
 /// Returns whether a broker is eligible to lead.
-pub(super) fn active(image: &MetadataImage, id: NodeId) -> Option<()> {
+pub(super) fn is_active(image: &MetadataImage, id: NodeId) -> Option<()> {
     image.broker(id)?.is_active().then_some(())
 }
 

@@ -92,7 +92,7 @@ impl HttpServer {
     /// # Errors
     /// [`StartError::Listeners`] if the address is invalid, or [`StartError::Bind`].
     pub(super) async fn bind(settings: &BrokerSettings) -> Result<Option<HttpServer>, StartError> {
-        let Some(text) = &settings.http else { return Ok(None) };
+        let Some(text) = &settings.http_address else { return Ok(None) };
         let endpoint = listener::parse(&format!("HTTP://{text}")).map_err(|_| {
             StartError::Listeners(format!(
                 "{text:?} is not a valid HTTP address: it must be HOST:PORT, as in 127.0.0.1:9644"
@@ -137,10 +137,10 @@ impl HttpServer {
         let shutdown = broker.node().shutdown.clone();
         let clock = settings.socket_clock.clone();
 
-        let pages = match open_listener(broker, clients).and_then(|open| admin(settings, open, advertised)) {
+        let pages = match open_listener(broker, clients).and_then(|open| admin_client(settings, open, advertised)) {
             Some(admin) => {
                 let pushed = Arc::new(Pushed(broker.node().id, Arc::downgrade(broker)));
-                let registry = registry(broker, settings);
+                let registry = registry_client(broker, settings);
                 let options = console::Options { pushed: Some(pushed), registry, ..console::Options::default() };
                 http::only_from_here(console::router(admin, options), vec![self.endpoint.host.clone()])
             }
@@ -229,7 +229,7 @@ impl Transport for Direct {
 }
 
 /// Returns a client for the node's own schema registry, if the registry listens on a fixed plaintext port.
-fn registry(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryClient>> {
+fn registry_client(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryClient>> {
     let spec = listener::schema_registry(&broker.node().values()).ok()??;
     let url = (spec.protocol == SecurityProtocol::Plaintext && spec.endpoint.port != 0).then(|| spec.url())?;
     let found = Settings::from_config([("url", url.as_str())], &[]).ok()??;
@@ -237,7 +237,7 @@ fn registry(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<RegistryCl
 }
 
 /// Returns an admin client for the console. The client connects lazily, when the page is first opened.
-fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]) -> Option<Admin> {
+fn admin_client(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]) -> Option<Admin> {
     let address = local_address(open);
     let direct = Direct {
         inner: settings.transport.clone(),
@@ -296,7 +296,7 @@ async fn metrics(State(broker): State<WeakBroker>, headers: HeaderMap, broker_ru
     let samples = tokio::select! {
         biased;
         samples = broker.metrics_once_disk_stalls() => Some(samples),
-        samples = collect(broker.clone(), &broker_runtime) => samples,
+        samples = collect_metrics(broker.clone(), &broker_runtime) => samples,
     };
     let Some(samples) = samples else { return stopping_response() };
 
@@ -309,7 +309,7 @@ async fn metrics(State(broker): State<WeakBroker>, headers: HeaderMap, broker_ru
 
 /// Collects all metrics on the broker's runtime, because collection can block on the disk. Returns `None` if the broker
 /// stops.
-async fn collect(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<MetricSamples> {
+async fn collect_metrics(broker: Arc<Broker>, broker_runtime: &Handle) -> Option<MetricSamples> {
     let (mut sender, receiver) = oneshot::channel();
     let shutdown = broker.node().shutdown.clone();
     let supervisor = shutdown.supervisor().clone();

@@ -12,7 +12,7 @@ use strandline_iceberg_sink::{CatalogResponse, IcebergTables};
 use super::services::HttpRequest;
 
 /// Builds an error response in the catalog's format.
-pub(super) fn refuse(status: u16, message: &str) -> Response {
+pub(super) fn error_response(status: u16, message: &str) -> Response {
     let kind = match status {
         401 => "NotAuthorizedException",
         403 => "ForbiddenException",
@@ -22,11 +22,15 @@ pub(super) fn refuse(status: u16, message: &str) -> Response {
 }
 
 /// Handles a catalog request.
-pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
+pub(super) async fn handle_request(
+    broker: &Broker,
+    request: HttpRequest<'_>,
+    client: (&Principal, IpAddr),
+) -> Response {
     let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
     match broker.tables().and_then(IcebergTables::from_service) {
         Some(tables) => respond(&tables.answer(request.method.as_str(), path, client).await),
-        None => refuse(503, "this broker was started without Iceberg tables"),
+        None => error_response(503, "this broker was started without Iceberg tables"),
     }
 }
 

@@ -58,7 +58,7 @@ impl LinkFaults {
     }
 
     /// Makes each write between brokers reset its connection with probability `rate`, from 0 to 1.
-    pub fn break_at(&mut self, rate: f64) {
+    pub fn set_break_rate(&mut self, rate: f64) {
         self.break_rate = (rate.clamp(0.0, 1.0) * 1e6) as u32;
     }
 

@@ -165,28 +165,36 @@ pub(super) struct Member {
     pub(super) settings: BrokerSettings,
     pub(super) runner: Runner,
     /// The disk faults that survive a restart. The lock is held while they are sent to the broker.
-    pub(super) disk: tokio::sync::Mutex<Vec<DiskFault>>,
+    pub(super) disk_faults: tokio::sync::Mutex<Vec<DiskFault>>,
     /// Serializes starting and stopping this broker.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) lifecycle_lock: tokio::sync::Mutex<()>,
     /// The broker's bootstrap addresses. Empty until its first start.
     pub(super) bootstrap: Mutex<String>,
     /// The address of the broker's controller listener.
-    pub(super) controller: Option<HostPort>,
+    pub(super) controller_address: Option<HostPort>,
 }
 
 impl Member {
     pub(super) fn new(id: NodeId, settings: BrokerSettings, runner: Runner) -> Member {
-        let disk = tokio::sync::Mutex::default();
-        let turn = tokio::sync::Mutex::default();
-        Member { id, settings, runner, disk, turn, bootstrap: Mutex::default(), controller: None }
+        let disk_faults = tokio::sync::Mutex::default();
+        let lifecycle_lock = tokio::sync::Mutex::default();
+        Member {
+            id,
+            settings,
+            runner,
+            disk_faults,
+            lifecycle_lock,
+            bootstrap: Mutex::default(),
+            controller_address: None,
+        }
     }
 
     /// Stores the bound ports in the settings, so that a restart reuses them.
     pub(super) fn keep_addresses(&mut self, bound: &Bound) {
         self.id = bound.id;
-        self.controller = bound.controller_address();
+        self.controller_address = bound.controller_address();
         self.settings.set("listeners", &bound.listeners);
-        self.settings.http.clone_from(&bound.http);
+        self.settings.http_address.clone_from(&bound.http);
         if let Some(registry) = &bound.registry {
             self.settings.set("schema.registry.listener", registry);
         }
@@ -214,11 +222,11 @@ pub struct LocalCluster {
     /// The id for the next added broker. The lock is held while a broker is added or removed.
     pub(super) next_id: tokio::sync::Mutex<NodeId>,
     /// The network faults between brokers. The lock is held while they are sent to the brokers.
-    pub(super) links: tokio::sync::Mutex<LinkFaults>,
+    pub(super) link_faults: tokio::sync::Mutex<LinkFaults>,
     pub(super) clock: SharedClock,
     pub(super) changes: Changes,
     /// The id for the next request fault.
-    pub(super) refusals: AtomicU64,
+    pub(super) next_fault_id: AtomicU64,
 }
 
 impl LocalCluster {
@@ -226,7 +234,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`LocalError::Start`], [`LocalError::Members`].
-    pub async fn alone(settings: BrokerSettings) -> Result<LocalCluster, LocalError> {
+    pub async fn start_single(settings: BrokerSettings) -> Result<LocalCluster, LocalError> {
         check_single(&settings)?;
         let network = Network::new(settings.transport.clone(), settings.socket_clock.clone());
         let changes = Changes::default();
@@ -298,7 +306,7 @@ impl LocalCluster {
         let binding = members.iter().map(|member| async {
             member.runner.bind(&member.settings, Vec::new()).await.map_err(|source| member.failed(source))
         });
-        let bound = all(binding).await;
+        let bound = collect_results(binding).await;
         let bound = bound.and_then(|bound| voters(&bound).map(|voters| (bound, voters)));
 
         let mut ports = Vec::new();
@@ -316,9 +324,9 @@ impl LocalCluster {
             voters: Mutex::new(bound.as_ref().map(|(_, voters)| voters.clone()).unwrap_or_default()),
             ports: Mutex::new(ports),
             next_id: tokio::sync::Mutex::new(next_id),
-            links: tokio::sync::Mutex::default(),
+            link_faults: tokio::sync::Mutex::default(),
             changes,
-            refusals: AtomicU64::new(0),
+            next_fault_id: AtomicU64::new(0),
         };
 
         let started = match bound {
@@ -334,18 +342,18 @@ impl LocalCluster {
 
     async fn start_all(&self) -> Result<(), LocalError> {
         let _transition = (self.members.len() > 1).then(ClusterTransition::begin);
-        let birth = &self.birth().await;
+        let birth = &self.startup_info().await;
         let starting = self.members.iter().map(|member| async move {
             let addresses = member.runner.start(birth).await.map_err(|source| member.failed(source))?;
             *member.bootstrap.lock() = addresses;
             Ok(())
         });
-        all(starting).await.map(drop)
+        collect_results(starting).await.map(drop)
     }
 
     /// Returns the cluster state that a bound broker needs to start. Later link changes are sent separately.
-    pub(super) async fn birth(&self) -> StartupInfo {
-        let links = self.links.lock().await.clone();
+    pub(super) async fn startup_info(&self) -> StartupInfo {
+        let links = self.link_faults.lock().await.clone();
         let ports = self.ports.lock().clone();
         StartupInfo { ports, links, ..StartupInfo::new(&self.voters.lock()) }
     }
@@ -432,7 +440,7 @@ impl LocalCluster {
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub fn pause_broker(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        up(member)?;
+        require_up(member)?;
         member.runner.pause();
         self.changes.send_replace(());
         Ok(())
@@ -464,7 +472,7 @@ impl LocalCluster {
     }
 
     /// Returns the cause, if a broker is down because one of its tasks panicked.
-    pub fn panic(&self) -> Option<String> {
+    pub fn panic_cause(&self) -> Option<String> {
         self.members.iter().find_map(|member| match member.state() {
             // For a subprocess, the log text is the only evidence of a panic.
             BrokerState::Died { reason } if reason.contains(TASK_PANICKED) => Some(reason),
@@ -487,7 +495,7 @@ impl LocalCluster {
     /// Returns why the whole cluster has failed: a panic or a lost data directory left no broker running.
     pub fn failure(&self) -> Option<String> {
         if !self.is_in_bucket() {
-            let panic = self.panic().filter(|_| !self.members.iter().any(|member| member.state().is_up()));
+            let panic = self.panic_cause().filter(|_| !self.members.iter().any(|member| member.state().is_up()));
             return panic.or_else(|| self.directory_loss());
         }
         match self.members.first().state() {
@@ -521,7 +529,7 @@ impl LocalCluster {
     /// [`LocalError::Start`], [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn start_broker(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let _guard = member.turn.lock().await;
+        let _guard = member.lifecycle_lock.lock().await;
         if member.state().is_up() {
             return Err(LocalError::State { id, state: "is already running" });
         }
@@ -534,9 +542,9 @@ impl LocalCluster {
         }
 
         let starting = async {
-            let disk = member.disk.lock().await.clone();
+            let disk = member.disk_faults.lock().await.clone();
             member.runner.bind(&member.settings, disk).await?;
-            member.runner.start(&self.birth().await).await
+            member.runner.start(&self.startup_info().await).await
         };
         let started = starting.await.map_err(|source| member.failed(source));
         self.changes.send_replace(());
@@ -550,8 +558,8 @@ impl LocalCluster {
     /// [`LocalError::Stop`], [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn stop_broker(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let _guard = member.turn.lock().await;
-        up(member)?;
+        let _guard = member.lifecycle_lock.lock().await;
+        require_up(member)?;
         if member.state() == BrokerState::Paused {
             return Err(LocalError::State { id, state: "is paused: resume it, or kill it" });
         }
@@ -569,8 +577,8 @@ impl LocalCluster {
     /// [`LocalError::State`], [`LocalError::Unknown`].
     pub async fn kill_broker(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let _turn = member.turn.lock().await;
-        up(member)?;
+        let _turn = member.lifecycle_lock.lock().await;
+        require_up(member)?;
         member.runner.kill().await;
         self.changes.send_replace(());
         Ok(())
@@ -590,7 +598,7 @@ impl LocalCluster {
 
         let _transition = (self.members.len() > 1).then(ClusterTransition::begin);
         let stopping = self.members.iter().map(|member| async move {
-            let _guard = member.turn.lock().await;
+            let _guard = member.lifecycle_lock.lock().await;
             member.runner.resume();
             let stopped = member.runner.stop(&member.settings, false).await;
             stopped.map_err(|reason| LocalError::Stop { id: member.id, reason })
@@ -605,7 +613,7 @@ impl LocalCluster {
     }
 
     /// Returns the brokers that are up, including paused brokers.
-    pub(super) fn up(&self) -> Vec<&Member> {
+    pub(super) fn live_members(&self) -> Vec<&Member> {
         self.members.iter().filter(|member| member.state().is_up()).collect()
     }
 
@@ -616,18 +624,18 @@ impl LocalCluster {
 }
 
 /// Returns an error if the broker is not running.
-pub(super) fn up(member: &Member) -> Result<(), LocalError> {
+pub(super) fn require_up(member: &Member) -> Result<(), LocalError> {
     if member.state().is_up() { Ok(()) } else { Err(LocalError::State { id: member.id, state: "is not running" }) }
 }
 
 /// Returns the results of all futures, or the first error.
-async fn all<T, E>(futures: impl Iterator<Item = impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
+async fn collect_results<T, E>(futures: impl Iterator<Item = impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
     // Run every future to completion, so that no broker is left half started.
     futures_util::future::join_all(futures).await.into_iter().collect()
 }
 
 /// Returns the number of voters in a cluster of this size.
-pub(super) fn voters(brokers: usize) -> usize {
+pub(super) fn voter_count(brokers: usize) -> usize {
     match brokers {
         0..=2 => 1,
         3..=9 => 3,

@@ -19,7 +19,7 @@ use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file, with_su
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::ownership::check_replaceable;
 
-use super::local::{LocalError, Member, voters};
+use super::local::{LocalError, Member, voter_count};
 use super::settings::BrokerSettings;
 
 const FILE: &str = "brokers.json";
@@ -101,7 +101,7 @@ pub(super) struct Roster {
 impl Roster {
     /// Returns the roster of a new cluster with these brokers.
     pub(super) fn new(brokers: Vec<NodeId>) -> Roster {
-        let voters = brokers.iter().copied().take(voters(brokers.len())).collect();
+        let voters = brokers.iter().copied().take(voter_count(brokers.len())).collect();
         Roster { voters, next: brokers.iter().max().map_or(0, |id| id.saturating_add(1)), brokers }
     }
 
@@ -170,7 +170,7 @@ fn check_broker_count(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Re
         return Ok(());
     }
 
-    if count == 1 || usize::try_from(count).is_ok_and(|count| voters(count) < voters(ids.len())) {
+    if count == 1 || usize::try_from(count).is_ok_and(|count| voter_count(count) < voter_count(ids.len())) {
         return Err(wrong_count(data_dir, count, &ids));
     }
     Ok(())

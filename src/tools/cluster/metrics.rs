@@ -23,7 +23,7 @@ use super::orders::{BrokerCommand, BrokerReply};
 impl LocalCluster {
     /// Returns the metrics of each running broker, with its node id.
     pub async fn metrics(&self) -> Vec<(NodeId, Vec<MetricSample>)> {
-        let requests = self.responsive().into_iter().map(|member| async {
+        let requests = self.responsive_members().into_iter().map(|member| async {
             match member.runner.call(BrokerCommand::Metrics).await {
                 Some(BrokerReply::Metrics(samples)) => Some((member.id, samples)),
                 _ => None,

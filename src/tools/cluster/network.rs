@@ -40,8 +40,8 @@ const DELAYED_READ_BYTES: usize = 64 << 10;
 /// Holds back one direction of a link, or all traffic of a broker.
 #[derive(Debug, Default)]
 struct Gate {
-    closed: AtomicBool,
-    waiting: Mutex<Vec<Waker>>,
+    is_closed: AtomicBool,
+    wakers: Mutex<Vec<Waker>>,
 }
 
 impl Gate {
@@ -50,18 +50,18 @@ impl Gate {
     }
 
     fn close(&self) {
-        self.closed.store(true, Ordering::Release);
+        self.is_closed.store(true, Ordering::Release);
     }
 
     fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire)
+        self.is_closed.load(Ordering::Acquire)
     }
 
     fn open(&self) {
-        if !self.closed.swap(false, Ordering::AcqRel) {
+        if !self.is_closed.swap(false, Ordering::AcqRel) {
             return;
         }
-        self.waiting.lock().drain(..).for_each(Waker::wake);
+        self.wakers.lock().drain(..).for_each(Waker::wake);
     }
 
     fn poll_open(&self, context: &Context<'_>) -> Poll<()> {
@@ -69,7 +69,7 @@ impl Gate {
             return Poll::Ready(());
         }
 
-        let mut waiting = self.waiting.lock();
+        let mut waiting = self.wakers.lock();
         // Recheck under the lock, in case the gate has just opened.
         if !self.is_closed() {
             return Poll::Ready(());
@@ -85,13 +85,13 @@ impl Gate {
 /// A fault-injecting network that can cut, delay and break links between brokers, and pause brokers.
 #[derive(Debug)]
 pub struct Network {
-    under: SharedTransport,
+    inner: SharedTransport,
     clock: SharedClock,
     ports: Mutex<HashMap<u16, NodeId>>,
-    brokers: Mutex<HashMap<NodeId, Arc<Gate>>>,
-    /// The gate of each link, derived from `state`. Lock this before `state`.
-    links: Mutex<HashMap<(NodeId, NodeId), Arc<Gate>>>,
-    state: Mutex<LinkFaults>,
+    broker_gates: Mutex<HashMap<NodeId, Arc<Gate>>>,
+    /// The gate of each link, derived from `link_faults`. Lock this before `link_faults`.
+    link_gates: Mutex<HashMap<(NodeId, NodeId), Arc<Gate>>>,
+    link_faults: Mutex<LinkFaults>,
     faults: Arc<Faults>,
 }
 
@@ -107,12 +107,12 @@ impl Network {
     /// Creates a fault-free network on top of `under`. Delays are measured with `clock`.
     pub fn new(under: SharedTransport, clock: SharedClock) -> Arc<Network> {
         Arc::new(Network {
-            under,
+            inner: under,
             clock,
             ports: Mutex::default(),
-            brokers: Mutex::default(),
-            links: Mutex::default(),
-            state: Mutex::default(),
+            broker_gates: Mutex::default(),
+            link_gates: Mutex::default(),
+            link_faults: Mutex::default(),
             faults: Arc::default(),
         })
     }
@@ -124,8 +124,8 @@ impl Network {
 
     /// Applies the faults in `links`. A link that reopens delivers the data it held back.
     pub fn set(&self, links: &LinkFaults) {
-        let gates = self.links.lock();
-        *self.state.lock() = links.clone();
+        let gates = self.link_gates.lock();
+        *self.link_faults.lock() = links.clone();
         self.faults.delay_ms.store(links.delay_ms(), Ordering::Relaxed);
         self.faults.break_rate.store(links.break_rate(), Ordering::Relaxed);
         for ((from, to), gate) in gates.iter() {
@@ -134,7 +134,7 @@ impl Network {
     }
 
     /// Registers the port of a broker in another process.
-    pub fn learn(&self, port: u16, id: NodeId) {
+    pub fn register_port(&self, port: u16, id: NodeId) {
         self.ports.lock().insert(port, id);
     }
 
@@ -154,13 +154,13 @@ impl Network {
     }
 
     fn gate(&self, id: NodeId) -> Arc<Gate> {
-        self.brokers.lock().entry(id).or_default().clone()
+        self.broker_gates.lock().entry(id).or_default().clone()
     }
 
     fn link(&self, from: NodeId, to: NodeId) -> Arc<Gate> {
-        let mut links = self.links.lock();
+        let mut links = self.link_gates.lock();
         let gate = links.entry((from, to)).or_default();
-        gate.set(self.state.lock().is_cut(from, to));
+        gate.set(self.link_faults.lock().is_cut(from, to));
         gate.clone()
     }
 }
@@ -175,7 +175,7 @@ struct Port {
 impl Transport for Port {
     fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
         Box::pin(async move {
-            let listener = self.network.under.bind(host, port).await?;
+            let listener = self.network.inner.bind(host, port).await?;
             self.network.ports.lock().insert(listener.local_addr()?.port(), self.id);
             let gate = self.network.gate(self.id);
             let close_on_fork = Arc::new(CloseOnFork::listener(listener.local_addr()?));
@@ -185,26 +185,34 @@ impl Transport for Port {
     }
 
     fn resolve<'a>(&'a self, host: &'a str) -> IoFuture<'a, Vec<String>> {
-        self.network.under.resolve(host)
+        self.network.inner.resolve(host)
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
             let network = &self.network;
-            let mut send = vec![network.gate(self.id)];
-            let mut receive = send.clone();
+            let mut send_gates = vec![network.gate(self.id)];
+            let mut receive_gates = send_gates.clone();
             let peer = network.ports.lock().get(&port).copied().filter(|id| *id != self.id);
             if let Some(peer) = peer {
-                send.extend([network.link(self.id, peer), network.gate(peer)]);
-                receive.extend([network.link(peer, self.id), network.gate(peer)]);
+                send_gates.extend([network.link(self.id, peer), network.gate(peer)]);
+                receive_gates.extend([network.link(peer, self.id), network.gate(peer)]);
             }
 
             // Opening a connection needs both directions.
-            std::future::poll_fn(|context| all_open(send.iter().chain(&receive), context)).await;
-            let under = network.under.connect(host, port).await?;
+            std::future::poll_fn(|context| all_open(send_gates.iter().chain(&receive_gates), context)).await;
+            let inner = network.inner.connect(host, port).await?;
             let faults = peer.map(|_| network.faults.clone()).unwrap_or_default();
             let clock = network.clock.clone();
-            Ok(Box::new(Gated { _close_on_fork: None, under, send, receive, faults, clock, late: None }) as BoxStream)
+            Ok(Box::new(Gated {
+                _close_on_fork: None,
+                inner,
+                send_gates,
+                receive_gates,
+                faults,
+                clock,
+                delayed_data: None,
+            }) as BoxStream)
         })
     }
 }
@@ -234,14 +242,22 @@ impl TransportListener for GatedListener {
     fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)> {
         Box::pin(async move {
             std::future::poll_fn(|context| self.gate.poll_open(context)).await;
-            let (under, peer) = self.listener.accept().await?;
+            let (inner, peer) = self.listener.accept().await?;
 
-            let send = vec![self.gate.clone()];
-            let receive = vec![self.gate.clone()];
+            let send_gates = vec![self.gate.clone()];
+            let receive_gates = vec![self.gate.clone()];
             let faults = Arc::default();
             let clock = self.network.clock.clone();
             let close_on_fork = Some(self.close_on_fork.clone());
-            let gated = Gated { _close_on_fork: close_on_fork, under, send, receive, faults, clock, late: None };
+            let gated = Gated {
+                _close_on_fork: close_on_fork,
+                inner,
+                send_gates,
+                receive_gates,
+                faults,
+                clock,
+                delayed_data: None,
+            };
             Ok((Box::new(gated) as BoxStream, peer))
         })
     }
@@ -251,23 +267,23 @@ impl TransportListener for GatedListener {
 struct Gated {
     /// An accepted connection may outlive its listener.
     _close_on_fork: Option<Arc<CloseOnFork>>,
-    under: BoxStream,
-    send: Vec<Arc<Gate>>,
-    receive: Vec<Arc<Gate>>,
+    inner: BoxStream,
+    send_gates: Vec<Arc<Gate>>,
+    receive_gates: Vec<Arc<Gate>>,
     faults: Arc<Faults>,
     clock: SharedClock,
     /// Data that has been read but is still being delayed, and the timer that releases it.
-    late: Option<(SleepFuture, Vec<u8>)>,
+    delayed_data: Option<(SleepFuture, Vec<u8>)>,
 }
 
 impl fmt::Debug for Gated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Gated").field("under", &self.under).finish_non_exhaustive()
+        f.debug_struct("Gated").field("under", &self.inner).finish_non_exhaustive()
     }
 }
 
 impl Gated {
-    fn breaks(&self) -> io::Result<()> {
+    fn should_break(&self) -> io::Result<()> {
         match self.faults.break_rate.load(Ordering::Relaxed) {
             0 => Ok(()),
             rate if rand::random_range(0..1_000_000) < rate => Err(io::ErrorKind::ConnectionReset.into()),
@@ -283,33 +299,33 @@ impl AsyncRead for Gated {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        ready!(all_open(this.receive.iter(), context));
-        if let Some((sleep, bytes)) = &mut this.late {
+        ready!(all_open(this.receive_gates.iter(), context));
+        if let Some((sleep, bytes)) = &mut this.delayed_data {
             ready!(sleep.as_mut().poll(context));
             let count = bytes.len().min(buffer.remaining());
             buffer.put_slice(&bytes[..count]);
             bytes.drain(..count);
             if bytes.is_empty() {
-                this.late = None;
+                this.delayed_data = None;
             }
             return Poll::Ready(Ok(()));
         }
 
         let delay = this.faults.delay_ms.load(Ordering::Relaxed);
         if delay == 0 {
-            return Pin::new(&mut this.under).poll_read(context, buffer);
+            return Pin::new(&mut this.inner).poll_read(context, buffer);
         }
 
         let mut bytes = vec![0; DELAYED_READ_BYTES];
         let mut read = ReadBuf::new(&mut bytes);
-        ready!(Pin::new(&mut this.under).poll_read(context, &mut read))?;
+        ready!(Pin::new(&mut this.inner).poll_read(context, &mut read))?;
         let length = read.filled().len();
         if length == 0 {
             return Poll::Ready(Ok(()));
         }
 
         bytes.truncate(length);
-        this.late = Some((this.clock.sleep(Duration::from_millis(delay)), bytes));
+        this.delayed_data = Some((this.clock.sleep(Duration::from_millis(delay)), bytes));
         // Poll again to register the waker with the delay timer.
         Pin::new(this).poll_read(context, buffer)
     }
@@ -317,9 +333,9 @@ impl AsyncRead for Gated {
 
 impl AsyncWrite for Gated {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(all_open(self.send.iter(), context));
-        self.breaks()?;
-        Pin::new(&mut self.under).poll_write(context, bytes)
+        ready!(all_open(self.send_gates.iter(), context));
+        self.should_break()?;
+        Pin::new(&mut self.inner).poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -327,21 +343,21 @@ impl AsyncWrite for Gated {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(all_open(self.send.iter(), context));
-        self.breaks()?;
-        Pin::new(&mut self.under).poll_write_vectored(context, slices)
+        ready!(all_open(self.send_gates.iter(), context));
+        self.should_break()?;
+        Pin::new(&mut self.inner).poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.under.is_write_vectored()
+        self.inner.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.under).poll_flush(context)
+        Pin::new(&mut self.inner).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.under).poll_shutdown(context)
+        Pin::new(&mut self.inner).poll_shutdown(context)
     }
 }
 
@@ -438,7 +454,7 @@ mod tests {
             reading.await.unwrap();
         }
         assert_eq!(&received, b"ab");
-        network.set(&links(|links| links.break_at(1.0)));
+        network.set(&links(|links| links.set_break_rate(1.0)));
         assert_eq!(one.write_all(b"x").await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
 }

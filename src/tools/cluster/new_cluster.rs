@@ -135,7 +135,8 @@ impl NewCluster {
         }
 
         let join = |port: fn(&NodeAddress) -> u16| {
-            let endpoints = addresses.iter().map(|address| format!("{}:{}", bracketed(&address.host), port(address)));
+            let endpoints =
+                addresses.iter().map(|address| format!("{}:{}", bracket_ipv6(&address.host), port(address)));
             endpoints.collect::<Vec<_>>().join(",")
         };
         let clients = join(|address| address.port);
@@ -146,7 +147,7 @@ impl NewCluster {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let dir = format!("node-{id}");
             let (certificate, key) =
-                authority.certify(&dir, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
+                authority.issue_certificate(&dir, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
 
             // Backslashes must be escaped in a properties file.
             let path = format!("{target}/{dir}").replace('\\', r"\\");
@@ -208,7 +209,7 @@ fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRe
 }
 
 /// Wraps an IPv6 address in brackets, so that a port can follow it.
-pub(super) fn bracketed(host: &str) -> String {
+pub(super) fn bracket_ipv6(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
@@ -220,7 +221,7 @@ fn settings(
     controllers: &str,
     password: &Secret,
 ) -> String {
-    let host = bracketed(&address.host);
+    let host = bracket_ipv6(&address.host);
     let client = address.port;
     let controller = address.port + 1;
     let copies = count.min(3);

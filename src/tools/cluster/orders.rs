@@ -26,7 +26,7 @@ use strandline_metadata::MetadataImage;
 use strandline_metrics::samples::MetricSample;
 use strandline_snapshot::CopyError;
 
-use super::fork::files_of;
+use super::fork::file_system_for;
 use super::health::{self, Conditions};
 use super::links::LinkFaults;
 use super::network::Network;
@@ -152,13 +152,13 @@ impl CommandTarget {
             BrokerCommand::UntilHealthy(conditions) => health::until_healthy(&self.broker, &conditions).await,
             BrokerCommand::UntilLed(topic, partition, not_in) => {
                 let find = |image: &MetadataImage| health::leader(image, &topic, partition, &not_in);
-                return BrokerReply::Leader(health::until(&self.broker, find).await);
+                return BrokerReply::Leader(health::wait_for_metadata(&self.broker, find).await);
             }
             BrokerCommand::UntilInSync(topic, conditions) => {
-                health::until(&self.broker, |image| health::in_sync(image, &topic, &conditions)).await;
+                health::wait_for_metadata(&self.broker, |image| health::in_sync(image, &topic, &conditions)).await;
             }
             BrokerCommand::UntilKnown(topics) => {
-                health::until(&self.broker, |image| health::known(image, &topics)).await
+                health::wait_for_metadata(&self.broker, |image| health::topics_exist(image, &topics)).await
             }
             BrokerCommand::Metrics => return BrokerReply::Metrics(self.broker.metrics().await.all().collect()),
             BrokerCommand::ClusterId => return BrokerReply::ClusterId(self.broker.node().cluster_id.to_string()),
@@ -170,7 +170,7 @@ impl CommandTarget {
 
                 let broker = self.broker.clone();
                 let writing = move || -> Result<BrokerReply, CopyError> {
-                    let fs = files_of(&broker, RealFs::shared());
+                    let fs = file_system_for(&broker, RealFs::shared());
                     let led = cut.write(fs.as_ref(), &dir, topics.as_deref(), earlier.as_deref())?;
                     if verify {
                         cut.verify(topics.as_deref())?;
@@ -187,9 +187,15 @@ impl CommandTarget {
                 let written = tokio::task::block_in_place(writing);
                 return written.unwrap_or_else(|error| BrokerReply::NotWritten(error.to_string()));
             }
-            BrokerCommand::UntilFenced(id) => health::until(&self.broker, |image| health::fenced(image, id)).await,
-            BrokerCommand::UntilActive(id) => health::until(&self.broker, |image| health::active(image, id)).await,
-            BrokerCommand::Ports(ports) => ports.into_iter().for_each(|(port, id)| self.network.learn(port, id)),
+            BrokerCommand::UntilFenced(id) => {
+                health::wait_for_metadata(&self.broker, |image| health::is_fenced(image, id)).await
+            }
+            BrokerCommand::UntilActive(id) => {
+                health::wait_for_metadata(&self.broker, |image| health::is_active(image, id)).await
+            }
+            BrokerCommand::Ports(ports) => {
+                ports.into_iter().for_each(|(port, id)| self.network.register_port(port, id))
+            }
         }
         BrokerReply::Done
     }
@@ -304,7 +310,7 @@ pub(super) enum FromChild {
 
 impl StartError {
     /// Converts the error into a response for the parent process.
-    pub(super) fn report(&self) -> FromChild {
+    pub(super) fn to_response(&self) -> FromChild {
         FromChild::Failed { code: self.code().code(), errno: self.errno(), message: self.to_string() }
     }
 }

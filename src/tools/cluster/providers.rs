@@ -31,7 +31,10 @@ impl BrokerSettings {
     ///
     /// # Errors
     /// Fails if a provider is unknown, or a reference cannot be resolved.
-    pub fn resolved(mut self, variable: impl Fn(&str) -> Option<String>) -> Result<BrokerSettings, SettingsError> {
+    pub fn resolve_providers(
+        mut self,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<BrokerSettings, SettingsError> {
         let providers = self.providers()?;
         self.properties.retain(|(key, _)| !key.starts_with(PROVIDERS));
 

@@ -19,7 +19,7 @@ use strandline_protocol::ErrorCode;
 
 use super::access::CONTROLLERS;
 use super::fork::run_blocking;
-use super::local::{LocalCluster, LocalError, Member, format, voters};
+use super::local::{LocalCluster, LocalError, Member, format, voter_count};
 use super::members::Roster;
 use super::orders::BrokerCommand;
 use super::runner::BrokerState;
@@ -74,9 +74,9 @@ impl LocalCluster {
 
     async fn start_new(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let _guard = member.turn.lock().await;
+        let _guard = member.lifecycle_lock.lock().await;
 
-        let started = member.runner.start(&self.birth().await).await;
+        let started = member.runner.start(&self.startup_info().await).await;
         match &started {
             Ok(addresses) => member.bootstrap.lock().clone_from(addresses),
             Err(_) => member.runner.kill().await,
@@ -137,14 +137,14 @@ impl LocalCluster {
 
     /// Promotes running observers to voters until the cluster, excluding `leaving`, has enough voters for its size.
     async fn fill_voters(&self, admin: &Admin, leaving: Option<NodeId>) -> Result<(), LocalError> {
-        let target_count = voters(self.members.len() - usize::from(leaving.is_some()));
+        let target_count = voter_count(self.members.len() - usize::from(leaving.is_some()));
         let quorum = admin.describe_quorum().await?;
         let mut count = quorum.voters.iter().filter(|voter| Some(voter.id) != leaving).count();
 
         for observer in quorum.observers.iter().filter(|observer| Some(observer.id) != leaving) {
             let running = self.member(observer.id).ok().filter(|member| member.state() == BrokerState::Running);
             let Some(HostPort { host, port }) =
-                running.and_then(|member| member.controller.clone()).filter(|_| count < target_count)
+                running.and_then(|member| member.controller_address.clone()).filter(|_| count < target_count)
             else {
                 continue;
             };

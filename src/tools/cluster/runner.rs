@@ -80,10 +80,10 @@ pub(super) enum Runner {
 impl Runner {
     /// Creates the runner that `settings` calls for. `port` is the broker's id in `network`.
     pub(super) fn new(settings: &BrokerSettings, port: NodeId, network: &Arc<Network>, changes: &Changes) -> Runner {
-        match settings.process {
+        match settings.subprocess_command {
             None => Runner::InProcess(Arc::new(InProcess {
                 network: network.clone(),
-                port,
+                network_id: port,
                 disk: DiskFaults::default(),
                 changes: changes.clone(),
                 stage: Mutex::default(),
@@ -137,7 +137,7 @@ impl Runner {
     /// Pauses the broker, so that it neither sends nor receives.
     pub(super) fn pause(&self) {
         match self {
-            Runner::InProcess(in_process) => in_process.network.pause(in_process.port),
+            Runner::InProcess(in_process) => in_process.network.pause(in_process.network_id),
             Runner::Subprocess(subprocess) => subprocess.pause(),
         }
     }
@@ -145,7 +145,7 @@ impl Runner {
     /// Resumes a paused broker.
     pub(super) fn resume(&self) {
         match self {
-            Runner::InProcess(in_process) => in_process.network.resume(in_process.port),
+            Runner::InProcess(in_process) => in_process.network.resume(in_process.network_id),
             Runner::Subprocess(subprocess) => subprocess.resume(),
         }
     }
@@ -227,7 +227,7 @@ impl Runner {
     pub(super) fn exit_code(&self) -> Option<i32> {
         match self {
             Runner::InProcess(_) => None,
-            Runner::Subprocess(subprocess) => Some(subprocess.last()?.exit()?.code()),
+            Runner::Subprocess(subprocess) => Some(subprocess.last_child()?.exit()?.code()),
         }
     }
 
@@ -235,7 +235,7 @@ impl Runner {
     pub(super) fn log(&self) -> Vec<String> {
         match self {
             Runner::InProcess(_) => Vec::new(),
-            Runner::Subprocess(subprocess) => subprocess.last().map_or_else(Vec::new, |child| child.log()),
+            Runner::Subprocess(subprocess) => subprocess.last_child().map_or_else(Vec::new, |child| child.log()),
         }
     }
 }
@@ -255,7 +255,7 @@ enum Stage {
 pub(super) struct InProcess {
     network: Arc<Network>,
     /// The broker's id in `network`.
-    port: NodeId,
+    network_id: NodeId,
     disk: DiskFaults,
     changes: Changes,
     stage: Mutex<Stage>,
@@ -263,11 +263,11 @@ pub(super) struct InProcess {
 
 impl InProcess {
     async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
-        let mut settings = settings.clone().with_transport(self.network.transport_for(self.port));
+        let mut settings = settings.clone().with_transport(self.network.transport_for(self.network_id));
         settings.disk_faults = Some(self.disk.clone());
         self.disk.set(disk);
         let broker = BoundBroker::bind_with_retry(&settings).await?;
-        let bound = broker.bound();
+        let bound = broker.bound_addresses();
         *self.stage.lock() = Stage::Bound(Box::new(broker));
         Ok(bound)
     }
@@ -279,7 +279,7 @@ impl InProcess {
 
         let running = broker.start(birth.voters()).await?;
         let bootstrap = running.bootstrap_servers();
-        let died = running.died();
+        let died = running.wait_for_unexpected_exit();
         let in_process = Arc::downgrade(self);
         *self.stage.lock() = Stage::Running(running);
 
@@ -303,7 +303,7 @@ impl InProcess {
             running.kill().await;
         }
         // Clear any pause, so that the broker does not restart paused.
-        self.network.resume(self.port);
+        self.network.resume(self.network_id);
     }
 
     async fn call(&self, command: BrokerCommand) -> Option<BrokerReply> {
@@ -316,7 +316,9 @@ impl InProcess {
         let mut stage = self.stage.lock();
         let dead_broker = match &*stage {
             // Do nothing if the broker has already been restarted.
-            Stage::Running(running) if running.death().is_some() => std::mem::replace(&mut *stage, Stage::Died(reason)),
+            Stage::Running(running) if running.exit_reason().is_some() => {
+                std::mem::replace(&mut *stage, Stage::Died(reason))
+            }
             _ => return,
         };
         drop(stage);
@@ -331,7 +333,7 @@ impl InProcess {
     fn state(&self) -> BrokerState {
         match &*self.stage.lock() {
             Stage::Died(reason) => BrokerState::Died { reason: reason.clone() },
-            Stage::Running(_) if self.network.is_paused(self.port) => BrokerState::Paused,
+            Stage::Running(_) if self.network.is_paused(self.network_id) => BrokerState::Paused,
             Stage::Running(_) => BrokerState::Running,
             Stage::Stopped | Stage::Bound(_) => BrokerState::Stopped,
         }
@@ -355,9 +357,9 @@ impl InProcess {
 struct Process {
     child: Arc<Child>,
     /// Whether the broker finished starting.
-    started: bool,
+    has_started: bool,
     /// Whether the process was deliberately stopped or killed. It is then kept only for its log and exit code.
-    ended: bool,
+    is_exit_expected: bool,
 }
 
 /// Runs a broker in a subprocess.
@@ -370,9 +372,9 @@ pub(super) struct Subprocess {
 impl Subprocess {
     async fn bind(&self, settings: &BrokerSettings, disk: Vec<DiskFault>) -> Result<Bound, StartError> {
         let changes = self.changes.clone();
-        let command_line = settings.process.as_deref().unwrap_or_default();
+        let command_line = settings.subprocess_command.as_deref().unwrap_or_default();
         let child = Child::start(command_line, move || changes.send_replace(())).await.map_err(StartError::Process)?;
-        *self.child.lock() = Some(Process { child: child.clone(), started: false, ended: false });
+        *self.child.lock() = Some(Process { child: child.clone(), has_started: false, is_exit_expected: false });
 
         let command = ToChild::Bind {
             properties: settings.properties.clone(),
@@ -380,35 +382,35 @@ impl Subprocess {
             cluster_id: settings.cluster_id.clone(),
             disk,
             has_metrics: settings.has_metrics,
-            http: settings.http.clone(),
+            http: settings.http_address.clone(),
         };
-        match self.command(&child, command).await? {
+        match self.send_startup_command(&child, command).await? {
             FromChild::Bound(bound) => Ok(*bound),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
     async fn start(&self, birth: &StartupInfo) -> Result<String, StartError> {
-        let child = self.last().ok_or_else(|| StartError::Listeners("it has no open port".to_owned()))?;
-        match self.command(&child, ToChild::Start(birth.clone())).await? {
+        let child = self.last_child().ok_or_else(|| StartError::Listeners("it has no open port".to_owned()))?;
+        match self.send_startup_command(&child, ToChild::Start(birth.clone())).await? {
             FromChild::Started(bootstrap) => {
                 if let Some(process) = &mut *self.child.lock() {
-                    process.started = true;
+                    process.has_started = true;
                 }
                 Ok(bootstrap)
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
     /// Sends a bind or start command. If the command fails, kills the subprocess and returns the error.
-    async fn command(&self, child: &Arc<Child>, command: ToChild) -> Result<FromChild, StartError> {
+    async fn send_startup_command(&self, child: &Arc<Child>, command: ToChild) -> Result<FromChild, StartError> {
         let answer = child.call(command).await;
         if let Ok(FromChild::Failed { .. }) | Err(Gone) = answer {
             // The child normally exits after a failure. Kill it anyway, so that it cannot linger.
             child.signal(Signal::KILL);
             child.ended().await;
-            self.end();
+            self.expect_exit();
         }
 
         match answer {
@@ -441,7 +443,7 @@ impl Subprocess {
             child.signal(Signal::KILL);
             child.ended().await;
         }
-        self.end();
+        self.expect_exit();
 
         match ended? {
             (Ok(FromChild::Failed { message, .. }), _) => Err(message),
@@ -455,13 +457,13 @@ impl Subprocess {
             child.signal(Signal::KILL);
             child.ended().await;
         }
-        self.end();
+        self.expect_exit();
     }
 
     /// Marks the exit as deliberate, so that it is not reported as `Died`.
-    fn end(&self) {
+    fn expect_exit(&self) {
         if let Some(process) = &mut *self.child.lock() {
-            process.ended = true;
+            process.is_exit_expected = true;
         }
     }
 
@@ -478,18 +480,20 @@ impl Subprocess {
     }
 
     /// Returns the most recent subprocess, which may have exited.
-    fn last(&self) -> Option<Arc<Child>> {
+    fn last_child(&self) -> Option<Arc<Child>> {
         self.child.lock().as_ref().map(|process| process.child.clone())
     }
 
     /// Returns the subprocess if it is still running.
     fn running_child(&self) -> Option<Arc<Child>> {
-        self.last().filter(|child| child.exit().is_none())
+        self.last_child().filter(|child| child.exit().is_none())
     }
 
     fn state(&self) -> BrokerState {
         let process = self.child.lock().clone();
-        let Some(Process { child, started: true, ended: false }) = process else { return BrokerState::Stopped };
+        let Some(Process { child, has_started: true, is_exit_expected: false }) = process else {
+            return BrokerState::Stopped;
+        };
         match child.exit() {
             Some(_) => BrokerState::Died { reason: child.exit_report() },
             None if child.is_paused() => BrokerState::Paused,
@@ -516,7 +520,7 @@ impl Subprocess {
     }
 
     async fn call(&self, command: BrokerCommand) -> Option<BrokerReply> {
-        let process = self.child.lock().clone().filter(|process| process.started)?;
+        let process = self.child.lock().clone().filter(|process| process.has_started)?;
         match process.child.call(ToChild::Do(command)).await {
             Ok(FromChild::Did(answer)) => Some(answer),
             Ok(_) | Err(Gone) => None,
@@ -532,6 +536,6 @@ impl Drop for Subprocess {
     }
 }
 
-fn unexpected(answer: &FromChild) -> StartError {
+fn unexpected_response(answer: &FromChild) -> StartError {
     StartError::Ended(format!("its process sent an unexpected answer: {answer:?}"))
 }

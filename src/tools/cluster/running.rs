@@ -121,8 +121,8 @@ pub struct BoundBroker {
     settings: BrokerSettings,
     properties: Arc<ConfigValues>,
     /// The client listeners, in the order of `listeners`. Empty for a controller-only node.
-    clients: Vec<Server>,
-    controllers: Option<Server>,
+    client_listeners: Vec<Server>,
+    controller_listener: Option<Server>,
     http: Option<HttpServer>,
     registry: Option<ServiceServer>,
     catalog: Option<ServiceServer>,
@@ -143,12 +143,12 @@ impl BoundBroker {
     }
 
     /// Returns the bound addresses of all listeners.
-    pub(super) fn bound(&self) -> Bound {
+    pub(super) fn bound_addresses(&self) -> Bound {
         let controller = self.controller_address();
         Bound {
             id: self.id(),
             listeners: self.listeners(),
-            ports: self.clients.iter().map(Server::address).chain(controller).map(|at| at.port()).collect(),
+            ports: self.client_listeners.iter().map(Server::address).chain(controller).map(|at| at.port()).collect(),
             controller: controller.map(|address| (address.ip().to_string(), address.port())),
             http: self.http.as_ref().map(HttpServer::advertised),
             registry: self.registry.as_ref().map(ServiceServer::advertised),
@@ -165,8 +165,8 @@ impl BoundBroker {
         for notice in notices {
             tracing::info!("{notice}");
         }
-        if !settings.foreign.is_empty() {
-            tracing::warn!(keys = settings.foreign.join(","), "ignoring unknown keys in the properties file");
+        if !settings.unknown_keys.is_empty() {
+            tracing::warn!(keys = settings.unknown_keys.join(","), "ignoring unknown keys in the properties file");
         }
 
         let warnings = nodes::review(&properties, settings.socket_clock.now());
@@ -201,7 +201,15 @@ impl BoundBroker {
         let http = HttpServer::bind(&settings).await?;
         let registry = ServiceServer::bind(Service::SchemaRegistry, &settings, &properties).await?;
         let catalog = ServiceServer::bind(Service::IcebergCatalog, &settings, &properties).await?;
-        Ok(BoundBroker { settings, properties, clients, controllers, http, registry, catalog })
+        Ok(BoundBroker {
+            settings,
+            properties,
+            client_listeners: clients,
+            controller_listener: controllers,
+            http,
+            registry,
+            catalog,
+        })
     }
 
     /// `node.id`
@@ -211,12 +219,12 @@ impl BoundBroker {
 
     /// Returns the address of the first client listener, or of the controller listener on a controller-only node.
     pub fn address(&self) -> SocketAddr {
-        address(&self.clients, &self.controllers)
+        address(&self.client_listeners, &self.controller_listener)
     }
 
     /// Returns the address of the controller listener, if the node has one.
     pub fn controller_address(&self) -> Option<SocketAddr> {
-        self.controllers.as_ref().map(Server::address)
+        self.controller_listener.as_ref().map(Server::address)
     }
 
     /// Returns `listeners`, with the ports that were bound.
@@ -226,8 +234,8 @@ impl BoundBroker {
         };
         // Omit an implicit controller listener, which gets a new port at each startup.
         let has_controllers = bound(&self.properties, ListenerRole::Controller).is_ok_and(|specs| !specs.is_empty());
-        let controllers = self.controllers.iter().filter(|_| has_controllers);
-        self.clients.iter().chain(controllers).map(endpoint).collect::<Vec<_>>().join(",")
+        let controllers = self.controller_listener.iter().filter(|_| has_controllers);
+        self.client_listeners.iter().chain(controllers).map(endpoint).collect::<Vec<_>>().join(",")
     }
 
     /// Starts the broker on the current tokio runtime, and returns once it serves requests and can lead partitions.
@@ -245,14 +253,14 @@ impl BoundBroker {
         stopped: impl Future<Output = ()>,
         voters: Vec<QuorumNode>,
     ) -> Result<RunningBroker, StartError> {
-        let BoundBroker { settings, properties, clients, controllers, http, registry, catalog } = self;
+        let BoundBroker { settings, properties, client_listeners, controller_listener, http, registry, catalog } = self;
         let controller_endpoint =
-            controllers.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
+            controller_listener.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
         // Checked first, because opening a data directory in an object store stops its current broker.
-        let endpoints = if clients.is_empty() {
+        let endpoints = if client_listeners.is_empty() {
             Vec::new()
         } else {
-            advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?
+            advertised_endpoints(&properties, &client_listeners).map_err(StartError::Listeners)?
         };
 
         clear_stale_address(&properties);
@@ -270,18 +278,18 @@ impl BoundBroker {
         };
         data_dir.watch_for_overwrite();
 
-        let address = address(&clients, &controllers);
+        let address = address(&client_listeners, &controller_listener);
         let http_address = http.as_ref().map(HttpServer::address);
         if let Some(http) = http {
-            http.start(&broker, &settings, &clients, &endpoints);
+            http.start(&broker, &settings, &client_listeners, &endpoints);
         }
-        if let Some(controllers) = controllers {
-            controllers.start(broker.clone(), settings.socket_clock.clone());
+        if let Some(controller_listener) = controller_listener {
+            controller_listener.start(broker.clone(), settings.socket_clock.clone());
         } else if !listener::has_role(&properties, "controller") {
             broker.node().shutdown.spawn(open_fallback_listener(broker.clone(), settings.clone(), properties.clone()));
         }
 
-        if clients.is_empty() {
+        if client_listeners.is_empty() {
             broker.start_clock_checks();
             let HostPort { host, port } = controller_endpoint.unwrap_or_default();
             let advertised = vec![HostPort::new(if host.is_empty() { host_name() } else { host }, port)];
@@ -293,7 +301,7 @@ impl BoundBroker {
         let plaintext = listener::SecurityProtocol::Plaintext.code();
         let is_plaintext = endpoints.first().is_some_and(|endpoint| endpoint.security_protocol == plaintext);
         let joined = join_cluster(&broker, endpoints, stopped).await;
-        if let Err(error) = joined.and_then(|()| check_listeners(&broker, &clients)) {
+        if let Err(error) = joined.and_then(|()| check_listeners(&broker, &client_listeners)) {
             broker.stop(false).await?;
             return Err(error);
         }
@@ -305,7 +313,7 @@ impl BoundBroker {
 
         // Serve clients only after joining, because the earlier metadata may be stale and other brokers may have taken
         // over its partitions. Requests that arrive earlier wait.
-        for server in clients {
+        for server in client_listeners {
             server.start(broker.clone(), settings.socket_clock.clone());
         }
         broker.create_first_topics(settings.first_topics).await;
@@ -381,7 +389,7 @@ pub struct RunningBroker {
     http_address: Option<SocketAddr>,
     advertised: Vec<String>,
     schema_registry_url: Option<String>,
-    died: watch::Receiver<Option<String>>,
+    exit_reason: watch::Receiver<Option<String>>,
 }
 
 impl RunningBroker {
@@ -397,8 +405,15 @@ impl RunningBroker {
         let advertised = advertised.iter().map(HostPort::to_string).collect();
 
         let died = kill_on_failure(&broker, data_dir.clone(), clock);
-        let running =
-            RunningBroker { broker, data_dir, address, http_address, advertised, schema_registry_url: None, died };
+        let running = RunningBroker {
+            broker,
+            data_dir,
+            address,
+            http_address,
+            advertised,
+            schema_registry_url: None,
+            exit_reason: died,
+        };
 
         let node = running.broker.node();
         let at = running.bootstrap_servers();
@@ -482,13 +497,13 @@ impl RunningBroker {
     }
 
     /// Returns the reason for the broker's unexpected exit, or `None` if it has not failed.
-    pub fn death(&self) -> Option<String> {
-        self.died.borrow().clone()
+    pub fn exit_reason(&self) -> Option<String> {
+        self.exit_reason.borrow().clone()
     }
 
     /// Waits for an unexpected exit, and returns the reason. Returns `None` if the broker is stopped or killed first.
-    pub fn died(&self) -> impl Future<Output = Option<String>> + Send + use<> {
-        let mut died = self.died.clone();
+    pub fn wait_for_unexpected_exit(&self) -> impl Future<Output = Option<String>> + Send + use<> {
+        let mut died = self.exit_reason.clone();
         async move { died.wait_for(Option::is_some).await.ok().and_then(|death| death.clone()) }
     }
 

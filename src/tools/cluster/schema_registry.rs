@@ -17,12 +17,16 @@ const MEDIA_TYPES: [&str; 3] =
     ["application/vnd.schemaregistry.v1+json", "application/vnd.schemaregistry+json", "application/json"];
 
 /// Builds an error response in the registry's format.
-pub(super) fn refuse(status: u16, message: &str, headers: &HeaderMap) -> Response {
+pub(super) fn error_response(status: u16, message: &str, headers: &HeaderMap) -> Response {
     respond(Err(RegistryApiError::new(u32::from(status), message)).into(), headers)
 }
 
 /// Handles a registry request.
-pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
+pub(super) async fn handle_request(
+    broker: &Broker,
+    request: HttpRequest<'_>,
+    client: (&Principal, IpAddr),
+) -> Response {
     let registry_request = SchemaRegistryHttpRequest {
         method: request.method.as_str().to_owned(),
         path: request.uri.path().to_owned(),

@@ -73,17 +73,17 @@ impl Service {
     }
 
     /// Builds an error response in this service's format.
-    fn refuse(self, status: u16, message: &str, headers: &HeaderMap) -> Response {
+    fn error_response(self, status: u16, message: &str, headers: &HeaderMap) -> Response {
         match self {
-            Service::SchemaRegistry => schema_registry::refuse(status, message, headers),
-            Service::IcebergCatalog => iceberg_catalog::refuse(status, message),
+            Service::SchemaRegistry => schema_registry::error_response(status, message, headers),
+            Service::IcebergCatalog => iceberg_catalog::error_response(status, message),
         }
     }
 
-    async fn answer(self, broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
+    async fn handle_request(self, broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
         match self {
-            Service::SchemaRegistry => schema_registry::answer(broker, request, client).await,
-            Service::IcebergCatalog => iceberg_catalog::answer(broker, request, client).await,
+            Service::SchemaRegistry => schema_registry::handle_request(broker, request, client).await,
+            Service::IcebergCatalog => iceberg_catalog::handle_request(broker, request, client).await,
         }
     }
 }
@@ -179,7 +179,7 @@ impl ServiceServer {
             broker: Arc::downgrade(broker),
             security: self.security,
             login: self.login,
-            names,
+            allowed_hosts: names,
             clock,
         };
         shutdown.spawn(accept(self.listener, Arc::new(state), shutdown.clone()));
@@ -225,9 +225,9 @@ async fn serve(stream: BoxStream, peer: SocketAddr, state: Arc<ServiceState>, sh
         Err(error) => return tracing::info!(%peer, %error, "an HTTP client failed its TLS handshake"),
     };
 
-    let client = Client { peer, user: user.map(Principal::user), known: Mutex::default() };
+    let client = Client { peer, certificate_principal: user.map(Principal::user), verified_login: Mutex::default() };
     let service =
-        service_fn(|request| answer(&state, &client, request.map(Body::new)).map(Ok::<_, Infallible>).boxed());
+        service_fn(|request| handle_request(&state, &client, request.map(Body::new)).map(Ok::<_, Infallible>).boxed());
     let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
 
     // Connection errors are ignored, because they affect only that client.
@@ -246,10 +246,10 @@ async fn serve(stream: BoxStream, peer: SocketAddr, state: Arc<ServiceState>, sh
 struct Client {
     peer: SocketAddr,
     /// The principal from the client certificate.
-    user: Option<Principal>,
+    certificate_principal: Option<Principal>,
     /// The last `Authorization` header, its principal, and when it was verified. Cached because password verification
     /// is slow.
-    known: Mutex<Option<(String, Principal, Duration)>>,
+    verified_login: Mutex<Option<(String, Principal, Duration)>>,
 }
 
 /// The state shared by a service's request handlers.
@@ -261,22 +261,24 @@ struct ServiceState {
     login: ServiceLogin,
     /// The allowed `Host` name when listening on loopback. Guards against DNS rebinding, where a web page reaches
     /// loopback under its own name.
-    names: Option<[String; 1]>,
+    allowed_hosts: Option<[String; 1]>,
     clock: SharedClock,
 }
 
 impl ServiceState {
     /// Authenticates a request. Returns `None` if credentials are required, but missing or invalid.
-    async fn principal(&self, broker: &Broker, client: &Client, headers: &HeaderMap) -> Option<Principal> {
+    async fn authenticate(&self, broker: &Broker, client: &Client, headers: &HeaderMap) -> Option<Principal> {
         let logins = match &self.login {
-            ServiceLogin::Optional => return Some(client.user.clone().unwrap_or_default()),
-            ServiceLogin::Inherited(_) if client.user.is_some() => return client.user.clone(),
+            ServiceLogin::Optional => return Some(client.certificate_principal.clone().unwrap_or_default()),
+            ServiceLogin::Inherited(_) if client.certificate_principal.is_some() => {
+                return client.certificate_principal.clone();
+            }
             login => login.sasl()?,
         };
 
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
-        let cached = client.known.lock().clone();
+        let cached = client.verified_login.lock().clone();
         if let Some((_, principal, _)) =
             cached.filter(|(cached_header, _, at)| cached_header == header && now < *at + LOGIN_CACHE_TTL)
         {
@@ -284,14 +286,14 @@ impl ServiceState {
         }
 
         let principal = broker.log_in_over_http(logins, header).await?;
-        *client.known.lock() = Some((header.to_owned(), principal.clone(), now));
+        *client.verified_login.lock() = Some((header.to_owned(), principal.clone(), now));
         Some(principal)
     }
 }
 
-async fn answer(state: &ServiceState, client: &Client, request: Request) -> Response {
+async fn handle_request(state: &ServiceState, client: &Client, request: Request) -> Response {
     let (Parts { method, uri, headers, .. }, body) = request.into_parts();
-    if let Some(reason) = state.names.as_ref().and_then(|names| http::refusal(&headers, names)) {
+    if let Some(reason) = state.allowed_hosts.as_ref().and_then(|names| http::refusal(&headers, names)) {
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
 
@@ -302,19 +304,22 @@ async fn answer(state: &ServiceState, client: &Client, request: Request) -> Resp
 
     let service = state.service;
     if http::is_from_another_site(&headers) {
-        return service.refuse(403, "this request comes from another website", &headers);
+        return service.error_response(403, "this request comes from another website", &headers);
     }
 
-    let Some(broker) = state.broker.upgrade() else { return service.refuse(503, "the broker is stopping", &headers) };
-    let Some(principal) = state.principal(&broker, client, &headers).await else {
-        let mut response = service.refuse(401, "Unauthorized: log in with a user of the Kafka cluster", &headers);
+    let Some(broker) = state.broker.upgrade() else {
+        return service.error_response(503, "the broker is stopping", &headers);
+    };
+    let Some(principal) = state.authenticate(&broker, client, &headers).await else {
+        let mut response =
+            service.error_response(401, "Unauthorized: log in with a user of the Kafka cluster", &headers);
         let scheme = HeaderValue::try_from(format!("Basic realm=\"{}\"", service.name()));
         response.headers_mut().extend(scheme.ok().map(|scheme| (WWW_AUTHENTICATE, scheme)));
         return response;
     };
 
     let request = HttpRequest { method: &method, uri: &uri, headers: &headers, body };
-    service.answer(&broker, request, (&principal, client.peer.ip())).await
+    service.handle_request(&broker, request, (&principal, client.peer.ip())).await
 }
 
 /// Reads a body of at most [`MAX_BODY`].

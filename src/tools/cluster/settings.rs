@@ -53,7 +53,7 @@ pub enum SettingsError {
 pub struct BrokerSettings {
     pub(super) properties: Properties,
     /// Keys from a properties file that Kafka does not define. They are ignored.
-    pub(super) foreign: Vec<String>,
+    pub(super) unknown_keys: Vec<String>,
     pub(super) clock: SharedClock,
     pub(super) socket_clock: SharedClock,
     pub(super) transport: SharedTransport,
@@ -64,8 +64,8 @@ pub struct BrokerSettings {
     /// Whether the broker collects metrics.
     pub(super) has_metrics: bool,
     /// The address of the HTTP server.
-    pub(super) http: Option<String>,
-    pub(super) process: Option<Vec<OsString>>,
+    pub(super) http_address: Option<String>,
+    pub(super) subprocess_command: Option<Vec<OsString>>,
     /// The object store's directory, if it is inside the cluster's data directory.
     pub(super) warehouse: Option<std::path::PathBuf>,
     /// The JAAS file that `KAFKA_OPTS` names.
@@ -88,7 +88,7 @@ impl BrokerSettings {
         let clock = SystemClock::shared();
         BrokerSettings {
             properties: Properties::default(),
-            foreign: Vec::new(),
+            unknown_keys: Vec::new(),
             clock: clock.clone(),
             socket_clock: clock,
             transport: strandline_server::tcp_transport(),
@@ -97,8 +97,8 @@ impl BrokerSettings {
             durable: true,
             cluster_id: None,
             has_metrics: false,
-            http: None,
-            process: None,
+            http_address: None,
+            subprocess_command: None,
             warehouse: None,
             jaas_file: None,
             first_topics: Vec::new(),
@@ -113,9 +113,9 @@ impl BrokerSettings {
         let settings = BrokerSettings::new();
         let pairs = properties::read(&settings.read(path)?)?.into_iter();
         let is_foreign = |key: &str| is_foreign(ConfigScope::Broker, key) && !key.starts_with("config.providers");
-        let (foreign, properties): (Vec<_>, Vec<_>) = pairs.partition(|(key, _)| is_foreign(key));
-        let foreign = foreign.into_iter().map(|(key, _)| key).collect();
-        Ok(BrokerSettings { properties: Properties(properties), foreign, ..settings })
+        let (unknown_keys, properties): (Vec<_>, Vec<_>) = pairs.partition(|(key, _)| is_foreign(key));
+        let unknown_keys = unknown_keys.into_iter().map(|(key, _)| key).collect();
+        Ok(BrokerSettings { properties: Properties(properties), unknown_keys, ..settings })
     }
 
     /// Reads a file with settings or a password.
@@ -157,7 +157,7 @@ impl BrokerSettings {
     }
 
     /// Returns whether `key` is a known broker config key.
-    pub fn knows(key: &str) -> bool {
+    pub fn is_known_key(key: &str) -> bool {
         find(ConfigScope::Broker, key).is_some()
     }
 
@@ -233,7 +233,7 @@ impl BrokerSettings {
 
     /// Serves the metrics and health checks over HTTP at `address`, which is `HOST:PORT`.
     pub fn with_http(mut self, address: &str) -> BrokerSettings {
-        self.http = Some(address.to_owned());
+        self.http_address = Some(address.to_owned());
         self.with_metrics()
     }
 
@@ -270,8 +270,8 @@ impl BrokerSettings {
                 copy.set(key, &listeners.split(',').map(free).collect::<Vec<_>>().join(","));
             }
         }
-        if let Some((host, _)) = copy.http.as_deref().and_then(|address| address.rsplit_once(':')) {
-            copy.http = Some(format!("{host}:0"));
+        if let Some((host, _)) = copy.http_address.as_deref().and_then(|address| address.rsplit_once(':')) {
+            copy.http_address = Some(format!("{host}:0"));
         }
 
         copy.set_data_dir(log_dir);
@@ -282,7 +282,7 @@ impl BrokerSettings {
     /// [`serve_for_parent`](super::serve_for_parent). Subprocesses always use the real clock, transport and file
     /// system.
     pub fn in_processes(mut self, command: Vec<OsString>) -> BrokerSettings {
-        self.process = Some(command);
+        self.subprocess_command = Some(command);
         self
     }
 }

@@ -190,9 +190,9 @@ impl SharedDir {
             }
         }
 
-        match LocalCluster::alone(self.settings(ports)).await {
+        match LocalCluster::start_single(self.settings(ports)).await {
             Err(LocalError::Start { source: StartError::Bind { .. }, .. }) => {
-                LocalCluster::alone(on_free_ports.clone()).await
+                LocalCluster::start_single(on_free_ports.clone()).await
             }
             result => result,
         }
@@ -205,7 +205,7 @@ impl SharedDir {
         settings.set("group.initial.rebalance.delay.ms", "0");
         settings.set("listeners", &format!("PLAINTEXT://{HOST}:{port}"));
         settings.set("schema.registry.listener", &format!("PLAINTEXT://{HOST}:{registry_port}"));
-        ClusterAccess::open().protect_controllers(&mut settings);
+        ClusterAccess::open().secure_controller_listener(&mut settings);
         settings
     }
 

@@ -37,15 +37,16 @@ impl LocalCluster {
         let origin = self.cluster_id().await?;
 
         let workspace = run_blocking(|| snapshot::begin(&fs, path))?;
-        let earlier = Some(path).filter(|path| !is_archive(path));
+        let earlier_copy = Some(path).filter(|path| !is_archive(path));
         let is_alone = self.members.len() == 1;
         let node = if is_alone { self.members.first().id } else { default_node() };
-        let selection = Selection { topics, only: (!is_alone).then_some(node), earlier, verify: true };
+        let selection =
+            Selection { topics, single_broker: (!is_alone).then_some(node), earlier_copy, verifies_batches: true };
 
         let mut copy = self.copy_to(&workspace.snapshot_dir(), &selection).await?;
         copy.note_defaults(&values);
         if let Some(files) = self.store_for(&copy).await? {
-            copy.download_remote_segments(fs.as_ref(), &files, &origin, earlier).await?;
+            copy.download_remote_segments(fs.as_ref(), &files, &origin, earlier_copy).await?;
         }
         Ok(run_blocking(|| copy.publish(&fs, workspace, (&origin, false), node, &values, now))?)
     }

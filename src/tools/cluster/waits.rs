@@ -42,7 +42,7 @@ impl LocalCluster {
     async fn until_healthy(&self) {
         let mut changes = self.changes.subscribe();
         loop {
-            let up = self.up();
+            let up = self.live_members();
             let healthy = async {
                 if up.is_empty() || up.iter().any(|member| member.state() == BrokerState::Paused) {
                     // The cluster cannot become healthy until a broker changes state.
@@ -66,7 +66,7 @@ impl LocalCluster {
 
     /// Returns why the cluster is not healthy according to its running brokers.
     async fn problem(&self) -> Option<String> {
-        let up = self.up();
+        let up = self.live_members();
         if up.is_empty() {
             return Some("no broker is running".to_owned());
         }
@@ -121,7 +121,7 @@ impl LocalCluster {
 
         let leader_elected = async {
             loop {
-                let responsive = self.responsive();
+                let responsive = self.responsive_members();
                 let requests = responsive.iter().map(|member| {
                     let response = member.runner.call(command.clone());
                     Box::pin(async move {
@@ -142,7 +142,7 @@ impl LocalCluster {
                 tokio::select! {
                                     // A broker that was cut off may not know yet that the old leader is gone.
                 leader = first_response => {
-                                        if self.up().iter().any(|member| member.id == leader) {
+                                        if self.live_members().iter().any(|member| member.id == leader) {
                                             return leader;
                                         }
                                         let _ = changes.changed().await;
@@ -162,7 +162,7 @@ impl LocalCluster {
         };
 
         let others = self.ids().into_iter().filter(|id| *id != leader).collect();
-        let leader_member = self.responsive().into_iter().filter(|member| member.id == leader).collect();
+        let leader_member = self.responsive_members().into_iter().filter(|member| member.id == leader).collect();
         self.send_to(leader_member, &BrokerCommand::UntilLed(topic.to_owned(), partition, others)).await;
         Ok(leader)
     }
@@ -176,7 +176,7 @@ impl LocalCluster {
         let mut changes = self.changes.subscribe();
         let synced = async {
             loop {
-                let responsive = self.responsive();
+                let responsive = self.responsive_members();
                 let all_in_sync = async {
                     if responsive.is_empty() {
                         std::future::pending::<()>().await;
@@ -228,7 +228,7 @@ impl LocalCluster {
     }
 
     pub(super) async fn send_to_all(&self, command: &BrokerCommand) {
-        self.send_to(self.responsive(), command).await;
+        self.send_to(self.responsive_members(), command).await;
     }
 
     async fn send_to(&self, members: Vec<&Member>, command: &BrokerCommand) {
@@ -244,17 +244,20 @@ impl LocalCluster {
     pub fn deprioritize_unresponsive(&self, network: &NetworkClient) {
         for member in self.members.iter() {
             if member.state() != BrokerState::Running {
-                member.bootstrap.lock().split(',').for_each(|address| network.doubt_at(address));
+                member.bootstrap.lock().split(',').for_each(|address| network.deprioritize_address(address));
             }
         }
     }
 
     /// Returns the brokers that run and are not paused.
-    pub(super) fn responsive(&self) -> Vec<&Member> {
-        self.up().into_iter().filter(|member| member.state() == BrokerState::Running).collect()
+    pub(super) fn responsive_members(&self) -> Vec<&Member> {
+        self.live_members().into_iter().filter(|member| member.state() == BrokerState::Running).collect()
     }
 
     async fn conditions(&self, running: &[&Member]) -> Conditions {
-        Conditions { running: running.iter().map(|member| member.id).collect(), links: self.links.lock().await.clone() }
+        Conditions {
+            running: running.iter().map(|member| member.id).collect(),
+            links: self.link_faults.lock().await.clone(),
+        }
     }
 }

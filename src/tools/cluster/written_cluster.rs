@@ -23,7 +23,7 @@ use strandline_security::expiry::CertificateSummary;
 
 use super::BrokerSettings;
 use super::ca::{self, CertificateAuthority, Validity, subject_alt_names};
-use super::new_cluster::{InitError, NewFile, as_value, bracketed};
+use super::new_cluster::{InitError, NewFile, as_value, bracket_ipv6};
 
 /// The maximum size of an input file.
 const MAX_LEN: usize = 1 << 20;
@@ -40,7 +40,7 @@ pub struct WrittenCluster<'a> {
     /// The nodes, sorted by id. Never empty.
     nodes: Vec<WrittenNode>,
     /// The file names of the client configs.
-    clients: Vec<String>,
+    client_config_files: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -70,13 +70,13 @@ impl<'a> WrittenCluster<'a> {
     /// # Errors
     /// Returns a message if there are no nodes, or a file is unreadable or invalid.
     pub fn read(fs: &'a dyn FileSystem, dir: &'a Path) -> Result<WrittenCluster<'a>, InitError> {
-        let mut cluster = WrittenCluster { fs, dir, nodes: Vec::new(), clients: Vec::new() };
+        let mut cluster = WrittenCluster { fs, dir, nodes: Vec::new(), client_config_files: Vec::new() };
         for entry in fs.list(dir).map_err(|cause| format!("{}: {cause}", dir.display()))? {
             match entry.name.strip_prefix("node-").and_then(|id| id.parse().ok()).filter(|_| entry.is_dir) {
                 Some(id) => {
                     cluster.nodes.push(WrittenNode::read(id, &dir.join(&entry.name).join("server.properties"))?)
                 }
-                None if entry.name.ends_with(".properties") => cluster.clients.push(entry.name),
+                None if entry.name.ends_with(".properties") => cluster.client_config_files.push(entry.name),
                 None => {}
             }
         }
@@ -89,7 +89,7 @@ impl<'a> WrittenCluster<'a> {
         }
 
         cluster.nodes.sort_by_key(|node| node.id);
-        cluster.clients.sort();
+        cluster.client_config_files.sort();
         Ok(cluster)
     }
 
@@ -107,7 +107,7 @@ impl<'a> WrittenCluster<'a> {
 
         let template_dir = format!("node-{}/", template.id);
         let node_dir = format!("node-{id}/");
-        let address = bracketed(host);
+        let address = bracket_ipv6(host);
         let mut settings = String::new();
         for line in self.text(&format!("{template_dir}server.properties"))?.lines() {
             settings += &match line.split_once('=').map_or(line, |(name, _)| name.trim()) {
@@ -124,7 +124,8 @@ impl<'a> WrittenCluster<'a> {
         let meta = MetaProperties { cluster_id: self.cluster_id()?, node_id: id, directory_id: Uuid::random() };
         let (authority, _) = self.authority()?;
         let validity = Validity::days(now, days).for_node(id);
-        let (certificate, key) = authority.certify(&format!("node-{id}"), subject_alt_names(host), Some(validity))?;
+        let (certificate, key) =
+            authority.issue_certificate(&format!("node-{id}"), subject_alt_names(host), Some(validity))?;
 
         let files = vec![
             NewFile::secret(format!("{node_dir}keystore.pem"), format!("{certificate}{key}")),
@@ -147,14 +148,15 @@ impl<'a> WrittenCluster<'a> {
 
         let keystore = |WrittenNode { id, hosts, .. }: &WrittenNode| {
             let names = hosts.iter().flat_map(|host| subject_alt_names(host)).collect();
-            let (certificate, key) = authority.certify(&format!("node-{id}"), names, Some(validity.for_node(*id)))?;
+            let (certificate, key) =
+                authority.issue_certificate(&format!("node-{id}"), names, Some(validity.for_node(*id)))?;
             Ok(NewFile::secret(format!("node-{id}/keystore.pem"), format!("{certificate}{key}")))
         };
 
         let last_day = validity
             .for_node(self.nodes[0].id)
             .last_day()
-            .min(datetime::show(authority_validity.until).chars().take(10).collect());
+            .min(datetime::show(authority_validity.expires_at).chars().take(10).collect());
         Ok((self.nodes.iter().map(keystore).collect::<Result<_, String>>()?, last_day))
     }
 
@@ -198,7 +200,7 @@ impl<'a> WrittenCluster<'a> {
         let mut files = vec![NewFile::open("ca.pem", certificates)];
         files.extend(self.nodes.iter().map(|node| NewFile::open(format!("node-{}/ca.pem", node.id), certificates)));
 
-        for name in &self.clients {
+        for name in &self.client_config_files {
             let text = self.text(name)?;
             let Some((before, value)) = text.split_once(&format!("\n{TRUSTED}=")) else { continue };
             let after = value.split_inclusive('\n').skip_while(|line| line.trim_end().ends_with('\\')).skip(1);

@@ -53,7 +53,7 @@ struct NodeProblem {
 pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summary>, Problem> {
     let admin = console.admin();
     let health = console.with_timeout(admin.health()).await?;
-    let source = health.source(admin);
+    let source = health.freshest_client(admin);
     let source = source.as_ref().unwrap_or(admin);
     let topics = console.with_timeout(source.list_topics(true)).await?;
     let jobs = super::jobs::available(&console).await;

@@ -21,7 +21,7 @@ pub(super) async fn ends(console: &Console, mut wanted: Vec<&TopicPartition>) ->
     wanted.sort_unstable();
     wanted.dedup();
     let wanted: Vec<_> = wanted.into_iter().take(MAX_PARTITIONS).map(|name| (name.clone(), LATEST)).collect();
-    let found = console.admin().offsets_soon(&wanted, false, OPTIONAL_TIMEOUT).await;
+    let found = console.admin().list_offsets_best_effort(&wanted, false, OPTIONAL_TIMEOUT).await;
     found.into_iter().map(|(name, listed)| (name, listed.offset)).collect()
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn behind(
     positions: Vec<(TopicPartition, Offset)>,
 ) -> HashMap<(String, i32), Timestamp> {
     let queries: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
-    let newest = console.admin().offsets_soon(&queries, false, OPTIONAL_TIMEOUT).await;
+    let newest = console.admin().list_offsets_best_effort(&queries, false, OPTIONAL_TIMEOUT).await;
     let known = positions.into_iter().filter(|(name, _)| newest.contains_key(name));
     // Compaction may have removed the record at this offset, so bound each range by bytes rather than by offset.
     let first_batch = |(name, offset)| FetchRange { byte_limit: 1, ..FetchRange::new(name, offset, Offset::MAX) };

@@ -112,7 +112,7 @@ impl Console {
             answer = request => Ok(answer?),
             () = self.admin.network().connector().clock.sleep(REQUEST_TIMEOUT) => {
                 let error = ClientError::timeout("the cluster's response", REQUEST_TIMEOUT);
-                Err(error.because(self.admin.network().trouble()).into())
+                Err(error.because(self.admin.network().recent_error()).into())
             }
         }
     }

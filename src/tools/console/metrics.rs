@@ -71,8 +71,8 @@ async fn add_topics(
     let latest = queries_at(LATEST);
     let admin = console.admin();
     let (starts, ends) = futures_util::future::join(
-        admin.offsets_soon(&earliest, false, OPTIONAL_TIMEOUT),
-        admin.offsets_soon(&latest, false, OPTIONAL_TIMEOUT),
+        admin.list_offsets_best_effort(&earliest, false, OPTIONAL_TIMEOUT),
+        admin.list_offsets_best_effort(&latest, false, OPTIONAL_TIMEOUT),
     )
     .await;
 

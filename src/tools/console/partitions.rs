@@ -40,7 +40,7 @@ pub(super) async fn get(
 
     let offsets = async |timestamp| {
         let queries = shown.iter().map(|(index, _)| (TopicPartition::new(&*name, *index), timestamp));
-        console.admin().offsets_soon(&queries.collect::<Vec<_>>(), false, OPTIONAL_TIMEOUT).await
+        console.admin().list_offsets_best_effort(&queries.collect::<Vec<_>>(), false, OPTIONAL_TIMEOUT).await
     };
     let (starts, ends, sizes) = tokio::join!(offsets(EARLIEST), offsets(LATEST), Sizes::fetch(&console));
     let sizes = sizes.partitions();

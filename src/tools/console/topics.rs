@@ -135,7 +135,7 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
 
     let offsets = |timestamp| {
         let queries: Vec<_> = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
-        async move { console.admin().offsets_soon(&queries, false, OPTIONAL_TIMEOUT).await }
+        async move { console.admin().list_offsets_best_effort(&queries, false, OPTIONAL_TIMEOUT).await }
     };
     let (starts, ends) = tokio::join!(offsets(EARLIEST), offsets(LATEST));
 

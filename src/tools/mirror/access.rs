@@ -98,7 +98,7 @@ impl Mirror {
     /// Copies ACLs and quotas if enabled. `previous` holds the source's entries from the previous round, and is updated
     /// to the current entries.
     pub(super) async fn copy_access(&self, previous: &mut Access) -> Result<(), MirrorError> {
-        if !self.options.has_acls {
+        if !self.options.copies_acls {
             return Ok(());
         }
 

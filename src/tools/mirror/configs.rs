@@ -89,7 +89,7 @@ pub(super) struct LeftOut {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) edits: Edits,
-    pub(super) left_out: Vec<LeftOut>,
+    pub(super) omitted_configs: Vec<LeftOut>,
 }
 
 impl Plan {
@@ -120,7 +120,7 @@ impl Plan {
                 Err(_) if is_followed => value.clone(),
                 Err(_) if copy.get(name) == Some(value) => continue,
                 Err(reason) => {
-                    plan.left_out.push(LeftOut { config: format!("{name}={value}"), reason });
+                    plan.omitted_configs.push(LeftOut { config: format!("{name}={value}"), reason });
                     continue;
                 }
             };
@@ -129,7 +129,7 @@ impl Plan {
             if may_be_override && let Some(target_value) = copy.override_value(name) {
                 if target_value != value {
                     let reason = format!("it is {target_value} on the target");
-                    plan.left_out.push(LeftOut { config: format!("{name}={value}"), reason });
+                    plan.omitted_configs.push(LeftOut { config: format!("{name}={value}"), reason });
                 }
                 continue;
             }
@@ -280,7 +280,7 @@ mod tests {
         let original = set(&[("message.format.version", "3.0"), ("segment.bytes", "1024"), ("segment.ms", "5")]);
         let plan = Plan::new("orders", &original, &Configs::default(), &BTreeMap::new(), false);
         assert_eq!(plan.edits, setting([("mirror.configs", "segment.ms"), ("segment.ms", "5")]));
-        let [unknown, small] = &plan.left_out[..] else { panic!("{plan:?}") };
+        let [unknown, small] = &plan.omitted_configs[..] else { panic!("{plan:?}") };
         assert_eq!(unknown.reason, "Strandline does not support it");
         assert_eq!(small.config, "segment.bytes=1024");
         assert!(small.reason.starts_with("on the target it must be"), "{small:?}");

@@ -138,7 +138,7 @@ impl Run {
         // Copy the schemas that existed at the start of the run before any other record.
         let schemas =
             progress.partition_copies.get(&TopicPartition::new(SCHEMAS, 0)).filter(|copy| copy.failure.is_none());
-        progress.has_schemas |= is_dry
+        progress.has_copied_schemas |= is_dry
             || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.last_stable_offset)));
 
         let failed_topics: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
@@ -178,8 +178,9 @@ impl Run {
             }
 
             let has_buffer_space = !is_full && copy.buffered() < PARTITION_BYTES as usize;
-            let may_fetch =
-                copy.fetch_offset().is_some() && has_buffer_space && (progress.has_schemas || id.topic == SCHEMAS);
+            let may_fetch = copy.fetch_offset().is_some()
+                && has_buffer_space
+                && (progress.has_copied_schemas || id.topic == SCHEMAS);
             match copy.epoch_to_verify(source_leader) {
                 Some(epoch) => {
                     let (tickets, epochs) = due.epochs.entry(source_leader.0).or_default();
@@ -277,7 +278,7 @@ impl Run {
             let advanced_at = transfer.latest();
             // An append that was uploaded quickly and then waits for replicas is not a slow transfer.
             if clock.monotonic().saturating_sub(advanced_at) < TRANSFER_CHECK / 2 {
-                self.progress.lock().last_transfer = self.mirror.clock().monotonic();
+                self.progress.lock().last_transfer_at = self.mirror.clock().monotonic();
             }
         }
     }

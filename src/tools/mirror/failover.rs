@@ -73,7 +73,7 @@ pub fn failover(
     topics: Option<&[String]>,
 ) -> BoxFuture<'_, Result<Vec<String>, MirrorError>> {
     Box::pin(async move {
-        target.any().await.map_err(MirrorError::Target)?;
+        target.any_connection().await.map_err(MirrorError::Target)?;
         let target = Admin::with_network(target, CALL_TIMEOUT);
         let copies = Copies::read(&target, |_| true).await?;
 

@@ -123,8 +123,8 @@ impl Run {
     pub(super) async fn sync_round(&self, previous: &mut Groups) -> Result<(), MirrorError> {
         let started_at = self.mirror.clock().now();
         self.mirror.copy_access(&mut *self.access.lock().await).await?;
-        self.progress.lock().refused_groups.clear();
-        let mut groups = if self.mirror.options.has_groups { self.read_groups().await? } else { Groups::new() };
+        self.progress.lock().rejected_groups.clear();
+        let mut groups = if self.mirror.options.copies_groups { self.read_groups().await? } else { Groups::new() };
 
         // Survey after reading the groups, because a newly created topic or partition may contain their output.
         self.survey().await?;
@@ -170,7 +170,7 @@ impl Run {
             _ => format!("the {side} rejected it: {error}"),
         };
         self.warn_once(format!("group {group:?} is not copied: {reason}"));
-        self.progress.lock().refused_groups.insert(group.to_owned(), reason);
+        self.progress.lock().rejected_groups.insert(group.to_owned(), reason);
     }
 
     async fn read_groups(&self) -> Result<Groups, MirrorError> {

@@ -81,17 +81,17 @@ pub struct Options {
     /// Topic configs that override the source's.
     pub config: BTreeMap<String, String>,
     /// Whether the offsets of groups are copied.
-    pub has_groups: bool,
+    pub copies_groups: bool,
     /// Whether `_schemas` is copied.
-    pub has_schemas: bool,
+    pub copies_schemas: bool,
     /// Whether ACLs and quotas are copied.
-    pub has_acls: bool,
+    pub copies_acls: bool,
 }
 
 impl Options {
     fn selects(&self, topic: &str) -> bool {
         match &self.topics {
-            _ if topic == SCHEMAS && self.has_schemas => true,
+            _ if topic == SCHEMAS && self.copies_schemas => true,
             Some(topics) => topics.iter().any(|name| name == topic),
             None => topic != SCHEMAS,
         }
@@ -142,10 +142,10 @@ pub struct Status {
     /// Each topic's state, and its lag in offsets behind the source's high watermarks.
     pub topics: BTreeMap<String, (State, Offset)>,
     /// The number of records that this run has copied.
-    pub copied: u64,
+    pub copied_records: u64,
     /// When this run last completed a round, or 0 if it has not. It does not advance while either cluster is
     /// unreachable.
-    pub last_round: Timestamp,
+    pub last_round_at: Timestamp,
     /// For each topic that was failed over, the end offset of each partition at that time. Set only by
     /// [`Mirror::status`].
     pub failovers: BTreeMap<String, Vec<Offset>>,

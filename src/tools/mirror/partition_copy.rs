@@ -310,7 +310,7 @@ impl PartitionCopy {
 
     /// Skips ahead to `end`, because compaction has removed all records up to there.
     pub(super) fn skip_to(&mut self, id: &TopicPartition, end: Offset, sent: Timestamp) {
-        let mut gap = Plain { next: end, epoch: Some(-1), has_holes: true, ..Plain::default() };
+        let mut gap = Plain { next_offset: end, epoch: Some(-1), has_gaps: true, ..Plain::default() };
         if self.fetch_offset() < Some(end) && plain::write_gap(end, -1, &mut gap.batches).is_ok() {
             self.add(id, gap, sent);
         }
@@ -319,7 +319,7 @@ impl PartitionCopy {
     fn add(&mut self, id: &TopicPartition, plain: Plain, sent: Timestamp) {
         let Some(position) = &mut self.position else { return };
         let synced = self.synced_at.max(self.spec.synced_at);
-        if plain.has_holes
+        if plain.has_gaps
             && self.spec.tombstones_ms.is_some_and(|retention_ms| sent.saturating_sub(synced) > retention_ms)
         {
             let topic = &id.topic;
@@ -337,7 +337,7 @@ impl PartitionCopy {
             position.batches.extend_from_slice(&plain.batches);
         }
         position.records += plain.records;
-        position.fetch_offset = plain.next;
+        position.fetch_offset = plain.next_offset;
         position.last_epoch = plain.epoch.unwrap_or(position.last_epoch);
 
         // Use `target_end`, not `fetch_offset`: fetched records may never be appended.

@@ -18,11 +18,11 @@ pub(super) struct Plain {
     pub(super) batches: Vec<u8>,
     pub(super) records: u64,
     /// The offset after the last batch.
-    pub(super) next: Offset,
+    pub(super) next_offset: Offset,
     /// The source's leader epoch of the last batch, if there is one.
     pub(super) epoch: Option<LeaderEpoch>,
     /// Whether the source log has offset gaps, which compaction may have caused.
-    pub(super) has_holes: bool,
+    pub(super) has_gaps: bool,
 }
 
 /// Converts the complete batches in `fetched`, from offset `from` up to the last stable offset `stable`.
@@ -39,7 +39,7 @@ pub(super) fn convert(
     let mut aborted = aborted.into_iter().peekable();
     let mut aborted_producers = HashSet::new();
 
-    let mut plain = Plain { batches: Vec::with_capacity(fetched.len()), next: from, ..Plain::default() };
+    let mut plain = Plain { batches: Vec::with_capacity(fetched.len()), next_offset: from, ..Plain::default() };
     let mut written_to = from;
     for batch in batches(fetched) {
         let batch = match batch {
@@ -60,10 +60,10 @@ pub(super) fn convert(
             aborted_producers.remove(&batch.producer_id());
         }
 
-        if batch.next_offset() <= plain.next {
+        if batch.next_offset() <= plain.next_offset {
             continue;
         }
-        plain.has_holes |= batch.base_offset() > plain.next || batch.record_count() <= batch.last_offset_delta();
+        plain.has_gaps |= batch.base_offset() > plain.next_offset || batch.record_count() <= batch.last_offset_delta();
 
         let is_aborted = batch.is_transactional() && aborted_producers.contains(&batch.producer_id());
         if !batch.is_control() && !is_aborted && batch.record_count() > 0 {
@@ -75,14 +75,14 @@ pub(super) fn convert(
             written_to = batch.next_offset();
         }
 
-        plain.next = batch.next_offset();
+        plain.next_offset = batch.next_offset();
         plain.epoch = Some(batch.partition_leader_epoch());
     }
 
     if let Some(epoch) = plain.epoch
-        && written_to < plain.next
+        && written_to < plain.next_offset
     {
-        write_gap(plain.next, epoch, &mut plain.batches)?;
+        write_gap(plain.next_offset, epoch, &mut plain.batches)?;
     }
     Ok(plain)
 }

@@ -93,7 +93,7 @@ impl Mirror {
             // topics were stopped.
             let mut summary = run.summary().await;
             for name in run.topics_failed_by(Cause::Deleted) {
-                summary.left_out.push(format!(
+                summary.omissions.push(format!(
                     "the promotion of topic {name:?}, which was deleted on the source: delete it on the target, or \
                      fail it over"
                 ));

@@ -39,15 +39,15 @@ pub(super) struct Progress {
     /// The number of surveys so far.
     survey_count: u64,
     pub(super) copied_records: u64,
-    last_round: Timestamp,
-    pub(super) last_transfer: Duration,
+    last_round_at: Timestamp,
+    pub(super) last_transfer_at: Duration,
     /// Whether `_schemas` has been copied up to its end offset at the start of the run.
-    pub(super) has_schemas: bool,
+    pub(super) has_copied_schemas: bool,
     /// Whether a request has failed since the copier last refreshed that cluster's metadata.
     pub(super) is_source_metadata_stale: bool,
     pub(super) is_target_metadata_stale: bool,
     /// The groups that the last round could not copy, and the reason for each.
-    pub(super) refused_groups: BTreeMap<String, String>,
+    pub(super) rejected_groups: BTreeMap<String, String>,
     warnings: HashSet<String>,
 }
 
@@ -114,7 +114,7 @@ impl Mirror {
                         .to_owned(),
                 );
             }
-            if self.options.has_groups
+            if self.options.copies_groups
                 && let Some(message) = self.hidden_groups().await
             {
                 run.warn_once(format!("not copied: {message}"));
@@ -125,8 +125,8 @@ impl Mirror {
     }
 
     pub(super) async fn begin_with(self: &Arc<Self>, changes: Changes) -> Result<Run, MirrorError> {
-        self.target.network().any().await.map_err(MirrorError::Target)?;
-        self.source.network().any().await.map_err(MirrorError::Source)?;
+        self.target.network().any_connection().await.map_err(MirrorError::Target)?;
+        self.source.network().any_connection().await.map_err(MirrorError::Source)?;
 
         let mut access = Access::default();
         if changes > Changes::None {
@@ -183,7 +183,7 @@ impl Mirror {
             }
 
             for (name, topic) in &run.progress.lock().topics {
-                status.failovers.extend(topic.failover.clone().map(|ends| (name.clone(), ends)));
+                status.failovers.extend(topic.failover_offsets.clone().map(|ends| (name.clone(), ends)));
             }
             status.summary = run.summary().await;
             Ok(status)
@@ -207,12 +207,17 @@ impl Run {
             }
         }
 
-        Status { topics, copied: progress.copied_records, last_round: progress.last_round, ..Status::default() }
+        Status {
+            topics,
+            copied_records: progress.copied_records,
+            last_round_at: progress.last_round_at,
+            ..Status::default()
+        }
     }
 
     /// Returns when a slow fetch or append last advanced, on the monotonic clock; zero if none has.
     pub fn last_transfer(&self) -> Duration {
-        self.progress.lock().last_transfer
+        self.progress.lock().last_transfer_at
     }
 
     /// Returns the topics that have failed for this cause.
@@ -233,7 +238,7 @@ impl Run {
     /// Returns whether the target rejected a topic's history configs in the last survey.
     fn lacks_history(&self) -> bool {
         let topics = &self.progress.lock().topics;
-        topics.values().flat_map(|topic| &topic.left_out).any(|left_out| is_history(&left_out.config))
+        topics.values().flat_map(|topic| &topic.omitted_configs).any(|left_out| is_history(&left_out.config))
     }
 
     /// Returns whether all topics are writable, ignoring those deleted on the source.
@@ -256,7 +261,7 @@ impl Run {
                     match self.sync_round(&mut groups).await {
                         Ok(()) if is_once => return self.status().check(),
                         Ok(()) => {
-                            self.progress.lock().last_round = self.mirror.clock().now();
+                            self.progress.lock().last_round_at = self.mirror.clock().now();
                             self.mirror.clock().sleep(ROUND_INTERVAL).await;
                         }
                         // A cluster rejected the ACLs, and retrying would not help.

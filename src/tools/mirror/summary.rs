@@ -21,7 +21,7 @@ pub struct MirrorSummary {
     /// The source's groups, and whether each exists on the target.
     pub groups: BTreeMap<String, bool>,
     /// A message for each item that is not copied, including the reason.
-    pub left_out: Vec<String>,
+    pub omissions: Vec<String>,
 }
 
 /// Formats the first few `names`, preceded by the singular or plural of `noun`.
@@ -109,18 +109,18 @@ impl Run {
     /// Queries both clusters for what the target is missing, and adds what this run has skipped.
     pub(super) async fn summary(&self) -> MirrorSummary {
         let mut summary = MirrorSummary::default();
-        if self.mirror.options.has_groups {
+        if self.mirror.options.copies_groups {
             match self.mirror.group_presence().await {
                 Ok(groups) => summary.groups = groups,
-                Err(error) => summary.left_out.push(format!("any groups, which could not be listed: {error}")),
+                Err(error) => summary.omissions.push(format!("any groups, which could not be listed: {error}")),
             }
-            summary.left_out.extend(self.mirror.hidden_groups().await);
+            summary.omissions.extend(self.mirror.hidden_groups().await);
         } else {
-            summary.left_out.push("group offsets, because of --no-groups".to_owned());
+            summary.omissions.push("group offsets, because of --no-groups".to_owned());
         }
 
-        summary.left_out.extend(self.skipped_groups_and_configs());
-        summary.left_out.extend(self.mirror.missing_access().await);
+        summary.omissions.extend(self.skipped_groups_and_configs());
+        summary.omissions.extend(self.mirror.missing_access().await);
         summary
     }
 
@@ -128,13 +128,13 @@ impl Run {
     fn skipped_groups_and_configs(&self) -> Vec<String> {
         let progress = self.progress.lock();
         let mut messages = Vec::new();
-        for (group, reason) in &progress.refused_groups {
+        for (group, reason) in &progress.rejected_groups {
             messages.push(format!("group {group:?}: {reason}"));
         }
 
         let mut topics: BTreeMap<&LeftOut, Vec<&str>> = BTreeMap::new();
         for (name, topic) in &progress.topics {
-            for config in &topic.left_out {
+            for config in &topic.omitted_configs {
                 topics.entry(config).or_default().push(name);
             }
         }

@@ -40,14 +40,14 @@ pub(super) struct Surveyed {
     pub(super) spec: Option<TopicSpec>,
     pub(super) cause: Option<Cause>,
     /// The source topic's configs that are not copied.
-    pub(super) left_out: Vec<LeftOut>,
+    pub(super) omitted_configs: Vec<LeftOut>,
     /// Each partition's end offset at failover, if the topic was failed over.
-    pub(super) failover: Option<Vec<Offset>>,
+    pub(super) failover_offsets: Option<Vec<Offset>>,
 }
 
 impl From<State> for Surveyed {
     fn from(state: State) -> Surveyed {
-        Surveyed { state, partitions: 0, spec: None, cause: None, left_out: Vec::new(), failover: None }
+        Surveyed { state, partitions: 0, spec: None, cause: None, omitted_configs: Vec::new(), failover_offsets: None }
     }
 }
 
@@ -154,8 +154,8 @@ fn ended(name: &str, state: State, copy: &Configs, source: &MetadataSnapshot) ->
     let cluster_id = source.cluster_id.as_deref().unwrap_or_default();
     let failure = source.topics.get(name).and_then(|topic| mismatch(name, copy, cluster_id, Some(topic.id)));
     let history = copy.source().zip(copy.failovers());
-    let failover = history.and_then(|(source, failovers)| mirror::failover_ends(source, failovers));
-    Surveyed { failover, ..failure.unwrap_or_else(|| state.into()) }
+    let failover_offsets = history.and_then(|(source, failovers)| mirror::failover_ends(source, failovers));
+    Surveyed { failover_offsets, ..failure.unwrap_or_else(|| state.into()) }
 }
 
 /// The topics, partitions and config changes that a survey found missing on the target.
@@ -226,7 +226,7 @@ impl Mirror {
         }
 
         // Once both registries assign ids, a schema id from the source may refer to a different schema on the target.
-        if self.options.has_schemas && copies.ended_state(SCHEMAS).is_some() {
+        if self.options.copies_schemas && copies.ended_state(SCHEMAS).is_some() {
             for topic in std::mem::take(&mut missing.topics) {
                 let message = format!(
                     "topic {:?} is not copied, because {SCHEMAS:?} is writable on the target, so the ids in its \
@@ -266,10 +266,10 @@ impl Mirror {
         let overrides = if name == SCHEMAS { &no_overrides } else { &self.options.config };
         let mut plan = Plan::new(name, &configs, copy_configs, overrides, changes < Changes::All);
         plan.inherit(&configs, copy_configs, &topic.id.to_string());
-        let Plan { mut edits, left_out } = plan;
+        let Plan { mut edits, omitted_configs } = plan;
 
         let partitions = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-        let pending = Surveyed { partitions, left_out, ..State::Pending.into() };
+        let pending = Surveyed { partitions, omitted_configs, ..State::Pending.into() };
         let Some((copy, target_configs)) = copy else {
             edits.extend(configs::setting([
                 (key::MIRROR_SOURCE.name(), &format!("{cluster_id}/{}", topic.id)),
@@ -366,7 +366,7 @@ impl Mirror {
             errors.remove(name);
             if let Some(topic) = surveys.get_mut(name) {
                 let reason = "the target rejected it, as earlier releases do".to_owned();
-                topic.left_out.push(LeftOut { config: key::MIRROR_ORIGIN.name().to_owned(), reason });
+                topic.omitted_configs.push(LeftOut { config: key::MIRROR_ORIGIN.name().to_owned(), reason });
             }
         }
 

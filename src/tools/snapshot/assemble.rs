@@ -99,9 +99,9 @@ pub struct BrokerCopyParts {
     /// The directory to which the broker wrote its partitions.
     pub dir: PathBuf,
     /// The partitions that the broker led.
-    pub led: Vec<BrokerSnapshotPartition>,
+    pub led_partitions: Vec<BrokerSnapshotPartition>,
     /// The non-empty partitions that the broker hosted but did not lead.
-    pub followed: Vec<TopicPartition>,
+    pub followed_partitions: Vec<TopicPartition>,
 }
 
 /// A log directory that is complete except for its metadata.
@@ -162,7 +162,7 @@ fn choose<'a>(
 ) -> Result<Chosen<'a>, CopyError> {
     let mut chosen = Chosen::new();
     for part in parts {
-        for copied in &part.led {
+        for copied in &part.led_partitions {
             let current = chosen.get(&copied.id());
             if current.is_none_or(|(_, current)| current.leader_epoch < copied.leader_epoch) {
                 chosen.insert(copied.id(), (part, copied));
@@ -173,7 +173,7 @@ fn choose<'a>(
     // Skip the partitions of topics that were deleted after the cut.
     chosen.retain(|id, _| image.partition(&id.topic, id.partition).is_some());
 
-    let followed: BTreeSet<&TopicPartition> = parts.iter().flat_map(|part| &part.followed).collect();
+    let followed: BTreeSet<&TopicPartition> = parts.iter().flat_map(|part| &part.followed_partitions).collect();
     for topic in image.topics().filter(|topic| is_copied(&topic.name, topics)) {
         for (index, partition) in (0..).zip(&topic.partitions) {
             let id = TopicPartition::new(topic.name.as_str(), index);
@@ -196,7 +196,7 @@ pub struct CopySpec<'a> {
     /// The topics to copy, or `None` for all.
     pub topics: Option<&'a [String]>,
     /// If set, the copy has this single broker. Otherwise it has the same brokers as the original.
-    pub only: Option<NodeId>,
+    pub single_broker: Option<NodeId>,
 }
 
 /// Assembles the log directory `root` from the partitions that the brokers have written. `image` must have been read
@@ -239,8 +239,8 @@ pub fn assemble(
 
     let latest_epoch =
         |topic: &str, index: i32| chosen.get(&TopicPartition::new(topic, index)).map(|(_, copied)| copied.leader_epoch);
-    let single_replica = |_: &str, _: i32| spec.only.into_iter().collect();
-    let replicas = spec.only.map(|_| &single_replica as &dyn Fn(&str, i32) -> Vec<NodeId>);
+    let single_replica = |_: &str, _: i32| spec.single_broker.into_iter().collect();
+    let replicas = spec.single_broker.map(|_| &single_replica as &dyn Fn(&str, i32) -> Vec<NodeId>);
     let copy = image.copy(|topic| is_copied(topic, spec.topics), replicas, latest_epoch)?;
 
     let unchecked: Vec<TopicPartition> =

@@ -139,8 +139,8 @@ mod tests {
                 issuer: None,
                 kerberos: None,
                 max_sessions: BTreeMap::new(),
-                delay: Duration::ZERO,
-                largest_message: 100,
+                failed_authentication_delay: Duration::ZERO,
+                max_receive_size: 100,
             });
             let user = |header: &str| log_in(&logins, header, &NoUsers, 0);
             assert_eq!(user(&basic("app", "secret")), Ok("app".to_owned()), "{mechanism}");

@@ -231,7 +231,7 @@ fn token_source(
         url: endpoint_url,
         client: (id, secret),
         scope,
-        encodes: keys.client_only(key::SASL_OAUTHBEARER_HEADER_URLENCODE),
+        url_encodes_credentials: keys.client_only(key::SASL_OAUTHBEARER_HEADER_URLENCODE),
         timeout: Duration::from_millis(timeout_ms.filter(|timeout_ms| *timeout_ms > 0).unwrap_or(10_000)),
     }))
 }

@@ -70,7 +70,7 @@ pub struct DelegationTokenCredential {
     /// The token's SCRAM credential.
     pub credential: StoredScramCredential,
     /// When the token expires, unless it is renewed.
-    pub expires: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 #[cfg(test)]

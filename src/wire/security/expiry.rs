@@ -14,7 +14,7 @@ pub struct CertificateSummary {
     /// The subject of the CA that signed it.
     pub issuer: String,
     /// When the certificate expires.
-    pub until: Timestamp,
+    pub expires_at: Timestamp,
     /// The public key, without its algorithm identifier.
     pub public_key: Vec<u8>,
 }
@@ -26,7 +26,7 @@ impl CertificateSummary {
         Some(CertificateSummary {
             subject: parsed.subject().to_string(),
             issuer: parsed.issuer().to_string(),
-            until: parsed.validity().not_after.timestamp().saturating_mul(1000),
+            expires_at: parsed.validity().not_after.timestamp().saturating_mul(1000),
             public_key: parsed.public_key().subject_public_key.data.to_vec(),
         })
     }
@@ -50,8 +50,8 @@ pub(crate) fn first_to_expire(
         chain.iter().skip(1).chain(trusted).filter_map(|der| CertificateSummary::from_der(der)).collect();
     while let Some(last) = path.last().filter(|last| path.iter().all(|known| known.subject != last.issuer)) {
         let issuers = others.iter().filter(|other| other.subject == last.issuer);
-        let Some(issuer) = issuers.max_by_key(|issuer| issuer.until) else { break };
+        let Some(issuer) = issuers.max_by_key(|issuer| issuer.expires_at) else { break };
         path.push(issuer.clone());
     }
-    path.into_iter().min_by_key(|certificate| certificate.until)
+    path.into_iter().min_by_key(|certificate| certificate.expires_at)
 }

@@ -104,7 +104,7 @@ pub struct HttpRequestSpec<'a> {
     /// The media type and the body, or `None` for a request without a body.
     pub body: Option<(&'a str, &'a [u8])>,
     /// The maximum size of the response body, in bytes.
-    pub largest: usize,
+    pub max_response_bytes: usize,
 }
 
 /// Sends a POST request with `form` as its body, or a GET request if there is no form.
@@ -121,7 +121,8 @@ pub fn send<'a>(
     Box::pin(async move {
         let body = form.map(|form| ("application/x-www-form-urlencoded", form.as_bytes()));
         let method = if form.is_some() { "POST" } else { "GET" };
-        exchange(transport, tls, url, headers, HttpRequestSpec { method, body, largest: MAX_RESPONSE_BYTES }).await
+        exchange(transport, tls, url, headers, HttpRequestSpec { method, body, max_response_bytes: MAX_RESPONSE_BYTES })
+            .await
     })
 }
 
@@ -158,7 +159,7 @@ pub fn exchange_through<'a>(
         request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
 
         let mut connection = connect(proxy, transport, tls, url).await.map_err(fail)?;
-        connection.round_trip(request, content.largest).await.map_err(fail)
+        connection.round_trip(request, content.max_response_bytes).await.map_err(fail)
     })
 }
 

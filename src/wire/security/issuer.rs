@@ -90,7 +90,7 @@ impl OAuthIssuer {
             audiences: keys.get(key::SASL_OAUTHBEARER_EXPECTED_AUDIENCE),
             issuer: keys.get(key::SASL_OAUTHBEARER_EXPECTED_ISSUER),
             subject_claim: keys.get(key::SASL_OAUTHBEARER_SUB_CLAIM_NAME),
-            skew: i64::from(keys.get(key::SASL_OAUTHBEARER_CLOCK_SKEW_SECONDS)),
+            clock_skew_seconds: i64::from(keys.get(key::SASL_OAUTHBEARER_CLOCK_SKEW_SECONDS)),
         };
 
         let source = JwksSource::from_config(keys)?;

@@ -73,7 +73,7 @@ pub struct ExpectedJwtClaims {
     /// The name of the claim that holds the user name.
     pub subject_claim: String,
     /// The allowed clock skew, in seconds.
-    pub skew: i64,
+    pub clock_skew_seconds: i64,
 }
 
 /// Why a token was rejected.
@@ -173,13 +173,15 @@ pub fn check_claims(
     let now = now / 1000;
     let expires = seconds("exp").ok_or("it has no exp claim")?;
     let issued = seconds("iat").ok_or("it has no iat claim")?;
-    if now >= expires.saturating_add(expected.skew) {
+    if now >= expires.saturating_add(expected.clock_skew_seconds) {
         return Err("it has expired".into());
     }
     if claims.get("nbf").is_some_and(|not_before| !not_before.is_number() && !not_before.is_null()) {
         return Err("its nbf claim is not a number".into());
     }
-    if issued > now + expected.skew || seconds("nbf").is_some_and(|not_before| not_before > now + expected.skew) {
+    if issued > now + expected.clock_skew_seconds
+        || seconds("nbf").is_some_and(|not_before| not_before > now + expected.clock_skew_seconds)
+    {
         return Err("it is not valid yet".into());
     }
 
@@ -245,7 +247,7 @@ mod tests {
             audiences: vec!["kafka".to_owned()],
             issuer: Some("idp".to_owned()),
             subject_claim: "sub".to_owned(),
-            skew: 30,
+            clock_skew_seconds: 30,
         };
         let now = NOW / 1000;
         let claims = json!({"sub": "app", "iss": "idp", "aud": ["x", "kafka"], "iat": now, "exp": now + 60});
@@ -277,7 +279,11 @@ mod tests {
     #[test]
     fn check_enforces_key_restrictions_and_critical_headers() {
         let (set, sign) = signer();
-        let expected = ExpectedJwtClaims { subject_claim: "sub".to_owned(), skew: 30, ..ExpectedJwtClaims::default() };
+        let expected = ExpectedJwtClaims {
+            subject_claim: "sub".to_owned(),
+            clock_skew_seconds: 30,
+            ..ExpectedJwtClaims::default()
+        };
         let claims = json!({"sub": "app", "iat": 0, "exp": 1e300});
         let checked = |(name, value): (&str, Value), header: Value| {
             let mut set = set.clone();

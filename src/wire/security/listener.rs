@@ -88,11 +88,11 @@ fn named(spec: &ListenerSpec) -> impl Fn(SecurityConfigError) -> SecurityConfigE
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerCertificates {
     /// A counter that increases each time the certificates are loaded.
-    pub reading: u64,
+    pub load_count: u64,
     /// The first certificate in the chain to expire, including its CA in the truststore.
     pub first_to_expire: Option<CertificateSummary>,
     /// Why the changed files could not be reloaded. A restart would fail for the same reason.
-    pub unreadable: Option<SecurityConfigError>,
+    pub reload_error: Option<SecurityConfigError>,
     own_certificate: Option<CertificateDer<'static>>,
 }
 
@@ -141,9 +141,9 @@ impl TlsServer {
         self.config.reload_if_changed();
         let loaded = self.config.get().ok()?;
         Some(ServerCertificates {
-            reading: loaded.load_count,
+            load_count: loaded.load_count,
             first_to_expire: loaded.first_to_expire.clone(),
-            unreadable: self.config.unreadable(),
+            reload_error: self.config.unreadable(),
             own_certificate: loaded.own_certificate.clone(),
         })
     }
@@ -290,9 +290,9 @@ pub struct SaslSettings {
     /// `connections.max.reauth.ms` for each mechanism that limits its session lifetime.
     pub max_sessions: BTreeMap<SaslMechanism, Duration>,
     /// `connection.failed.authentication.delay.ms`
-    pub delay: Duration,
+    pub failed_authentication_delay: Duration,
     /// `sasl.server.max.receive.size`
-    pub largest_message: usize,
+    pub max_receive_size: usize,
 }
 
 impl SaslSettings {
@@ -312,8 +312,9 @@ impl SaslSettings {
             issuer: None,
             kerberos: None,
             max_sessions,
-            delay: positive(values.get(key::CONNECTION_FAILED_AUTHENTICATION_DELAY_MS)).unwrap_or_default(),
-            largest_message: usize::try_from(values.get(key::SASL_SERVER_MAX_RECEIVE_SIZE)).unwrap_or(0),
+            failed_authentication_delay: positive(values.get(key::CONNECTION_FAILED_AUTHENTICATION_DELAY_MS))
+                .unwrap_or_default(),
+            max_receive_size: usize::try_from(values.get(key::SASL_SERVER_MAX_RECEIVE_SIZE)).unwrap_or(0),
             mechanisms,
         };
 

@@ -110,7 +110,7 @@ impl SaslSession {
 
     /// Returns the frame size limit that applies until the client is authenticated, and `None` after that.
     pub fn largest_frame(&self) -> Option<usize> {
-        self.state.lock().user.is_none().then_some(self.logins.largest_message)
+        self.state.lock().user.is_none().then_some(self.logins.max_receive_size)
     }
 
     /// Classifies a frame by the API key in its first two bytes. `is_login_api` returns whether an API is allowed
@@ -286,7 +286,7 @@ mod tests {
             (id == "id" && now <= 30_000).then(|| DelegationTokenCredential {
                 owner: "app".to_owned(),
                 credential,
-                expires: 30_000,
+                expires_at: 30_000,
             })
         }
     }
@@ -307,8 +307,8 @@ mod tests {
             issuer: None,
             kerberos: None,
             max_sessions: max_session.into_iter().map(|lifetime| (mechanism, lifetime)).collect(),
-            delay: Duration::ZERO,
-            largest_message: 100,
+            failed_authentication_delay: Duration::ZERO,
+            max_receive_size: 100,
         }))
     }
 

@@ -26,7 +26,7 @@ pub struct OAuthToken {
     /// The token itself.
     pub value: Secret,
     /// When the token expires, or `None` if that is unknown.
-    pub expires: Option<Timestamp>,
+    pub expires_at: Option<Timestamp>,
 }
 
 /// The end of the year 9999, in Unix seconds. Expiry times are clamped to it so that arithmetic on them cannot
@@ -35,13 +35,13 @@ const LAST_SECOND: Timestamp = 253_402_300_799;
 
 impl OAuthToken {
     /// Creates a token. If it is a JWT and no expiry is given, the expiry is read from it.
-    pub fn new(value: impl Into<String>, expires: Option<Timestamp>) -> OAuthToken {
+    pub fn new(value: impl Into<String>, expires_at: Option<Timestamp>) -> OAuthToken {
         let value = Secret::new(value);
-        let expires = expires.or_else(|| {
+        let expires_at = expires_at.or_else(|| {
             let seconds = claims(value.reveal())?.get("exp")?.as_f64()? as Timestamp;
             Some(seconds.clamp(0, LAST_SECOND) * 1000)
         });
-        OAuthToken { value, expires }
+        OAuthToken { value, expires_at }
     }
 }
 
@@ -116,13 +116,13 @@ impl OAuthTokenCache {
 
             match self.source.fetch(transport, clock).await {
                 Ok(token) => {
-                    let lifetime = token.expires.map_or(0, |expires| expires.saturating_sub(now));
+                    let lifetime = token.expires_at.map_or(0, |expires| expires.saturating_sub(now));
                     let renew_at = now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp);
                     *cached = Some(CachedToken { token: token.clone(), renew_at });
                     Ok(token)
                 }
                 Err(error) => match &*cached {
-                    Some(CachedToken { token, .. }) if token.expires.is_some_and(|expires| now < expires) => {
+                    Some(CachedToken { token, .. }) if token.expires_at.is_some_and(|expires| now < expires) => {
                         Ok(token.clone())
                     }
                     _ => Err(error),
@@ -144,7 +144,7 @@ pub struct OAuthTokenEndpoint {
     /// The OAuth scope to request.
     pub scope: Option<String>,
     /// Whether to URL-encode the client ID and secret (`sasl.oauthbearer.header.urlencode`).
-    pub encodes: bool,
+    pub url_encodes_credentials: bool,
     /// How long a request may take.
     pub timeout: Duration,
 }
@@ -152,7 +152,7 @@ pub struct OAuthTokenEndpoint {
 impl OAuthTokenSource for OAuthTokenEndpoint {
     fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a> {
         Box::pin(async move {
-            let encode = |text: &str| if self.encodes { form_encoded(text) } else { text.to_owned() };
+            let encode = |text: &str| if self.url_encodes_credentials { form_encoded(text) } else { text.to_owned() };
             let credentials = format!("{}:{}", encode(&self.client.0), encode(self.client.1.reveal()));
             let headers = [
                 ("authorization", format!("Basic {}", STANDARD.encode(credentials))),
@@ -268,7 +268,7 @@ mod tests {
     fn out_of_range_expiry_is_clamped() {
         let expires = |exp: &str| {
             let claims = URL_SAFE_NO_PAD.encode(format!(r#"{{"exp":{exp}}}"#));
-            OAuthToken::new(format!("e30.{claims}."), None).expires
+            OAuthToken::new(format!("e30.{claims}."), None).expires_at
         };
         assert_eq!([expires("1e30"), expires("-1e30")], [Some(LAST_SECOND * 1000), Some(0)]);
     }
@@ -278,7 +278,7 @@ mod tests {
         let answer =
             |status, body: &str| token_of("idp", &http::HttpClientResponse { status, body: body.into() }, 1000);
         let token = answer(200, r#"{"access_token": "t", "expires_in": 60}"#).unwrap();
-        assert_eq!((token.value.reveal(), token.expires), ("t", Some(61_000)));
+        assert_eq!((token.value.reveal(), token.expires_at), ("t", Some(61_000)));
         let refused = answer(401, r#"{"error": "invalid_client", "error_description": "who"}"#).unwrap_err();
         assert_eq!(refused.message, "the token endpoint at idp returned 401: invalid_client: who");
         assert!(!refused.retriable);
@@ -299,7 +299,7 @@ mod tests {
     async fn an_unsigned_token_has_its_expiry_in_its_claims() {
         let (transport, clock): (SharedTransport, SharedClock) = (TcpTransport::shared(), ManualClock::new(5_000));
         let token = UnsignedTokenSource { subject: "app".to_owned() }.fetch(&transport, &clock).await.unwrap();
-        assert_eq!(token.expires, Some(3_605_000));
+        assert_eq!(token.expires_at, Some(3_605_000));
         assert_eq!(claims(token.value.reveal()).unwrap()["sub"], "app");
     }
 }

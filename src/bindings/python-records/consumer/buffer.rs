@@ -38,9 +38,9 @@ pub(crate) struct Buffer {
     /// Rebalances that were not passed to the callbacks yet.
     pub(crate) events: VecDeque<RebalanceEvent>,
     /// The partitions in which the application has called seek. `process` does not skip any of their messages.
-    pub(crate) sought: HashSet<TopicPartition>,
+    pub(crate) seeked_partitions: HashSet<TopicPartition>,
     /// The partitions that have been reported to the rebalance callbacks as assigned.
-    pub(crate) announced: BTreeSet<TopicPartition>,
+    pub(crate) announced_partitions: BTreeSet<TopicPartition>,
     /// The in-progress messages. A finished range stays as an empty entry, which the batch's next message reuses
     /// without cloning the origin.
     in_progress: Vec<InProgressRange>,
@@ -60,7 +60,7 @@ impl Buffer {
     /// Removes all messages, for `process`, which counts and tracks each message itself.
     pub(crate) fn read_ahead(&mut self, py: Python<'_>) -> Vec<Message> {
         let messages = std::iter::from_fn(|| self.next_message(py)).collect();
-        self.finish();
+        self.finish_in_progress();
         messages
     }
 
@@ -98,7 +98,7 @@ impl Buffer {
 
     /// Returns, for each partition with messages in the buffer, the offset and epoch of the first message, and the
     /// offset after the last.
-    pub(crate) fn places(&self) -> HashMap<TopicPartition, (CommittedOffset, Offset)> {
+    pub(crate) fn buffered_positions(&self) -> HashMap<TopicPartition, (CommittedOffset, Offset)> {
         let mut places: HashMap<TopicPartition, (CommittedOffset, Offset)> = HashMap::new();
         for BufferedRecords { origin, records } in &self.batches {
             let first = records.records().next().map_or(records.next_offset(), |record| record.offset);
@@ -109,13 +109,13 @@ impl Buffer {
     }
 
     /// Drops the messages of these partitions from the buffer.
-    pub(crate) fn forget(&mut self, partitions: &[TopicPartition]) {
+    pub(crate) fn drop_buffered(&mut self, partitions: &[TopicPartition]) {
         self.batches.retain(|batch| !partitions.contains(batch.origin.partition()));
     }
 
     /// Marks the in-progress messages as finished, unless `is_unfinished` is set.
     #[inline]
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn finish_in_progress(&mut self) {
         if self.is_unfinished {
             return;
         }
@@ -135,10 +135,10 @@ impl Buffer {
     }
 
     /// Drops all messages of these partitions, including in-progress messages, after a seek by the application.
-    pub(crate) fn restart(&mut self, partitions: &[TopicPartition]) {
-        self.forget(partitions);
+    pub(crate) fn reset_partitions(&mut self, partitions: &[TopicPartition]) {
+        self.drop_buffered(partitions);
         self.in_progress.retain(|range| !partitions.contains(range.origin.partition()));
-        self.sought.extend(partitions.iter().cloned());
+        self.seeked_partitions.extend(partitions.iter().cloned());
     }
 
     pub(crate) fn has_in_progress(&self) -> bool {
@@ -146,9 +146,9 @@ impl Buffer {
     }
 
     /// Records, on close or unsubscribe, whether the in-progress messages were fully processed.
-    pub(crate) fn settle(&mut self, is_finished: bool) {
+    pub(crate) fn record_completion(&mut self, is_finished: bool) {
         self.is_unfinished |= !is_finished;
-        self.finish();
+        self.finish_in_progress();
     }
 
     /// Returns whether there are in-progress messages that have not been marked as either finished or unfinished.
@@ -158,7 +158,7 @@ impl Buffer {
 
     /// Returns the position of each partition's first in-progress message if `is_unfinished` is set, or else an empty
     /// map.
-    pub(crate) fn unfinished(&self) -> HashMap<TopicPartition, CommittedOffset> {
+    pub(crate) fn unfinished_positions(&self) -> HashMap<TopicPartition, CommittedOffset> {
         let in_progress = self.in_progress.iter().rev().filter(|range| self.is_unfinished && !range.offsets.is_empty());
         in_progress
             .map(|range| (range.origin.partition().clone(), range.origin.commit_of(range.offsets.start)))
@@ -168,10 +168,10 @@ impl Buffer {
     /// Clears the assignment state, and returns the position of each partition's first in-progress message.
     pub(crate) fn end_subscription(&mut self) -> HashMap<TopicPartition, CommittedOffset> {
         self.is_unfinished = true;
-        let unfinished = self.unfinished();
+        let unfinished = self.unfinished_positions();
         self.is_unfinished = false;
         self.in_progress.clear();
-        self.announced.clear();
+        self.announced_partitions.clear();
         self.events.clear();
         unfinished
     }

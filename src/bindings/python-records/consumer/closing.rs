@@ -30,7 +30,7 @@ pub(crate) enum Revoking {
 
 impl Inner {
     /// Returns the call that closes the consumer.
-    pub(crate) fn closing(self: &Arc<Self>, py: Python<'_>, cause: CloseCause, timeout: Duration) -> PyResult<Call> {
+    pub(crate) fn close_call(self: &Arc<Self>, py: Python<'_>, cause: CloseCause, timeout: Duration) -> PyResult<Call> {
         // A `process` handler that waited for the close would wait for itself, so the processor closes the consumer
         // instead.
         let is_outside =
@@ -42,39 +42,39 @@ impl Inner {
                 closing.await;
             }
         };
-        Ok(Call::raw(closing, nothing).whole().after(callback))
+        Ok(Call::raw(closing, nothing).uncancellable().after_callbacks(callback))
     }
 
     /// Returns the call that unsubscribes the consumer.
-    pub(crate) fn unsubscribing(self: &Arc<Self>, py: Python<'_>) -> PyResult<Call> {
+    pub(crate) fn unsubscribe_call(self: &Arc<Self>, py: Python<'_>) -> PyResult<Call> {
         self.check_open()?;
         let callback =
             if self.processing.borrow().is_some() { None } else { self.last_callback(py, CloseCause::Call)? };
 
         let inner = self.clone();
         let leaving = async move {
-            let mut reader = inner.acquire().await?;
-            inner.unresolved.lock().clear();
+            let mut reader = inner.lock_for_request().await?;
+            inner.unresolved_topics.lock().clear();
             let auto_commit = inner.prepare_last_commit(&mut reader);
             reader.unsubscribe().await;
             reader.set_auto_commit(auto_commit);
             inner.revoking.send_replace(Revoking::Idle);
             Ok(())
         };
-        Ok(Call::new(leaving, nothing).whole().after(callback))
+        Ok(Call::new(leaving, nothing).uncancellable().after_callbacks(callback))
     }
 
     /// Determines whether the in-progress messages are finished, and returns the final `on_revoke` call if one is
     /// needed.
     fn last_callback(self: &Arc<Self>, py: Python<'_>, cause: CloseCause) -> PyResult<Option<LastCallback>> {
         let is_working = self.buffer.lock().has_in_progress();
-        let is_finished = !is_working || self.taker.has_finished(py, cause)?;
-        self.buffer.lock().settle(is_finished);
+        let is_finished = !is_working || self.recipient.has_finished(py, cause)?;
+        self.buffer.lock().record_completion(is_finished);
 
         let callbacks = self.callbacks.lock().clone();
         let Some(callback) = callbacks.revoke.as_ref().filter(|_| self.is_revoke_due()) else { return Ok(None) };
         self.revoking.send_replace(Revoking::Running);
-        let partitions: Vec<_> = std::mem::take(&mut self.buffer.lock().announced).into_iter().collect();
+        let partitions: Vec<_> = std::mem::take(&mut self.buffer.lock().announced_partitions).into_iter().collect();
 
         let inner = self.clone();
         let ended = move |has_run| {
@@ -87,7 +87,7 @@ impl Inner {
 
     fn is_revoke_due(&self) -> bool {
         let has_callback = self.callbacks.lock().revoke.is_some();
-        has_callback && !self.buffer.lock().announced.is_empty()
+        has_callback && !self.buffer.lock().announced_partitions.is_empty()
     }
 
     /// Rewinds each partition to its first unfinished message. Disables the final auto-commit if `on_revoke` is
@@ -97,7 +97,7 @@ impl Inner {
         if revoking != Revoking::Idle || self.is_revoke_due() {
             reader.set_auto_commit(None);
         }
-        self.give_back(reader, None);
+        self.rewind_buffered(reader, None);
         for (name, first) in self.buffer.lock().end_subscription() {
             reader.rewind(&name, first.offset);
         }
@@ -120,8 +120,8 @@ impl Inner {
 
     /// Cancels all waits for messages. Returns whether this is the first call.
     fn stop_reading(&self) -> bool {
-        let is_first = !self.is_ending.swap(true, Ordering::AcqRel);
-        self.closing.notify_waiters();
+        let is_first = !self.is_closing.swap(true, Ordering::AcqRel);
+        self.close_started.notify_waiters();
         is_first
     }
 }
@@ -133,7 +133,7 @@ impl Close for Inner {
             processing.must_close.store(true, Ordering::Release);
             return Ok(None);
         }
-        if self.is_ending.load(Ordering::Acquire) {
+        if self.is_closing.load(Ordering::Acquire) {
             return Ok(None);
         }
         runtime::handlers::end_interrupted_waits(py);
@@ -169,8 +169,8 @@ impl Close for Inner {
             }
 
             self.stop_reading();
-            self.closed.store(true, Ordering::Release);
-            let claim = tokio::time::timeout(close.remaining(), self.claim());
+            self.is_closed.store(true, Ordering::Release);
+            let claim = tokio::time::timeout(close.remaining(), self.lock_with_priority());
             let Ok(mut reader) = close.wait(claim, || "another call on this consumer to return".to_owned()).await
             else {
                 return;
@@ -191,7 +191,7 @@ impl Close for Inner {
             let group = reader.config().group_id.clone().unwrap_or_default();
             let network = reader.network().clone();
             let describe = || {
-                let cause = network.trouble().map(|error| format!(" ({error})")).unwrap_or_default();
+                let cause = network.recent_error().map(|error| format!(" ({error})")).unwrap_or_default();
                 format!("the coordinator, to commit offsets and leave group {group:?}{cause}")
             };
             let closing = reader.close(close.remaining());

@@ -9,7 +9,7 @@
 //! | | `Consumer` | `AsyncConsumer` |
 //! |---|---|---|
 //! | concurrent use | one thread at a time, otherwise an error | any task; waits for messages yield to other calls |
-//! | topics without a group | partitions looked up immediately | by the first task that waits: see [`Inner::resolve`] |
+//! | topics without a group | partitions looked up immediately | by the first task that waits: see [`Inner::resolve_topics`] |
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -60,28 +60,28 @@ pub(super) struct Inner {
     pub(crate) meters: ConsumerMeters,
     pub(crate) callbacks: Mutex<Arc<Callbacks>>,
     pub(crate) stop_at_end: bool,
-    pub(crate) ends: Mutex<Ends>,
+    pub(crate) end_offsets: Mutex<Ends>,
     /// The thread or task that received the in-progress messages.
-    pub(crate) taker: MessageRecipient,
+    pub(crate) recipient: MessageRecipient,
     /// Seeks that are deferred until the first assignment.
     pub(crate) early_seeks: Mutex<Vec<EarlySeek>>,
     /// Set when the consumer starts closing. It returns no more messages after that, but `on_revoke` can still commit.
-    pub(crate) is_ending: AtomicBool,
+    pub(crate) is_closing: AtomicBool,
     pub(crate) revoking: tokio::sync::watch::Sender<Revoking>,
-    pub(crate) closed: AtomicBool,
-    /// Notified when `is_ending` is set.
-    pub(crate) closing: Notify,
+    pub(crate) is_closed: AtomicBool,
+    /// Notified when `is_closing` is set.
+    pub(crate) close_started: Notify,
     pub(crate) api_timeout: Duration,
     pub(crate) identity: ClientIdentity,
     pub(crate) source: Arc<ClusterSource>,
     /// Whether several tasks may use the consumer.
-    pub(crate) shared: bool,
+    pub(crate) is_multi_task: bool,
     /// Notified to make a task that is waiting for messages release the `reader` lock.
-    pub(crate) wanted: Notify,
-    /// The number of tasks that are waiting for the `reader` lock in [`Inner::claim`].
-    pub(crate) claims: AtomicUsize,
+    pub(crate) reader_wanted: Notify,
+    /// The number of tasks that are waiting for the `reader` lock in [`Inner::lock_with_priority`].
+    pub(crate) reader_claims: AtomicUsize,
     /// Topics whose partitions still have to be looked up and assigned.
-    pub(crate) unresolved: Mutex<Vec<String>>,
+    pub(crate) unresolved_topics: Mutex<Vec<String>>,
     /// The running `process` call, if any.
     pub(crate) processing: tokio::sync::watch::Sender<Option<Arc<Processing>>>,
 }
@@ -90,8 +90,8 @@ pub(super) struct Inner {
 #[derive(Default)]
 pub(crate) struct Ends {
     /// Whether the consumer has received its partition assignment.
-    pub(crate) shared: bool,
-    pub(crate) at: HashMap<TopicPartition, EndOffset>,
+    pub(crate) has_assignment: bool,
+    pub(crate) by_partition: HashMap<TopicPartition, EndOffset>,
     /// Warnings that have not been logged yet. `None` until an iteration first reaches the end.
     pub(crate) warnings: Option<Vec<String>>,
 }
@@ -114,12 +114,12 @@ pub(crate) enum Advanced {
 
 impl Inner {
     pub(crate) fn check_open(&self) -> PyResult<()> {
-        if self.closed.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
     }
 
     /// Fails if the consumer is closing or closed, and so must not return messages.
     pub(crate) fn check_reading(&self) -> PyResult<()> {
-        if self.is_ending.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
+        if self.is_closing.load(Ordering::Acquire) { Err(self.closed_error()) } else { Ok(()) }
     }
 
     #[cold]
@@ -130,23 +130,23 @@ impl Inner {
     /// Returns whether several tasks or threads may use the consumer. This is the case for an `AsyncConsumer`, while
     /// `process` runs its handlers, and during a close, when `on_revoke` runs in the closing thread.
     fn is_shared(&self) -> bool {
-        self.shared || self.processing.borrow().is_some() || self.is_ending.load(Ordering::Acquire)
+        self.is_multi_task || self.processing.borrow().is_some() || self.is_closing.load(Ordering::Acquire)
     }
 
     /// Locks the Rust consumer for a call that makes no broker request.
-    pub(super) fn reader(&self, py: Python<'_>) -> PyResult<MutexGuard<'_, Reader>> {
+    pub(super) fn lock_reader(&self, py: Python<'_>) -> PyResult<MutexGuard<'_, Reader>> {
         self.check_open()?;
         runtime::handlers::end_interrupted_waits(py);
         if let Ok(reader) = self.reader.try_lock() {
             return Ok(reader);
         }
 
-        // `close` sets `closed` before it takes the reader.
+        // `close` sets `is_closed` before it takes the reader.
         self.check_open()?;
         if !self.is_shared() {
-            return Err(errors::client(busy()));
+            return Err(errors::client(busy_error()));
         }
-        match runtime::wait_for(py, self.claim(), Some(READER_LOCK_TIMEOUT))? {
+        match runtime::wait_for(py, self.lock_with_priority(), Some(READER_LOCK_TIMEOUT))? {
             Some(reader) => Ok(reader),
             None => {
                 Err(errors::invalid("another task is closing or unsubscribing this consumer: await that task first"))
@@ -155,23 +155,23 @@ impl Inner {
     }
 
     /// Locks the Rust consumer for a call that waits for the broker.
-    pub(crate) async fn acquire(&self) -> client::Result<MutexGuard<'_, Reader>> {
+    pub(crate) async fn lock_for_request(&self) -> client::Result<MutexGuard<'_, Reader>> {
         let reader = match self.reader.try_lock() {
             Ok(reader) => reader,
-            // `close` sets `closed` before it takes the reader.
-            Err(_) if self.closed.load(Ordering::Acquire) => return Err(ClientError::Closed("consumer")),
-            Err(_) if !self.is_shared() => return Err(busy()),
-            Err(_) => self.claim().await,
+            // `close` sets `is_closed` before it takes the reader.
+            Err(_) if self.is_closed.load(Ordering::Acquire) => return Err(ClientError::Closed("consumer")),
+            Err(_) if !self.is_shared() => return Err(busy_error()),
+            Err(_) => self.lock_with_priority().await,
         };
-        if self.closed.load(Ordering::Acquire) { Err(ClientError::Closed("consumer")) } else { Ok(reader) }
+        if self.is_closed.load(Ordering::Acquire) { Err(ClientError::Closed("consumer")) } else { Ok(reader) }
     }
 
     /// Locks the reader with priority over polls: a task that is waiting for messages, or is about to, releases the
     /// lock.
-    pub(crate) async fn claim(&self) -> MutexGuard<'_, Reader> {
-        let _claim = Claim::new(&self.claims);
+    pub(crate) async fn lock_with_priority(&self) -> MutexGuard<'_, Reader> {
+        let _claim = Claim::new(&self.reader_claims);
         let request = async {
-            self.wanted.notify_one();
+            self.reader_wanted.notify_one();
             std::future::pending().await
         };
         tokio::select! {
@@ -183,18 +183,18 @@ impl Inner {
         }
     }
 
-    /// Like [`Inner::acquire`], but also assigns the partitions of unresolved topics.
-    pub(crate) async fn acquire_resolved(&self) -> client::Result<MutexGuard<'_, Reader>> {
-        let mut reader = self.acquire().await?;
-        self.resolve(&mut reader).await?;
+    /// Like [`Inner::lock_for_request`], but also assigns the partitions of unresolved topics.
+    pub(crate) async fn lock_resolved(&self) -> client::Result<MutexGuard<'_, Reader>> {
+        let mut reader = self.lock_for_request().await?;
+        self.resolve_topics(&mut reader).await?;
         Ok(reader)
     }
 
     /// Assigns all partitions of the topics that were subscribed to without a group. This is cancellation safe:
     /// dropping the future changes nothing. A missing topic is read once it is created, but is an error with
     /// `stop_at_end`.
-    pub(crate) async fn resolve(&self, reader: &mut Reader) -> client::Result<()> {
-        let topics = self.unresolved.lock().clone();
+    pub(crate) async fn resolve_topics(&self, reader: &mut Reader) -> client::Result<()> {
+        let topics = self.unresolved_topics.lock().clone();
         if topics.is_empty() {
             return Ok(());
         }
@@ -208,8 +208,8 @@ impl Inner {
             return Err(ClientError::with_message(code, format!("topic {topic}"), message));
         }
 
-        self.ends.lock().shared = true;
-        self.unresolved.lock().clear();
+        self.end_offsets.lock().has_assignment = true;
+        self.unresolved_topics.lock().clear();
         self.apply_early_seeks(reader);
         Ok(())
     }
@@ -230,9 +230,9 @@ impl Inner {
 
     /// Processes rebalance events without fetching messages.
     pub(crate) async fn poll_events(self: Arc<Self>) -> client::Result<Advanced> {
-        let mut reader = self.acquire().await?;
+        let mut reader = self.lock_for_request().await?;
         if self.buffer.lock().events.is_empty() {
-            self.give_back(&mut reader, None);
+            self.rewind_buffered(&mut reader, None);
             let events = reader.poll_events()?;
             self.add_events(&mut reader, events);
         }
@@ -246,9 +246,9 @@ impl Inner {
         for event in &events {
             // An iteration must not stop at the end while revoked partitions may still be reassigned to this consumer.
             match event {
-                RebalanceEvent::Assigned(_) => self.ends.lock().shared = true,
-                RebalanceEvent::Revoked(_) if reader.config().follows_coordinator => {}
-                RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.ends.lock().shared = false,
+                RebalanceEvent::Assigned(_) => self.end_offsets.lock().has_assignment = true,
+                RebalanceEvent::Revoked(_) if reader.config().uses_consumer_protocol => {}
+                RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.end_offsets.lock().has_assignment = false,
             }
         }
         self.buffer.lock().events.extend(events);
@@ -265,14 +265,14 @@ impl Inner {
     ) -> client::Result<Advanced> {
         let deadline = Instant::now() + timeout;
         loop {
-            let closing = self.closing.notified();
+            let closing = self.close_started.notified();
             // Tasks that wait for messages do not ask each other to release the reader.
-            let mut reader = if self.is_shared() { self.reader.lock().await } else { self.acquire().await? };
+            let mut reader = if self.is_shared() { self.reader.lock().await } else { self.lock_for_request().await? };
 
-            if self.is_ending.load(Ordering::Acquire) {
+            if self.is_closing.load(Ordering::Acquire) {
                 return Ok(Advanced::Look);
             }
-            if self.claims.load(Ordering::Acquire) > 0 {
+            if self.reader_claims.load(Ordering::Acquire) > 0 {
                 drop(reader);
                 tokio::task::yield_now().await;
                 continue;
@@ -280,7 +280,7 @@ impl Inner {
 
             let remaining = deadline.saturating_duration_since(Instant::now());
             let work = async {
-                self.resolve(&mut reader).await?;
+                self.resolve_topics(&mut reader).await?;
                 if to_end && self.is_empty() && self.at_end(&mut reader).await? {
                     for topic in reader.check_subscription().await? {
                         let message = format!("stop_at_end skipped topic {topic:?}, which does not exist");
@@ -297,7 +297,7 @@ impl Inner {
             tokio::select! {
                 done = work => return done,
                 () = closing => return Ok(Advanced::Look),
-                () = self.wanted.notified(), if self.is_shared() => {}
+                () = self.reader_wanted.notified(), if self.is_shared() => {}
             }
         }
     }
@@ -309,27 +309,31 @@ impl Inner {
 
     /// Returns whether all messages that existed when the iteration began have been returned.
     async fn at_end(&self, reader: &mut Reader) -> client::Result<bool> {
-        if !self.ends.lock().shared {
+        if !self.end_offsets.lock().has_assignment {
             return Ok(false);
         }
 
         let partitions = reader.assignment();
         let unlisted: HashMap<_, _> = {
-            let ends = self.ends.lock();
-            partitions.iter().filter(|name| !ends.at.contains_key(name)).map(|name| (name.clone(), LATEST)).collect()
+            let ends = self.end_offsets.lock();
+            partitions
+                .iter()
+                .filter(|name| !ends.by_partition.contains_key(name))
+                .map(|name| (name.clone(), LATEST))
+                .collect()
         };
         if !unlisted.is_empty() {
             let found = reader.list_offsets(&unlisted).await?;
             let metadata = reader.network().view();
-            let mut ends = self.ends.lock();
+            let mut ends = self.end_offsets.lock();
             for (name, listed) in found {
                 let topic_id = metadata.topic_id(&name.topic);
-                ends.at.insert(name, EndOffset { offset: listed.offset, topic_id });
+                ends.by_partition.insert(name, EndOffset { offset: listed.offset, topic_id });
             }
         }
 
         for name in &partitions {
-            let Some(end) = self.ends.lock().at.get(name).copied() else { continue };
+            let Some(end) = self.end_offsets.lock().by_partition.get(name).copied() else { continue };
             if reader.position(name, self.api_timeout).await? < end.offset {
                 self.check_not_deleted(reader, &name.topic, end.topic_id).await?;
                 return Ok(false);
@@ -341,7 +345,7 @@ impl Inner {
     /// Fails if a topic with unread records was deleted, because the iteration would never reach its end.
     async fn check_not_deleted(&self, reader: &mut Reader, topic: &str, topic_id: Uuid) -> client::Result<()> {
         let name = Arc::from(topic);
-        match reader.network().topic_soon(&name, false, self.api_timeout, DELETED_TOPIC_TIMEOUT).await {
+        match reader.network().topic_with_missing_timeout(&name, false, self.api_timeout, DELETED_TOPIC_TIMEOUT).await {
             Ok(found) if found.id == topic_id || found.id == Uuid::ZERO || topic_id == Uuid::ZERO => return Ok(()),
             Err(error) if !error.is_missing_topic() => return Err(error),
             _ => {}
@@ -354,15 +358,15 @@ impl Inner {
 
     /// Records why the first iteration returned nothing from a topic, if that is probably a mistake.
     fn explain_end(&self, reader: &Reader) {
-        let mut ends = self.ends.lock();
+        let mut ends = self.end_offsets.lock();
         if ends.warnings.is_some() {
             return;
         }
-        let topics: BTreeSet<_> = ends.at.keys().map(|name| &name.topic).collect();
+        let topics: BTreeSet<_> = ends.by_partition.keys().map(|name| &name.topic).collect();
         let written: BTreeSet<_> =
-            ends.at.iter().filter(|(_, end)| end.offset > 0).map(|(name, _)| &name.topic).collect();
+            ends.by_partition.iter().filter(|(_, end)| end.offset > 0).map(|(name, _)| &name.topic).collect();
         let mut skipped = reader.skipped_partitions();
-        skipped.retain(|name| ends.at.get(name).is_some_and(|end| end.offset > 0));
+        skipped.retain(|name| ends.by_partition.get(name).is_some_and(|end| end.offset > 0));
 
         let mut warnings = Vec::new();
         for topic in topics {
@@ -387,7 +391,7 @@ impl Inner {
     /// Logs the warnings from [`Inner::explain_end`] on the caller's thread, so that they appear before the caller's
     /// loop exits.
     pub(crate) fn log_end_warnings(&self, py: Python<'_>) -> PyResult<()> {
-        let warnings = self.ends.lock().warnings.as_mut().map(std::mem::take);
+        let warnings = self.end_offsets.lock().warnings.as_mut().map(std::mem::take);
         warnings.iter().flatten().try_for_each(|warning| log::now(py, log::Level::Warning, warning))
     }
 
@@ -395,14 +399,14 @@ impl Inner {
     pub(crate) async fn position(&self, name: &TopicPartition) -> client::Result<Offset> {
         let deadline = Instant::now() + self.api_timeout;
         loop {
-            let mut reader = self.acquire_resolved().await?;
-            if let Some((place, _)) = self.buffer.lock().places().get(name) {
+            let mut reader = self.lock_resolved().await?;
+            if let Some((place, _)) = self.buffer.lock().buffered_positions().get(name) {
                 return Ok(place.offset);
             }
             let remaining = deadline.saturating_duration_since(Instant::now());
             tokio::select! {
                 found = reader.position(name, remaining) => return found,
-                () = self.wanted.notified() => {}
+                () = self.reader_wanted.notified() => {}
             }
         }
     }
@@ -412,8 +416,11 @@ impl Inner {
     pub(crate) fn handed_out(&self, reader: &Reader) -> HashMap<TopicPartition, CommittedOffset> {
         let mut all = reader.positions();
         let buffer = self.buffer.lock();
-        for (name, place) in
-            buffer.places().into_iter().map(|(name, (place, _))| (name, place)).chain(buffer.unfinished())
+        for (name, place) in buffer
+            .buffered_positions()
+            .into_iter()
+            .map(|(name, (place, _))| (name, place))
+            .chain(buffer.unfinished_positions())
         {
             all.entry(name).and_modify(|position| *position = place);
         }
@@ -422,12 +429,12 @@ impl Inner {
 
     /// Rewinds the Rust consumer to Python's positions, and drops the buffered messages of these partitions (`None`
     /// means all partitions).
-    pub(crate) fn give_back(&self, reader: &mut Reader, partitions: Option<&[TopicPartition]>) {
+    pub(crate) fn rewind_buffered(&self, reader: &mut Reader, partitions: Option<&[TopicPartition]>) {
         let mut buffer = self.buffer.lock();
-        for (name, (place, _)) in buffer.places() {
+        for (name, (place, _)) in buffer.buffered_positions() {
             if partitions.is_none_or(|these| these.contains(&name)) {
                 reader.rewind(&name, place.offset);
-                buffer.forget(std::slice::from_ref(&name));
+                buffer.drop_buffered(std::slice::from_ref(&name));
             }
         }
     }
@@ -445,7 +452,7 @@ impl Inner {
             };
 
             for name in &partitions {
-                let announced = &mut self.buffer.lock().announced;
+                let announced = &mut self.buffer.lock().announced_partitions;
                 if change == "assigned" {
                     announced.insert(name.clone());
                 } else {
@@ -459,7 +466,7 @@ impl Inner {
                 (None, Some(callback)) => callback.bind(py).call1((partitions,))?,
                 (None, None) => continue,
             };
-            if self.shared && returned.hasattr("__await__")? {
+            if self.is_multi_task && returned.hasattr("__await__")? {
                 return Ok(Some(returned));
             }
         }
@@ -476,7 +483,11 @@ impl Inner {
     }
 
     /// Takes up to `max_messages` messages from the buffer.
-    pub(super) fn take<'py>(&self, py: Python<'py>, max_messages: usize) -> PyResult<Vec<Bound<'py, Message>>> {
+    pub(super) fn take_messages<'py>(
+        &self,
+        py: Python<'py>,
+        max_messages: usize,
+    ) -> PyResult<Vec<Bound<'py, Message>>> {
         let messages: Vec<Message> = {
             let mut buffer = self.buffer.lock();
             std::iter::from_fn(|| buffer.pop(py)).take(max_messages).collect()
@@ -486,7 +497,7 @@ impl Inner {
     }
 }
 
-/// A guard that increments [`Inner::claims`] for as long as it lives.
+/// A guard that increments [`Inner::reader_claims`] for as long as it lives.
 struct Claim<'a>(&'a AtomicUsize);
 
 impl Claim<'_> {
@@ -502,7 +513,7 @@ impl Drop for Claim<'_> {
     }
 }
 
-fn busy() -> ClientError {
+fn busy_error() -> ClientError {
     ClientError::Invalid("another thread is using this consumer: a consumer serves one thread at a time".into())
 }
 

@@ -28,15 +28,16 @@ impl ConsumerMeters {
 }
 
 fn read(py: Python<'_>, inner: &Inner) -> PyResult<Py<PyDict>> {
-    let waiting = waiting_for_handlers(py, inner)?;
+    let earlier_record_counts = waiting_for_handlers(py, inner)?;
     let received = inner.meters.handlers.received();
 
     let buffer = inner.buffer.lock();
-    let first_offsets = buffer.places().into_iter().map(|(partition, (first, _))| (partition, first.offset)).collect();
+    let first_offsets =
+        buffer.buffered_positions().into_iter().map(|(partition, (first, _))| (partition, first.offset)).collect();
     let mut consumed = buffer.returned;
     consumed.count += received.count;
     consumed.bytes += received.bytes;
-    let snapshot = inner.meters.client.snapshot(consumed, &ReadAhead { first_offsets, waiting });
+    let snapshot = inner.meters.client.snapshot(consumed, &ReadAhead { first_offsets, earlier_record_counts });
     drop(buffer);
 
     let values = crate::metrics::to_dict(py, CONSUMER, &snapshot)?;

@@ -45,13 +45,13 @@ use strandline_python_source::settings::Config;
 use tokio::sync::Notify;
 
 use crate::consumer::closing::Revoking;
-use crate::consumer::reading::later;
+use crate::consumer::reading::poll_coroutine;
 use crate::consumer::shared::CLOSE;
 use crate::message::Message;
 use inner::{Callbacks, Ends, Inner};
 use shared::{MaxRecords, Shared};
 
-pub use shared::{found_offset, found_time, wanted_times, with_start};
+pub use shared::{found_offset, found_time, timestamp_queries, with_start};
 
 /// A client that reads messages from topics, on its own or as part of a consumer group.
 ///
@@ -176,18 +176,18 @@ impl ConsumerSpec<'_, '_> {
             buffer: Mutex::default(),
             callbacks: Mutex::default(),
             stop_at_end: self.stop_at_end,
-            ends: Mutex::default(),
-            taker: MessageRecipient::default(),
+            end_offsets: Mutex::default(),
+            recipient: MessageRecipient::default(),
             early_seeks: Mutex::default(),
-            is_ending: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
             revoking: tokio::sync::watch::Sender::new(Revoking::Idle),
-            closed: AtomicBool::new(false),
-            closing: Notify::new(),
+            is_closed: AtomicBool::new(false),
+            close_started: Notify::new(),
             source: source.clone(),
-            shared,
-            wanted: Notify::new(),
-            claims: AtomicUsize::new(0),
-            unresolved: Mutex::default(),
+            is_multi_task: shared,
+            reader_wanted: Notify::new(),
+            reader_claims: AtomicUsize::new(0),
+            unresolved_topics: Mutex::default(),
             processing: tokio::sync::watch::Sender::new(None),
         });
         source.register(&inner)?;
@@ -231,7 +231,7 @@ pub fn group_offsets(
     };
     let offsets = inner.offsets_to_send(consumer.py(), offsets)?;
     Ok(async move {
-        let reader = inner.acquire_resolved().await?;
+        let reader = inner.lock_resolved().await?;
         let no_group = || ClientError::invalid("the consumer has no group: create it with group_id");
         let committer = reader.committer().ok_or_else(no_group)?;
         if reader.config().auto_commit.is_some() {
@@ -251,7 +251,7 @@ faces! {
         ///
         /// Like `close`, this first calls `on_revoke` and, if auto-commit is enabled, commits offsets.
         fn unsubscribe(&self, py) -> Call {
-            self.inner()?.unsubscribing(py)
+            self.inner()?.unsubscribe_call(py)
         }
 
         /// Return the consumer's position in a partition, waiting until it is known.
@@ -308,11 +308,11 @@ faces! {
             let offsets = inner.offsets_to_commit(py, offsets)?;
             match &offsets {
                 Some(offsets) => inner.buffer.lock().finish_before(offsets),
-                None => inner.buffer.lock().finish(),
+                None => inner.buffer.lock().finish_in_progress(),
             }
             let committing = async move {
                 let committing: std::pin::Pin<Box<dyn Future<Output = client::Result<()>> + Send>> = {
-                    let reader = inner.acquire_resolved().await?;
+                    let reader = inner.lock_resolved().await?;
                     match offsets {
                         Some(offsets) => Box::pin(reader.commit(Some(inner.with_topic_ids(&reader, offsets)))),
                         None => Box::pin(reader.commit_positions(inner.handed_out(&reader))),
@@ -340,7 +340,7 @@ faces! {
             let names = partitions.map(types::names);
             let asking = async move {
                 let asking = {
-                    let reader = inner.acquire_resolved().await?;
+                    let reader = inner.lock_resolved().await?;
                     reader.committed(&names.unwrap_or_else(|| reader.assignment()))
                 };
                 asking.await
@@ -363,7 +363,7 @@ faces! {
         /// dict of TopicPartition to int
         ///     The start offset of each partition.
         fn earliest_offsets(&self, py, partitions: PartitionsArgument) -> Call {
-            self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
+            self.list_offsets_call(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
         }
 
         /// Return the end offset of each partition.
@@ -378,7 +378,7 @@ faces! {
         /// dict of TopicPartition to int
         ///     The offset that follows the last record in each partition.
         fn latest_offsets(&self, py, partitions: PartitionsArgument) -> Call {
-            self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
+            self.list_offsets_call(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
         }
 
         /// Alias for `committed_offsets`.
@@ -430,7 +430,7 @@ faces! {
         /// dict of TopicPartition to OffsetAndTimestamp
         ///     The record's offset and timestamp, or `None` if the partition has no such record.
         fn offsets_for_times(&self, py, timestamps: HashMap<PartitionArgument, Bound<'_, PyAny>>) -> Call {
-            self.listed(wanted_times(timestamps)?, found_time)
+            self.list_offsets_call(timestamp_queries(timestamps)?, found_time)
         }
 
         /// Leave the group and close the consumer.
@@ -450,7 +450,7 @@ faces! {
         ///     process supervisors commonly allow.
         #[pyo3(signature = (timeout=25.0))]
         fn close(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> Call {
-            self.inner()?.closing(py, CloseCause::Call, convert::timeout(Some(timeout))?.unwrap_or(CLOSE))
+            self.inner()?.close_call(py, CloseCause::Call, convert::timeout(Some(timeout))?.unwrap_or(CLOSE))
         }
     }
     plain {
@@ -518,10 +518,10 @@ faces! {
         ///     If the consumer has a group subscription. Call `unsubscribe` first.
         fn assign(&self, py, partitions: PartitionsArgument) -> () {
             let inner = self.inner()?;
-            let mut reader = inner.reader(py)?;
-            inner.give_back(&mut reader, None);
-            inner.unresolved.lock().clear();
-            *inner.ends.lock() = Ends { shared: true, ..Ends::default() };
+            let mut reader = inner.lock_reader(py)?;
+            inner.rewind_buffered(&mut reader, None);
+            inner.unresolved_topics.lock().clear();
+            *inner.end_offsets.lock() = Ends { has_assignment: true, ..Ends::default() };
             reader.assign(types::names(partitions)).map_err(errors::client)?;
             inner.apply_early_seeks(&mut reader);
             Ok(())
@@ -529,12 +529,12 @@ faces! {
 
         /// Return the subscribed topics, or the topics that currently match the subscribed pattern.
         fn subscription(&self, py) -> Vec<String> {
-            Ok(self.inner()?.reader(py)?.subscription().into_iter().collect())
+            Ok(self.inner()?.lock_reader(py)?.subscription().into_iter().collect())
         }
 
         /// Return the currently assigned partitions.
         fn assignment(&self, py) -> Py<PyList> {
-            Ok(types::partitions(py, &self.inner()?.reader(py)?.assignment())?.unbind())
+            Ok(types::partitions(py, &self.inner()?.lock_reader(py)?.assignment())?.unbind())
         }
     }
     Consumer {
@@ -613,7 +613,7 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-            self.0.inner()?.closing(py, CloseCause::of_block(_exception), CLOSE)?.wait(py).map(drop)
+            self.0.inner()?.close_call(py, CloseCause::of_block(_exception), CLOSE)?.wait(py).map(drop)
         }
 
         fn __repr__(&self) -> PyResult<String> {
@@ -668,7 +668,7 @@ faces! {
             let limit = shared::check_max_records(max_records)?;
             let timeout = convert::timeout(timeout)?;
             slf.get().0.inner()?.check_not_processing()?;
-            later("AsyncConsumer.poll", slf, limit, Some(timeout))
+            poll_coroutine("AsyncConsumer.poll", slf, limit, Some(timeout))
         }
 
         fn __aiter__(slf: &Bound<'_, Self>) -> PyResult<AsyncLoop> {
@@ -677,19 +677,19 @@ faces! {
 
         fn __anext__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
             slf.get().0.inner()?.check_not_processing()?;
-            later("AsyncConsumer.__anext__", slf, None, None)
+            poll_coroutine("AsyncConsumer.__anext__", slf, None, None)
         }
 
         fn __aenter__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
             let inner = slf.get().0.inner()?.clone();
             let consumer = slf.as_any().clone().unbind();
-            let resolving = async move { inner.acquire_resolved().await.map(drop) };
+            let resolving = async move { inner.lock_resolved().await.map(drop) };
             Ok(Call::new(resolving, move |_, ()| Ok(consumer)).later("AsyncConsumer.__aenter__", slf))
         }
 
         #[pyo3(signature = (*_exception))]
         fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
-            let closing = slf.get().0.inner()?.closing(slf.py(), CloseCause::of_block(_exception), CLOSE)?;
+            let closing = slf.get().0.inner()?.close_call(slf.py(), CloseCause::of_block(_exception), CLOSE)?;
             Ok(closing.later("AsyncConsumer.close", slf))
         }
 

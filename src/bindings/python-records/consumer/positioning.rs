@@ -84,10 +84,10 @@ faces! {
         ///     Partitions to pause.
         fn pause(&self, py, partitions: PartitionsArgument) -> () {
             let inner = self.inner()?;
-            let mut reader = inner.reader(py)?;
+            let mut reader = inner.lock_reader(py)?;
             let names = types::names(partitions);
             reader.pause(&names).map_err(errors::client)?;
-            inner.give_back(&mut reader, Some(&names));
+            inner.rewind_buffered(&mut reader, Some(&names));
             Ok(())
         }
 
@@ -98,12 +98,12 @@ faces! {
         /// partitions : list of TopicPartition
         ///     Partitions to resume.
         fn resume(&self, py, partitions: PartitionsArgument) -> () {
-            self.inner()?.reader(py)?.resume(&types::names(partitions)).map_err(errors::client)
+            self.inner()?.lock_reader(py)?.resume(&types::names(partitions)).map_err(errors::client)
         }
 
         /// Return the paused partitions.
         fn paused(&self, py) -> Py<PyList> {
-            Ok(types::partitions(py, &self.inner()?.reader(py)?.paused())?.unbind())
+            Ok(types::partitions(py, &self.inner()?.lock_reader(py)?.paused())?.unbind())
         }
 
         /// Return the consumer's lag in a partition, without making a request.
@@ -119,8 +119,8 @@ faces! {
         ///     The end offset minus the consumer's position, or `None` until both are known.
         fn lag(&self, py, partition: PartitionArgument) -> Option<Offset> {
             let inner = self.inner()?;
-            let reader = inner.reader(py)?;
-            let places = inner.buffer.lock().places();
+            let reader = inner.lock_reader(py)?;
+            let places = inner.buffer.lock().buffered_positions();
             let ahead = places.get(&partition.0).map_or(0, |(place, behind)| behind - place.offset);
             Ok(reader.lag(&partition.0).map(|lag| lag + ahead))
         }

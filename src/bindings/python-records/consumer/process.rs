@@ -27,7 +27,7 @@ use crate::consumer::shared::Shared;
 use crate::consumer::{AsyncConsumer, Consumer, shared};
 use crate::identity::ClientIdentity;
 use crate::producer::{AsyncProducer, Producer};
-use crate::queue::letter_configs;
+use crate::queue::dead_letter_configs;
 
 /// The state of one `_poll` call.
 struct Polling {
@@ -91,8 +91,8 @@ impl Inner {
     /// Starts an iteration. Clears the cached end offsets, so that `stop_at_end` reads up to the current end.
     pub(crate) fn begin_loop(&self) -> PyResult<&LoopWatch> {
         self.check_not_processing()?;
-        self.ends.lock().at.clear();
-        Ok(&self.taker.watch)
+        self.end_offsets.lock().by_partition.clear();
+        Ok(&self.recipient.watch)
     }
 
     /// Returns the processor, if `process` is running.
@@ -122,7 +122,7 @@ impl Inner {
         if processing.must_close.load(Ordering::Acquire) {
             processor.call_method0("close_requested")?;
         }
-        let sought: Vec<TopicPartition> = self.buffer.lock().sought.drain().collect();
+        let sought: Vec<TopicPartition> = self.buffer.lock().seeked_partitions.drain().collect();
         if !sought.is_empty() {
             processor.call_method1("sought", (types::partitions(py, &sought)?,))?;
         }
@@ -157,7 +157,7 @@ impl Inner {
     fn rewind(&self, reader: &mut client::consumer::Consumer, positions: HashMap<PartitionArgument, Offset>) {
         for (PartitionArgument(name), offset) in positions {
             reader.rewind(&name, offset);
-            self.buffer.lock().forget(std::slice::from_ref(&name));
+            self.buffer.lock().drop_buffered(std::slice::from_ref(&name));
         }
     }
 }
@@ -173,21 +173,21 @@ faces! {
         /// Give the commits and the rebalances to a processor. Returns the id of the group.
         fn _begin_processing(&self, py, processor: Py<PyAny>) -> Option<String> {
             let inner = self.inner()?;
-            let mut reader = inner.reader(py)?;
+            let mut reader = inner.lock_reader(py)?;
             if inner.processing.borrow().is_some() {
                 return Err(errors::invalid("process is running on this consumer already: give that call more workers"));
             }
-            inner.buffer.lock().finish();
+            inner.buffer.lock().finish_in_progress();
             let auto_commit = reader.set_auto_commit(None);
             inner.processing.send_replace(Some(Arc::new(Processing { processor, auto_commit, must_close: AtomicBool::new(false) })));
-            inner.ends.lock().at.clear();
+            inner.end_offsets.lock().by_partition.clear();
             Ok(reader.config().group_id.clone())
         }
 
         /// Return `max.poll.interval.ms` in seconds. It is also the time that the group waits for a member to rejoin.
         fn _max_poll_interval(&self, py) -> f64 {
             let inner = self.inner()?;
-            let reader = inner.reader(py)?;
+            let reader = inner.lock_reader(py)?;
             Ok(reader.config().max_poll_interval.as_secs_f64())
         }
 
@@ -200,21 +200,21 @@ faces! {
         /// Make polls skip exactly these partitions, independently of `pause`.
         fn _throttle(&self, py, names: Vec<PartitionArgument>) -> () {
             let partitions = names.into_iter().map(|PartitionArgument(name)| name).collect();
-            self.inner()?.reader(py)?.throttle(&partitions);
+            self.inner()?.lock_reader(py)?.throttle(&partitions);
             Ok(())
         }
 
         /// Return the offset that follows the polled messages and any transaction markers, in each partition.
         fn _polled_offsets(&self, py) -> Py<PyDict> {
             let inner = self.inner()?;
-            let offsets = inner.handed_out(&*inner.reader(py)?);
+            let offsets = inner.handed_out(&*inner.lock_reader(py)?);
             Ok(types::by_partition(py, &offsets, |offset| types::committed(py, offset))?.unbind())
         }
 
         /// Continue at these offsets, in the partitions that are still assigned.
         fn _rewind(&self, py, positions: HashMap<PartitionArgument, Offset>) -> () {
             let inner = self.inner()?;
-            inner.rewind(&mut *inner.reader(py)?, positions);
+            inner.rewind(&mut *inner.lock_reader(py)?, positions);
             Ok(())
         }
 
@@ -226,7 +226,7 @@ faces! {
                 return Ok(());
             };
 
-            match runtime::wait(py, inner.acquire())? {
+            match runtime::wait(py, inner.lock_for_request())? {
                 Ok(mut reader) => {
                     inner.rewind(&mut reader, positions);
                     reader.throttle(&HashSet::new());
@@ -433,7 +433,7 @@ impl Consumer {
 
     /// Create a producer for dead letters.
     fn _producer(&self, py: Python<'_>) -> PyResult<Producer> {
-        Producer::make(py, &self.0.inner()?.source, Some(&letter_configs(py)?), None)
+        Producer::make(py, &self.0.inner()?.source, Some(&dead_letter_configs(py)?), None)
     }
 }
 
@@ -596,7 +596,7 @@ impl AsyncConsumer {
 
     /// Create a producer for dead letters.
     fn _producer(&self, py: Python<'_>) -> PyResult<AsyncProducer> {
-        AsyncProducer::make(py, &self.0.inner()?.source, Some(&letter_configs(py)?), None)
+        AsyncProducer::make(py, &self.0.inner()?.source, Some(&dead_letter_configs(py)?), None)
     }
 }
 

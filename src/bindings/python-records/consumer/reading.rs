@@ -22,8 +22,8 @@ pub(super) fn poll(
     max_records: Option<usize>,
     timeout: Option<Duration>,
 ) -> PyResult<Py<PyAny>> {
-    inner.taker.note_thread();
-    inner.buffer.lock().finish();
+    inner.recipient.note_thread();
+    inner.buffer.lock().finish_in_progress();
 
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let mut waited = false;
@@ -32,10 +32,10 @@ pub(super) fn poll(
         inner.check_not_processing()?;
         inner.run_callbacks(py)?;
 
-        let messages = inner.take(py, max_records.unwrap_or(usize::MAX))?;
+        let messages = inner.take_messages(py, max_records.unwrap_or(usize::MAX))?;
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (remaining.is_zero() && waited) {
-            return inner.taker.polled(messages.into_pyobject(py)?);
+            return inner.recipient.track_polled(messages.into_pyobject(py)?);
         }
 
         waited = true;
@@ -46,11 +46,11 @@ pub(super) fn poll(
 /// Returns the next message, or `None` when a `stop_at_end` iteration has reached the end.
 #[inline]
 pub(super) fn next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>> {
-    inner.taker.note_thread();
+    inner.recipient.note_thread();
     {
         let mut buffer = inner.buffer.lock();
-        buffer.finish();
-        if !inner.is_ending.load(Ordering::Relaxed)
+        buffer.finish_in_progress();
+        if !inner.is_closing.load(Ordering::Relaxed)
             && buffer.events.is_empty()
             && let Some(message) = buffer.pop(py)
         {
@@ -78,14 +78,14 @@ fn wait_for_next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>
 
 /// Returns the coroutine for `poll` or `__anext__`. If `poll` is `Some(timeout)`, the coroutine returns a list of up to
 /// `max_records` messages. Otherwise it returns the iteration's next message.
-pub(super) fn later(
+pub(super) fn poll_coroutine(
     name: &'static str,
     consumer: &Bound<'_, AsyncConsumer>,
     max_records: Option<usize>,
     poll: Option<Option<Duration>>,
 ) -> PyResult<Coroutine> {
     let inner = consumer.get().0.inner()?.clone();
-    inner.taker.note_task(consumer.py())?;
+    inner.recipient.note_task(consumer.py())?;
 
     let mut is_new = true;
     let mut running: Option<RunningFuture<strandline_client::Result<Advanced>>> = None;
@@ -101,7 +101,7 @@ pub(super) fn later(
         }
 
         if std::mem::take(&mut is_new) {
-            inner.buffer.lock().finish();
+            inner.buffer.lock().finish_in_progress();
         }
         inner.check_reading()?;
         if let Some(awaitable) = inner.run_callbacks(py)? {
@@ -118,11 +118,11 @@ pub(super) fn later(
             return Ok(CoroutineStep::Await(started.awaited(py)));
         };
 
-        let messages = inner.take(py, max_records.unwrap_or(usize::MAX))?;
+        let messages = inner.take_messages(py, max_records.unwrap_or(usize::MAX))?;
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (remaining.is_zero() && std::mem::replace(&mut waited, true)) {
-            return Ok(CoroutineStep::Done(inner.taker.polled(messages.into_pyobject(py)?)?));
+            return Ok(CoroutineStep::Done(inner.recipient.track_polled(messages.into_pyobject(py)?)?));
         }
 
         waited = true;

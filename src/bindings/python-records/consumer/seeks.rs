@@ -36,10 +36,10 @@ pub(crate) type EarlySeek = (Vec<TopicPartition>, Target);
 impl Inner {
     /// Seeks `partitions` (all assigned partitions if empty), and drops the messages fetched from the old positions.
     pub(crate) fn seek(&self, py: Python<'_>, partitions: Vec<TopicPartition>, target: Target) -> PyResult<()> {
-        let mut reader = self.reader(py)?;
+        let mut reader = self.lock_reader(py)?;
         let assigned = reader.assignment();
         let mut expected = reader.subscription();
-        expected.extend(self.unresolved.lock().iter().cloned());
+        expected.extend(self.unresolved_topics.lock().iter().cloned());
         let is_valid = !matches!(target, Target::Offset(..0) | Target::Time(..0));
         if is_valid && assigned.is_empty() && partitions.iter().all(|name| expected.contains(&name.topic)) {
             self.early_seeks.lock().push((partitions, target));
@@ -47,7 +47,7 @@ impl Inner {
         }
         let all = if partitions.is_empty() { assigned } else { partitions };
         target.apply(&mut reader, &all).map_err(errors::client)?;
-        self.buffer.lock().restart(&all);
+        self.buffer.lock().reset_partitions(&all);
         Ok(())
     }
 
@@ -62,7 +62,7 @@ impl Inner {
             for name in if partitions.is_empty() { &assigned } else { &partitions } {
                 let name = std::slice::from_ref(name);
                 match target.apply(reader, name) {
-                    Ok(()) => self.buffer.lock().restart(name),
+                    Ok(()) => self.buffer.lock().reset_partitions(name),
                     Err(error) => {
                         log::soon(Level::Warning, format!("a seek before the assignment had no effect: {error}"))
                     }

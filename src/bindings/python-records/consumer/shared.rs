@@ -39,11 +39,11 @@ impl Shared {
         callbacks: Callbacks,
     ) -> PyResult<()> {
         let inner = self.inner()?;
-        let mut reader = inner.reader(py)?;
+        let mut reader = inner.lock_reader(py)?;
 
-        inner.give_back(&mut reader, None);
-        *inner.ends.lock() = Ends::default();
-        inner.unresolved.lock().clear();
+        inner.rewind_buffered(&mut reader, None);
+        *inner.end_offsets.lock() = Ends::default();
+        inner.unresolved_topics.lock().clear();
         let previous_callbacks = std::mem::replace(&mut *inner.callbacks.lock(), Arc::new(callbacks));
         drop(previous_callbacks);
 
@@ -52,16 +52,16 @@ impl Shared {
                 reader.subscribe(topics).map_err(errors::client)
             }
             (Some(topics), None) => {
-                *inner.unresolved.lock() = topics;
-                if inner.shared {
+                *inner.unresolved_topics.lock() = topics;
+                if inner.is_multi_task {
                     return Ok(());
                 }
 
                 drop(reader);
                 let resolving = inner.clone();
-                let resolving = async move { resolving.acquire_resolved().await.map(drop) };
+                let resolving = async move { resolving.lock_resolved().await.map(drop) };
                 let resolved = runtime::handlers::wait_on_runtime(py, Box::pin(resolving))?;
-                inner.unresolved.lock().clear();
+                inner.unresolved_topics.lock().clear();
                 resolved.map_err(errors::client)
             }
             (None, Some(pattern)) => {
@@ -76,14 +76,14 @@ impl Shared {
     }
 
     /// Returns a call that looks up offsets by timestamp and converts each result with `value`.
-    pub(super) fn listed(
+    pub(super) fn list_offsets_call(
         &self,
         wanted: HashMap<TopicPartition, Timestamp>,
         value: impl Fn(Python<'_>, &ListedOffset) -> PyResult<Py<PyAny>> + Send + 'static,
     ) -> PyResult<Call> {
         let inner = self.inner()?.clone();
         let looking = async move {
-            let found = inner.acquire().await?.list_offsets(&wanted);
+            let found = inner.lock_for_request().await?.list_offsets(&wanted);
             found.await
         };
         Ok(Call::new(looking, move |py, found| {
@@ -94,7 +94,7 @@ impl Shared {
 
     pub(super) fn repr(&self, class: &str) -> PyResult<String> {
         let inner = self.inner()?;
-        let state = if inner.closed.load(Ordering::Acquire) {
+        let state = if inner.is_closed.load(Ordering::Acquire) {
             ", closed".to_owned()
         } else {
             match inner.reader.try_lock() {
@@ -109,7 +109,7 @@ impl Shared {
 impl Drop for Shared {
     fn drop(&mut self) {
         if let Ok(inner) = self.inner.get()
-            && !inner.closed.load(Ordering::Acquire)
+            && !inner.is_closed.load(Ordering::Acquire)
         {
             runtime::close_behind(inner.clone(), CLOSE);
         }
@@ -167,7 +167,7 @@ pub(super) fn offsets(
 ) -> PyResult<Option<HashMap<TopicPartition, CommittedOffset>>> {
     let Some(offsets) = offsets else { return Ok(None) };
     if let Ok(message) = offsets.cast::<Message>() {
-        let (partition, committed) = message.get().committed();
+        let (partition, committed) = message.get().offset_to_commit();
         return Ok(Some(HashMap::from([(partition, committed)])));
     }
     let offsets: HashMap<PartitionArgument, OffsetArgument> = offsets.extract()?;
@@ -175,7 +175,7 @@ pub(super) fn offsets(
 }
 
 /// Returns the timestamps to look up, by partition.
-pub fn wanted_times(
+pub fn timestamp_queries(
     timestamps: HashMap<PartitionArgument, Bound<'_, PyAny>>,
 ) -> PyResult<HashMap<TopicPartition, Timestamp>> {
     timestamps.into_iter().map(|(named, time)| Ok((named.0, convert::timestamp(&time)?))).collect()

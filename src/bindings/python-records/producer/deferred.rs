@@ -53,7 +53,7 @@ impl RecordPart<'_> {
             RecordPart::Deferred(DeferredObject { object, is_key, format, schema }) => {
                 let schema = schema.as_ref().map(|schema| schema.bind(py));
                 let encoding = Encoding { is_key, format: format.as_deref(), schema };
-                let bytes = schemas.payload(inner, topic, Some(object.bind(py)), encoding)?;
+                let bytes = schemas.encode_payload(inner, topic, Some(object.bind(py)), encoding)?;
                 Ok(bytes.map(Cow::into_owned))
             }
         }
@@ -88,7 +88,7 @@ impl Shared {
                 }));
             }
         }
-        self.schemas.payload(inner, topic, object, encoding).map(RecordPart::Encoded)
+        self.schemas.encode_payload(inner, topic, object, encoding).map(RecordPart::Encoded)
     }
 
     /// Queues `record`, whose key and value are encoded once it reaches the front of its topic's queue.
@@ -102,7 +102,7 @@ impl Shared {
         value: RecordPart<'_>,
     ) -> PyResult<Py<AsyncDelivery>> {
         let inner = self.inner()?;
-        if inner.closed.load(Ordering::Acquire) {
+        if inner.is_closed.load(Ordering::Acquire) {
             return Err(inner.source.failure().closed_error("producer"));
         }
         inner.log_if_old(record.topic, record.timestamp)?;
@@ -122,8 +122,8 @@ impl Shared {
             let result = result.map_err(|error| ClientError::invalid(error.to_string()))?;
             result.ok_or_else(|| ClientError::invalid("the interpreter exited before the record was encoded"))?
         });
-        let accepted = || AsyncDelivery::taken(delivery.clone_ref(py));
-        inner.line.send_deferred(record, payload, accepted).map_err(errors::client)?;
+        let accepted = || AsyncDelivery::on_accepted_callback(delivery.clone_ref(py));
+        inner.backlog.send_deferred(record, payload, accepted).map_err(errors::client)?;
         Ok(delivery)
     }
 }

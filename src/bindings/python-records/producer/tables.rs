@@ -147,7 +147,7 @@ impl Producer {
         let arguments = Arguments { topic, options, keep_key, key, value, pace };
         let producer = self.0.inner()?;
         let schemas = &*self.0.schemas;
-        signals::watched(py, |raised| Table::new(producer, schemas, data, arguments, true)?.send_now(py, raised))
+        signals::watched(py, |raised| Table::new(producer, schemas, data, arguments, true)?.send_blocking(py, raised))
     }
 }
 
@@ -279,6 +279,6 @@ impl AsyncProducer {
         let arguments = Arguments { topic, options, keep_key, key, value, pace };
         let producer = slf.get().0.inner()?;
         let schemas = &*slf.get().0.schemas;
-        Ok(Table::new(producer, schemas, data, arguments, false)?.send_later().later("AsyncProducer.send_table", slf))
+        Ok(Table::new(producer, schemas, data, arguments, false)?.send_async().later("AsyncProducer.send_table", slf))
     }
 }

@@ -39,7 +39,7 @@ struct Iteration {
     /// The `Loop` object from `queue/_loops.py` that watches the caller. Always `None` in explicit mode.
     watcher: Option<Py<PyAny>>,
     /// Whether a `for` loop over a stored iterator exited without an exception while this message was current.
-    has_left: bool,
+    has_exited_loop: bool,
     /// The `LoopSpan` from `opentelemetry/_loops.py`, if the loop is traced.
     span: Option<Py<PyAny>>,
 }
@@ -47,7 +47,7 @@ struct Iteration {
 impl Current {
     pub(super) fn set(&self, py: Python<'_>, job: &Py<QueueMessage>) {
         let mut turn = self.0.lock();
-        turn.has_left = false;
+        turn.has_exited_loop = false;
         let before = turn.job.replace(job.clone_ref(py));
         drop(turn);
         drop(before);
@@ -73,7 +73,7 @@ impl Current {
     ///
     /// # Errors
     /// Fails in explicit mode if the previous message was not acknowledged.
-    pub(super) fn turn(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
+    pub(super) fn begin_iteration(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
         self.trace(py, None);
         match (self.take_undecided(), queue.is_explicit) {
             (None, true) => Ok(()),
@@ -134,7 +134,7 @@ impl Current {
         let ended = Python::try_attach(|py| {
             let error = PyErr::take(py);
             let ended = match error.as_ref().filter(|error| !error.is_instance_of::<PyGeneratorExit>(py)) {
-                Some(error) => job.get().0.decide(outcome_for_exception(error.value(py))).map(drop),
+                Some(error) => job.get().0.acknowledge(outcome_for_exception(error.value(py))).map(drop),
                 None => self.end_without_error(job.bind(py)),
             };
             let ended = ended.map_err(|error| handle_drop_error(py, error)).ok();
@@ -146,18 +146,18 @@ impl Current {
 
         if ended.flatten().is_none() {
             // This fails only if the message was already acknowledged.
-            let _ = job.get().0.decide(ShareRecordOutcome::Release);
+            let _ = job.get().0.acknowledge(ShareRecordOutcome::Release);
         }
     }
 
     fn end_without_error(&self, job: &Bound<'_, QueueMessage>) -> PyResult<()> {
         let held = &job.get().0;
-        let Some(watcher) = self.watcher(job.py()) else { return held.set_aside() };
-        let has_left = self.0.lock().has_left;
+        let Some(watcher) = self.watcher(job.py()) else { return held.defer_release() };
+        let has_left = self.0.lock().has_exited_loop;
         if has_left || watcher.call_method1("has_finished", (job,))?.is_truthy()? {
             return accept(job);
         }
-        held.set_aside()?;
+        held.defer_release()?;
         // A call in progress may return the message to its caller. Otherwise release it soon, because a traceback could
         // keep it alive and locked.
         if !watcher.call_method0("is_in_call")?.is_truthy()? {
@@ -176,7 +176,7 @@ impl Current {
         let Some((watcher, job)) = self.watcher(py).zip(job) else { return };
         let pending = PyErr::take(py);
         match watcher.call_method1("has_finished", (job,)).and_then(|has_left| has_left.is_truthy()) {
-            Ok(has_left) => self.0.lock().has_left |= has_left,
+            Ok(has_left) => self.0.lock().has_exited_loop |= has_left,
             Err(error) => handle_drop_error(py, error),
         }
         pending.into_iter().for_each(|error| error.restore(py));
@@ -186,9 +186,9 @@ impl Current {
 /// Accepts a message in implicit mode. The first call per queue logs a hint about explicit acknowledgement.
 fn accept(job: &Bound<'_, QueueMessage>) -> PyResult<()> {
     let held = &job.get().0;
-    held.decide(ShareRecordOutcome::Accept)?;
+    held.acknowledge(ShareRecordOutcome::Accept)?;
     let native = held.queue.get();
-    if !native.has_advised.swap(true, Ordering::AcqRel) {
+    if !native.has_logged_hint.swap(true, Ordering::AcqRel) {
         names::loops::advise.call(job.py(), (native.queue()?.config().group_id.as_str(),))?;
     }
     Ok(())
@@ -253,29 +253,29 @@ impl Drop for LoopEntry {
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeQueueMessages {
     queue: Py<NativeQueue>,
-    place: LoopEntry,
+    entry: LoopEntry,
 }
 
 impl NativeQueueMessages {
     pub(super) fn new(queue: &Bound<'_, NativeQueue>) -> Self {
-        NativeQueueMessages { queue: queue.clone().unbind(), place: LoopEntry::default() }
+        NativeQueueMessages { queue: queue.clone().unbind(), entry: LoopEntry::default() }
     }
 }
 
 #[pymethods]
 impl NativeQueueMessages {
     fn _trace(&self, span: Py<PyAny>) {
-        let _former = self.place.current().0.lock().span.replace(span);
+        let _former = self.entry.current().0.lock().span.replace(span);
     }
 
     fn __iter__(&self, py: Python<'_>) -> Self {
-        NativeQueueMessages { queue: self.queue.clone_ref(py), place: self.place.share() }
+        NativeQueueMessages { queue: self.queue.clone_ref(py), entry: self.entry.share() }
     }
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<QueueMessage>>> {
-        self.place.current().turn(py, self.queue.get())?;
-        let job = NativeQueue::awaited(self.queue.bind(py), None)?;
-        job.iter().for_each(|job| self.place.current().set(py, job));
+        self.entry.current().begin_iteration(py, self.queue.get())?;
+        let job = NativeQueue::wait_for_message(self.queue.bind(py), None)?;
+        job.iter().for_each(|job| self.entry.current().set(py, job));
         Ok(job)
     }
 }
@@ -284,26 +284,31 @@ impl NativeQueueMessages {
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeAsyncQueueMessages {
     queue: Py<NativeQueue>,
-    place: LoopEntry,
+    entry: LoopEntry,
 }
 
 impl NativeAsyncQueueMessages {
     pub(super) fn new(queue: &Bound<'_, NativeQueue>) -> Self {
-        NativeAsyncQueueMessages { queue: queue.clone().unbind(), place: LoopEntry::default() }
+        NativeAsyncQueueMessages { queue: queue.clone().unbind(), entry: LoopEntry::default() }
     }
 }
 
 #[pymethods]
 impl NativeAsyncQueueMessages {
     fn _trace(&self, span: Py<PyAny>) {
-        let _former = self.place.current().0.lock().span.replace(span);
+        let _former = self.entry.current().0.lock().span.replace(span);
     }
 
     fn __aiter__(&self, py: Python<'_>) -> Self {
-        NativeAsyncQueueMessages { queue: self.queue.clone_ref(py), place: self.place.share() }
+        NativeAsyncQueueMessages { queue: self.queue.clone_ref(py), entry: self.entry.share() }
     }
 
     fn __anext__(&self, py: Python<'_>) -> PyResult<Coroutine> {
-        NativeQueue::later(self.queue.bind(py), "AsyncQueue.__anext__", None, Some(self.place.current().clone()))
+        NativeQueue::next_coroutine(
+            self.queue.bind(py),
+            "AsyncQueue.__anext__",
+            None,
+            Some(self.entry.current().clone()),
+        )
     }
 }

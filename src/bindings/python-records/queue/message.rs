@@ -37,32 +37,33 @@ pub(super) struct AcquiredMessage {
     deliveries: i16,
     is_suspect: bool,
     is_last: bool,
-    decided: Mutex<Option<ShareRecordOutcome>>,
+    outcome: Mutex<Option<ShareRecordOutcome>>,
     /// Whether the message was rejected, but the acknowledgement is deferred until its dead letter is written.
-    awaits_letter: AtomicBool,
-    /// Whether the message's loop exited without acknowledging it. See [`AcquiredMessage::set_aside`].
-    is_aside: AtomicBool,
+    awaits_dead_letter: AtomicBool,
+    /// Whether the message's loop exited without acknowledging it. See [`AcquiredMessage::defer_release`].
+    is_release_deferred: AtomicBool,
 }
 
 impl AcquiredMessage {
     /// Acknowledges the message. Repeating the same outcome has no effect, and a different outcome is an error.
-    pub(super) fn decide(&self, decision: ShareRecordOutcome) -> PyResult<bool> {
+    pub(super) fn acknowledge(&self, decision: ShareRecordOutcome) -> PyResult<bool> {
         let queue = self.queue.get().queue()?;
-        let mut decided = self.decided.lock();
+        let mut decided = self.outcome.lock();
 
         match *decided {
             None => {
                 *decided = Some(decision);
-                if self.is_aside.load(Ordering::Acquire) && !self.queue.get().opened.get()?.reclaim(self.id) {
+                if self.is_release_deferred.load(Ordering::Acquire) && !self.queue.get().opened.get()?.reclaim(self.id)
+                {
                     return Ok(false);
                 }
                 if decision == ShareRecordOutcome::Reject
                     && self.queue.get().run.get().is_some_and(|run| run.has_dead_letters)
                 {
-                    self.awaits_letter.store(true, Ordering::Release);
+                    self.awaits_dead_letter.store(true, Ordering::Release);
                     return Ok(true);
                 }
-                Ok(queue.decide(self.id, decision))
+                Ok(queue.acknowledge(self.id, decision))
             }
             Some(previous) if previous == decision => Ok(true),
             Some(previous) => {
@@ -79,9 +80,9 @@ impl AcquiredMessage {
 
     /// Defers the message's release until the queue is next used, so that the application can still acknowledge it. If
     /// an interrupt closes the queue first, the message is handed back.
-    pub(super) fn set_aside(&self) -> PyResult<()> {
+    pub(super) fn defer_release(&self) -> PyResult<()> {
         self.queue.get().opened.get()?.unfinished.lock().push(self.id);
-        self.is_aside.store(true, Ordering::Release);
+        self.is_release_deferred.store(true, Ordering::Release);
         Ok(())
     }
 
@@ -92,29 +93,29 @@ impl AcquiredMessage {
         runtime::handle()?.spawn(async move {
             tokio::time::sleep(UNWIND_GRACE).await;
             if let Some(opened) = opened.upgrade().filter(|opened| opened.reclaim(id)) {
-                opened.queue.decide(id, ShareRecordOutcome::Release);
+                opened.queue.acknowledge(id, ShareRecordOutcome::Release);
             }
         });
         Ok(())
     }
 
     pub(super) fn is_decided(&self) -> bool {
-        self.decided.lock().is_some()
+        self.outcome.lock().is_some()
     }
 }
 
 impl Drop for AcquiredMessage {
     fn drop(&mut self) {
-        if self.decided.get_mut().is_none() && *self.is_aside.get_mut() {
+        if self.outcome.get_mut().is_none() && *self.is_release_deferred.get_mut() {
             // This fails in a forked child, where the queue does not exist.
             let _ = self.release_soon();
             return;
         }
         let native = self.queue.get();
-        if (self.decided.get_mut().is_none() || *self.awaits_letter.get_mut())
+        if (self.outcome.get_mut().is_none() || *self.awaits_dead_letter.get_mut())
             && let Ok(queue) = native.queue()
         {
-            queue.decide(
+            queue.acknowledge(
                 self.id,
                 if native.run.get().is_some() { ShareRecordOutcome::HandBack } else { ShareRecordOutcome::Release },
             );
@@ -155,12 +156,12 @@ impl QueueMessage {
         let held = AcquiredMessage {
             queue: native.clone().unbind(),
             id: job.id,
-            deliveries: job.deliveries,
+            deliveries: job.delivery_count,
             is_suspect: job.is_suspect,
-            is_last: job.is_last,
-            decided: Mutex::new(None),
-            awaits_letter: AtomicBool::new(false),
-            is_aside: AtomicBool::new(false),
+            is_last: job.is_last_delivery,
+            outcome: Mutex::new(None),
+            awaits_dead_letter: AtomicBool::new(false),
+            is_release_deferred: AtomicBool::new(false),
         };
         Py::new(native.py(), PyClassInitializer::from(message).add_subclass(QueueMessage(held)))
     }
@@ -193,7 +194,7 @@ impl QueueMessage {
     /// InvalidRequestError
     ///     If the message has already been released or rejected.
     fn accept(&self) -> PyResult<bool> {
-        self.0.decide(ShareRecordOutcome::Accept)
+        self.0.acknowledge(ShareRecordOutcome::Accept)
     }
 
     /// Return the message to the queue for redelivery to any member, including this one.
@@ -204,7 +205,7 @@ impl QueueMessage {
     ///     `False` if the lock had already expired, in which case the message is redelivered. A lock expires
     ///     when this process cannot reach the cluster for about 30 seconds.
     fn release(&self) -> PyResult<bool> {
-        self.0.decide(ShareRecordOutcome::Release)
+        self.0.acknowledge(ShareRecordOutcome::Release)
     }
 
     /// Mark the message as permanently failed, so that it is not redelivered.
@@ -217,7 +218,7 @@ impl QueueMessage {
     ///     `False` if the lock had already expired, in which case the message is redelivered. A lock expires
     ///     when this process cannot reach the cluster for about 30 seconds.
     fn reject(&self) -> PyResult<bool> {
-        self.0.decide(ShareRecordOutcome::Reject)
+        self.0.acknowledge(ShareRecordOutcome::Reject)
     }
 
     /// Renew the lock immediately. This is rarely needed, because locks are renewed automatically.
@@ -241,15 +242,15 @@ impl QueueMessage {
     /// Whether its handler has rejected it, and its dead letter is not written yet.
     #[getter]
     fn _awaits_letter(&self) -> bool {
-        self.0.awaits_letter.load(Ordering::Acquire)
+        self.0.awaits_dead_letter.load(Ordering::Acquire)
     }
 
     /// Report that the message is in the dead-letter topic.
     fn _dead_lettered(&self) -> PyResult<bool> {
-        if self.0.awaits_letter.swap(false, Ordering::AcqRel) {
-            Ok(self.0.queue.get().queue()?.decide(self.0.id, ShareRecordOutcome::Reject))
+        if self.0.awaits_dead_letter.swap(false, Ordering::AcqRel) {
+            Ok(self.0.queue.get().queue()?.acknowledge(self.0.id, ShareRecordOutcome::Reject))
         } else {
-            self.0.decide(ShareRecordOutcome::DeadLetter)
+            self.0.acknowledge(ShareRecordOutcome::DeadLetter)
         }
     }
 
@@ -265,7 +266,7 @@ impl QueueMessage {
         _traceback: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
         if !self.0.is_decided() {
-            self.0.decide(error.map_or(ShareRecordOutcome::Accept, outcome_for_exception))?;
+            self.0.acknowledge(error.map_or(ShareRecordOutcome::Accept, outcome_for_exception))?;
         }
         Ok(())
     }

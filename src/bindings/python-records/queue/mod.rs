@@ -90,21 +90,21 @@ pub fn make<'py>(
     let opened = Arc::new(Opened { queue, is_running: watch::Sender::new(false), unfinished: Mutex::default() });
     source.register(&opened)?;
 
-    let idle = convert::timeout(spec.idle_timeout)?;
+    let idle_timeout = convert::timeout(spec.idle_timeout)?;
     let native = NativeQueue {
         opened: ProcessLocal::new("queue", opened),
-        idle,
+        idle_timeout,
         source: source.clone(),
         run: OnceLock::new(),
         is_explicit,
-        has_advised: AtomicBool::new(false),
+        has_logged_hint: AtomicBool::new(false),
         handlers: HandlerMeter::new(),
     };
     class.call(py, (native,))
 }
 
 /// Returns the configs of a producer for dead letters.
-pub(crate) fn letter_configs(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
+pub(crate) fn dead_letter_configs(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     pyo3::types::IntoPyDict::into_py_dict(queue::redrive::LETTERS, py)
 }
 
@@ -122,7 +122,7 @@ impl Opened {
     /// interrupted.
     fn release_unfinished(&self) {
         for id in std::mem::take(&mut *self.unfinished.lock()) {
-            self.queue.decide(id, ShareRecordOutcome::Release);
+            self.queue.acknowledge(id, ShareRecordOutcome::Release);
         }
     }
 
@@ -170,14 +170,14 @@ impl Close for Opened {
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeQueue {
     opened: ProcessLocal<Arc<Opened>>,
-    idle: Option<Duration>,
+    idle_timeout: Option<Duration>,
     source: Arc<ClusterSource>,
     /// Set when `run` starts.
     run: OnceLock<Run>,
     /// Whether acknowledgement is explicit, so that loops never accept a message automatically.
     is_explicit: bool,
     /// Whether the hint about explicit acknowledgement has been logged.
-    has_advised: AtomicBool,
+    has_logged_hint: AtomicBool,
     handlers: HandlerMeter,
 }
 
@@ -194,18 +194,18 @@ impl NativeQueue {
     }
 
     /// Returns the next message if one is available, without waiting.
-    fn taken(slf: &Bound<'_, Self>) -> PyResult<Option<Py<QueueMessage>>> {
+    fn try_take_message(slf: &Bound<'_, Self>) -> PyResult<Option<Py<QueueMessage>>> {
         slf.get().release_unfinished()?;
         slf.get().queue()?.take().map(|job| QueueMessage::create(slf, &job)).transpose()
     }
 
     /// Waits for the next message until the deadline. Returns `None` on a timeout or if the queue was closed.
-    fn awaited(slf: &Bound<'_, Self>, deadline: Option<Instant>) -> PyResult<Option<Py<QueueMessage>>> {
+    fn wait_for_message(slf: &Bound<'_, Self>, deadline: Option<Instant>) -> PyResult<Option<Py<QueueMessage>>> {
         loop {
-            if let Some(job) = NativeQueue::taken(slf)? {
+            if let Some(job) = NativeQueue::try_take_message(slf)? {
                 return Ok(Some(job));
             }
-            let arrival = wait_for_job(slf.get().queue()?.clone(), slf.get().idle, deadline);
+            let arrival = wait_for_job(slf.get().queue()?.clone(), slf.get().idle_timeout, deadline);
             if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
                 slf.get().source.failure().check()?;
                 return Ok(None);
@@ -214,14 +214,14 @@ impl NativeQueue {
     }
 
     /// Returns the coroutine for `next`, or for a loop's `__anext__` if `current` is given.
-    fn later(
+    fn next_coroutine(
         slf: &Bound<'_, Self>,
         name: &'static str,
         timeout: Option<Duration>,
         current: Option<Current>,
     ) -> PyResult<Coroutine> {
         let queue = slf.get().queue()?.clone();
-        let idle = slf.get().idle;
+        let idle = slf.get().idle_timeout;
         let native = slf.clone().unbind();
 
         let mut running: Option<RunningFuture<client::Result<ShareConsumerPollStatus>>> = None;
@@ -237,11 +237,11 @@ impl NativeQueue {
                 }
             } else {
                 deadline = timeout.map(|timeout| Instant::now() + timeout);
-                current.iter().try_for_each(|current| current.turn(py, native.get()))?;
+                current.iter().try_for_each(|current| current.begin_iteration(py, native.get()))?;
             }
 
             // Take the message only after the wait, so that a task that is cancelled while waiting holds no message.
-            if let Some(job) = NativeQueue::taken(native.bind(py))? {
+            if let Some(job) = NativeQueue::try_take_message(native.bind(py))? {
                 current.iter().for_each(|current| current.set(py, &job));
                 return Ok(CoroutineStep::Done(job.into_any()));
             }
@@ -322,7 +322,7 @@ impl NativeQueue {
         #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
     ) -> PyResult<Option<Py<QueueMessage>>> {
         let deadline = convert::timeout(timeout)?.map(|timeout| Instant::now() + timeout);
-        NativeQueue::awaited(slf, deadline)
+        NativeQueue::wait_for_message(slf, deadline)
     }
 
     /// Like `next`, for asyncio.
@@ -331,7 +331,7 @@ impl NativeQueue {
         slf: &Bound<'_, Self>,
         #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
     ) -> PyResult<Coroutine> {
-        NativeQueue::later(slf, "AsyncQueue.next", convert::timeout(timeout)?, None)
+        NativeQueue::next_coroutine(slf, "AsyncQueue.next", convert::timeout(timeout)?, None)
     }
 
     /// Note that `run` begins. The queue is closed when it ends.
@@ -390,12 +390,12 @@ impl NativeQueue {
 
     /// Create a producer for dead letters.
     fn producer(&self, py: Python<'_>) -> PyResult<Producer> {
-        Producer::make(py, &self.source, Some(&letter_configs(py)?), None)
+        Producer::make(py, &self.source, Some(&dead_letter_configs(py)?), None)
     }
 
     /// Create a producer for dead letters, for asyncio.
     fn producer_later(&self, py: Python<'_>) -> PyResult<AsyncProducer> {
-        AsyncProducer::make(py, &self.source, Some(&letter_configs(py)?), None)
+        AsyncProducer::make(py, &self.source, Some(&dead_letter_configs(py)?), None)
     }
 
     /// Report the finished messages, release the others and leave the group.
@@ -406,7 +406,7 @@ impl NativeQueue {
     /// Like `close`, for asyncio.
     fn close_later(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
         let closing = slf.get().opened.get()?.clone().close_now(CLOSE);
-        Ok(Call::raw(closing, nothing).whole().later("AsyncQueue.close", slf))
+        Ok(Call::raw(closing, nothing).uncancellable().later("AsyncQueue.close", slf))
     }
 }
 

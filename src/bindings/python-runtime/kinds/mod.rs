@@ -38,7 +38,7 @@ const SETTINGS: &str = "a dict of settings";
 
 /// Returns the error for an invalid argument. The exception is both a `TypeError` and a `ValueError`.
 #[cold]
-pub fn refused(name: &str, value: &Bound<'_, PyAny>, expected: &str) -> PyErr {
+pub fn invalid_argument(name: &str, value: &Bound<'_, PyAny>, expected: &str) -> PyErr {
     let make = || -> PyResult<PyErr> {
         // Show only scalars: the `repr` of other objects may be long, contain secrets or send requests.
         let is_scalar = value.is_none()
@@ -53,12 +53,12 @@ pub fn refused(name: &str, value: &Bound<'_, PyAny>, expected: &str) -> PyErr {
 }
 
 /// Extracts a value, and replaces PyO3's `TypeError` with an error that names the parameter.
-fn extracted<'py, T>(name: &str, value: &Bound<'py, PyAny>, expected: &str) -> PyResult<T>
+fn extract_named<'py, T>(name: &str, value: &Bound<'py, PyAny>, expected: &str) -> PyResult<T>
 where
     T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
 {
     value.extract::<T>().map_err(|error| {
-        if error.is_instance_of::<PyTypeError>(value.py()) { refused(name, value, expected) } else { error }
+        if error.is_instance_of::<PyTypeError>(value.py()) { invalid_argument(name, value, expected) } else { error }
     })
 }
 
@@ -72,12 +72,12 @@ pub fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
     if let Ok(text) = value.cast::<PyString>() {
         let text = text.to_str()?;
         let seconds = units::millis(text).map(|millis| millis / 1e3).or_else(|| text.trim().parse().ok());
-        return seconds.ok_or_else(|| refused(name, value, DURATION));
+        return seconds.ok_or_else(|| invalid_argument(name, value, DURATION));
     }
 
     match value.getattr_opt("total_seconds")? {
         Some(total) => total.call0()?.extract(),
-        None => extracted(name, value, DURATION),
+        None => extract_named(name, value, DURATION),
     }
 }
 
@@ -85,7 +85,9 @@ pub fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
 pub fn duration(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
     let duration = Duration::try_from_secs_f64(seconds(name, value)?).ok();
     let lacks_unit = value.cast::<PyString>().is_ok_and(|text| units::millis(&text.to_string_lossy()).is_none());
-    duration.filter(|_| !lacks_unit && !value.is_instance_of::<PyBool>()).ok_or_else(|| refused(name, value, DURATION))
+    duration
+        .filter(|_| !lacks_unit && !value.is_instance_of::<PyBool>())
+        .ok_or_else(|| invalid_argument(name, value, DURATION))
 }
 
 /// Returns a size in bytes, truncating any fraction.
@@ -96,9 +98,9 @@ pub fn size(name: &str, value: &Bound<'_, PyAny>) -> PyResult<i64> {
     } else if let Ok(bytes) = value.extract::<i64>() {
         Some(bytes)
     } else {
-        Some(extracted::<f64>(name, value, SIZE)?).filter(|bytes| bytes.is_finite()).map(|bytes| bytes as i64)
+        Some(extract_named::<f64>(name, value, SIZE)?).filter(|bytes| bytes.is_finite()).map(|bytes| bytes as i64)
     };
-    bytes.ok_or_else(|| refused(name, value, SIZE))
+    bytes.ok_or_else(|| invalid_argument(name, value, SIZE))
 }
 
 /// Returns whether a value is a `str` or an `os.PathLike`.
@@ -114,7 +116,7 @@ pub fn path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
 /// Returns a path with a leading `~` expanded to the home directory. If the literal path exists, it is returned
 /// unchanged, because it may already contain data.
 pub(crate) fn unresolved_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
-    let path: PathBuf = extracted(name, value, PATH)?;
+    let path: PathBuf = extract_named(name, value, PATH)?;
     if !path.as_os_str().as_encoded_bytes().starts_with(b"~") || path.exists() {
         return Ok(path);
     }
@@ -123,7 +125,7 @@ pub(crate) fn unresolved_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<
 
 /// Returns one or more paths.
 pub fn paths(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<PathBuf>> {
-    each(name, value, is_path(value)?, PATH, path)
+    one_or_many(name, value, is_path(value)?, PATH, path)
 }
 
 /// Returns the local path of a data directory or snapshot. URLs are rejected.
@@ -179,7 +181,7 @@ pub fn stored_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf
 /// Returns the start position of a consumer or queue: "earliest" or "latest".
 pub fn log_end(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
     let text = value.extract::<String>().ok().filter(|text| text == "earliest" || text == "latest");
-    text.ok_or_else(|| refused(name, value, "'earliest' or 'latest'"))
+    text.ok_or_else(|| invalid_argument(name, value, "'earliest' or 'latest'"))
 }
 
 /// Returns whether `text` has the form `[PROTOCOL://]HOST:PORT`. The port must be at least 100, so that "run:1" and
@@ -214,7 +216,7 @@ pub fn borrowed_topic<'a>(name: &str, value: &'a Bound<'_, PyAny>) -> PyResult<C
 
 #[cold]
 fn name_of_topic(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
-    if is_topic_object(value)? { value.getattr("name")?.extract() } else { Err(refused(name, value, TOPIC)) }
+    if is_topic_object(value)? { value.getattr("name")?.extract() } else { Err(invalid_argument(name, value, TOPIC)) }
 }
 
 /// Returns the name of a topic.
@@ -224,29 +226,29 @@ pub fn topic(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
 
 /// Returns the names of one or more topics.
 pub fn topics(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
-    each(name, value, is_topic(value)?, TOPIC, topic)
+    one_or_many(name, value, is_topic(value)?, TOPIC, topic)
 }
 
 /// Returns one or more plain names, such as group IDs or user names.
 pub fn names(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
     const NAME: &str = "a name (str)";
-    each(name, value, value.is_instance_of::<PyString>(), NAME, |name, item| extracted(name, item, NAME))
+    one_or_many(name, value, value.is_instance_of::<PyString>(), NAME, |name, item| extract_named(name, item, NAME))
 }
 
 /// Returns one or more partition numbers or broker IDs.
 pub fn numbers(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<i32>> {
     const NUMBER: &str = "a number (int)";
-    each(name, value, is_integer(value)?, NUMBER, |name, item| extracted(name, item, NUMBER))
+    one_or_many(name, value, is_integer(value)?, NUMBER, |name, item| extract_named(name, item, NUMBER))
 }
 
 /// Converts a `TopicPartition` or a `(topic, partition)` pair.
 pub fn partition(name: &str, value: &Bound<'_, PyAny>) -> PyResult<TopicPartition> {
     let pair = value.cast::<PyTuple>().ok().filter(|pair| pair.len() == 2);
-    let pair = pair.ok_or_else(|| refused(name, value, PARTITION))?;
+    let pair = pair.ok_or_else(|| invalid_argument(name, value, PARTITION))?;
     let first = pair.get_item(0)?;
     let second = pair.get_item(1)?;
     if !is_topic(&first)? || !second.hasattr("__index__")? {
-        return Err(refused(name, value, PARTITION));
+        return Err(invalid_argument(name, value, PARTITION));
     }
     Ok(TopicPartition { topic: topic(name, &first)?, partition: second.extract()? })
 }
@@ -257,11 +259,11 @@ pub fn partitions(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<TopicPar
         Ok(tuple) if !tuple.is_empty() => is_topic(&tuple.get_item(0)?)?,
         _ => false,
     };
-    each(name, value, is_one, PARTITION, partition)
+    one_or_many(name, value, is_one, PARTITION, partition)
 }
 
 /// Converts a single item, or each item of a list. `expected` describes a valid item, for the error message.
-fn each<'py, T>(
+fn one_or_many<'py, T>(
     name: &str,
     value: &Bound<'py, PyAny>,
     is_one: bool,
@@ -275,7 +277,7 @@ fn each<'py, T>(
     // Reject mappings, because iterating over one would silently ignore its values.
     let is_list = !value.is_instance_of::<PyString>() && value.cast::<PyMapping>().is_err();
     let items = value.try_iter().ok().filter(|_| is_list);
-    let items = items.ok_or_else(|| refused(name, value, &format!("{expected}, or a list of those")))?;
+    let items = items.ok_or_else(|| invalid_argument(name, value, &format!("{expected}, or a list of those")))?;
     let name = format!("an item of {name}");
     items.map(|item| convert(&name, &item?)).collect()
 }
@@ -286,7 +288,7 @@ pub fn mapping<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'p
         return Ok(Config(dict.clone()));
     }
     let dict = PyDict::new(value.py());
-    dict.update(value.cast::<PyMapping>().map_err(|_| refused(name, value, SETTINGS))?)?;
+    dict.update(value.cast::<PyMapping>().map_err(|_| invalid_argument(name, value, SETTINGS))?)?;
     Ok(Config(dict))
 }
 
@@ -296,7 +298,7 @@ pub fn settings<'py>(name: &str, value: &Bound<'py, PyAny>) -> PyResult<Config<'
         return mapping(name, value);
     }
     if !is_path(value)? {
-        return Err(refused(name, value, &format!("{SETTINGS}, or the path of a properties file")));
+        return Err(invalid_argument(name, value, &format!("{SETTINGS}, or the path of a properties file")));
     }
 
     let path = path(name, value)?;

@@ -98,7 +98,7 @@ impl DirectoryHost {
     pub(super) async fn stop_if_unused(&self) -> Result<(), UncleanStopError> {
         let mut hosted = self.hosted.lock().await;
         let unused = hosted.take_if(|_| Arc::strong_count(&self.users) == 1);
-        match unused.and_then(|hosted| hosted.brokers.take()) {
+        match unused.and_then(|hosted| hosted.brokers.mark_closed()) {
             Some((local, temporary)) => LocalBrokers::stop(local, temporary).await,
             None => Ok(()),
         }

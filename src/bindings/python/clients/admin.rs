@@ -15,7 +15,7 @@ use strandline_python_runtime::coroutine::{Coroutine, CoroutineStep};
 use strandline_python_runtime::types::{OffsetArgument, PartitionArgument, PartitionsArgument};
 use strandline_python_runtime::{ProcessLocal, arg, convert, either, spelling, types};
 use strandline_python_source::settings::Config;
-use strandline_python_source::{ClusterSource, PickleReduction, reduced};
+use strandline_python_source::{ClusterSource, PickleReduction, reduce_via_client};
 
 use crate::clients::described::{all, cluster, configs, description, done, group, list, log_dirs};
 use crate::clients::new_topics::create_topics;
@@ -193,7 +193,7 @@ faces! {
         fn create_topics(
             &self,
             py,
-            #[pyo3(from_py_with = super::new_topics::counted)] topics: BTreeMap<String, i32>,
+            #[pyo3(from_py_with = super::new_topics::partition_counts)] topics: BTreeMap<String, i32>,
             replication_factor: Option<i16>,
             config: Option<Config<'_>>,
             exist_ok: bool,
@@ -610,7 +610,7 @@ faces! {
         }
 
         fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<PickleReduction<'py>> {
-            reduced(py, self.0.source()?, "admin", None)
+            reduce_via_client(py, self.0.source()?, "admin", None)
         }
 
         fn __repr__(&self) -> PyResult<String> {
@@ -630,11 +630,11 @@ faces! {
         }
 
         fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<PickleReduction<'py>> {
-            reduced(py, self.0.source()?, "async_admin", None)
+            reduce_via_client(py, self.0.source()?, "async_admin", None)
         }
 
         fn __aenter__(slf: &Bound<'_, Self>) -> Coroutine {
-            Coroutine::enters("AsyncAdmin.__aenter__", slf)
+            Coroutine::for_aenter("AsyncAdmin.__aenter__", slf)
         }
 
         #[pyo3(signature = (*_exception))]

@@ -20,7 +20,7 @@ use crate::clients::described::{done, list};
 /// The arguments common to all methods that move replicas.
 pub(crate) struct MoveArguments {
     options: ReassignmentOptions,
-    within: Option<Duration>,
+    timeout: Option<Duration>,
     callback: Option<Arc<Py<PyAny>>>,
 }
 
@@ -40,7 +40,11 @@ impl MoveArguments {
             Some((progress, Some(true))) => Some(names::progress::of_moves.call(progress.py(), ())?),
             Some((progress, None)) if progress.is_callable() => Some(progress.clone()),
             Some((progress, None)) => {
-                return Err(kinds::refused("progress", progress, "True, or a function that takes a MoveProgress"));
+                return Err(kinds::invalid_argument(
+                    "progress",
+                    progress,
+                    "True, or a function that takes a MoveProgress",
+                ));
             }
         };
 
@@ -50,7 +54,7 @@ impl MoveArguments {
             ..ReassignmentOptions::default()
         };
         let callback = callback.map(|callback| Arc::new(callback.unbind()));
-        Ok(MoveArguments { options, within: convert::timeout(timeout)?, callback })
+        Ok(MoveArguments { options, timeout: convert::timeout(timeout)?, callback })
     }
 
     /// Returns a call that runs `moves` with these options, reports its progress and enforces the timeout.
@@ -64,14 +68,14 @@ impl MoveArguments {
 
     async fn watch(self, mut moves: impl Future<Output = PyResult<BalanceReport>> + Unpin) -> PyResult<BalanceReport> {
         let mut changes = self.options.progress.subscribe();
-        let mut timeout_timer = Box::pin(tokio::time::sleep(self.within.unwrap_or_default()));
+        let mut timeout_timer = Box::pin(tokio::time::sleep(self.timeout.unwrap_or_default()));
         loop {
             let report = tokio::select! {
                 biased;
                 Ok(()) = changes.changed() => None,
                 report = &mut moves => Some(report?),
-                () = &mut timeout_timer, if self.within.is_some() => {
-                    let within = self.within.unwrap_or_default();
+                () = &mut timeout_timer, if self.timeout.is_some() => {
+                    let within = self.timeout.unwrap_or_default();
                     let progress = changes.borrow().clone();
                     let message = format!("partitions are still moving after {within:?} (repeat the call to keep \
                                             waiting): {progress}");

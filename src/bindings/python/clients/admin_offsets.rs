@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
 use strandline_network::{BrokerConnectionPurpose, preconnect};
-use strandline_python_records::consumer::{found_offset, found_time, wanted_times};
+use strandline_python_records::consumer::{found_offset, found_time, timestamp_queries};
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::types;
 use strandline_python_runtime::types::{PartitionArgument, PartitionsArgument};
@@ -103,7 +103,7 @@ faces! {
         /// dict of TopicPartition to OffsetAndTimestamp
         ///     The record's offset and timestamp, or `None` if the partition has no such record.
         fn offsets_for_times(&self, py, timestamps: HashMap<PartitionArgument, Bound<'_, PyAny>>) -> Call {
-            self.listed(wanted_times(timestamps)?, found_time)
+            self.listed(timestamp_queries(timestamps)?, found_time)
         }
 
         /// Delete all records before a given offset in each partition.

@@ -163,7 +163,7 @@ impl Client {
             released.map_err(|error| errors::unclean_stop(error.0))?;
             Ok(py.None())
         });
-        Ok(closing.whole().after(callbacks))
+        Ok(closing.uncancellable().after_callbacks(callbacks))
     }
 }
 
@@ -218,7 +218,7 @@ impl Client {
     }
 
     fn __aenter__(slf: &Bound<'_, Self>) -> Coroutine {
-        Coroutine::enters("Client.__aenter__", slf)
+        Coroutine::for_aenter("Client.__aenter__", slf)
     }
 
     /// Closes the client as `close` does, without blocking the event loop.

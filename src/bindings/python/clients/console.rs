@@ -70,8 +70,8 @@ impl Console {
         };
 
         let served = runtime::wait(py, async move { serve(admin, options, &host, port).await })??;
-        let open = Arc::new(OpenConsole { url: served.url().to_owned(), served: Mutex::new(Some(served)) });
-        source.keep(&open)?;
+        let open = Arc::new(OpenConsole { url: served.url().to_owned(), server: Mutex::new(Some(served)) });
+        source.keep_console(&open)?;
         Ok(Console { inner: ProcessLocal::new("console", (open, source.clone())) })
     }
 }
@@ -89,7 +89,7 @@ impl Console {
     /// Calling this method again has no effect.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let open = self.inner.get()?.0.clone();
-        Call::raw(open.close(Duration::ZERO), nothing).whole().wait(py).map(drop)
+        Call::raw(open.close(Duration::ZERO), nothing).uncancellable().wait(py).map(drop)
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {

@@ -186,8 +186,11 @@ fn convert_token<'py>(py: Python<'py>, token: &DelegationToken) -> PyResult<Boun
     let renewers: Vec<String> = token.renewers.iter().map(Principal::to_string).collect();
     let owner = token.owner.to_string();
     let requester = token.requester.as_ref().map(Principal::to_string);
-    let times =
-        (clamped_datetime(py, token.issued)?, clamped_datetime(py, token.expires)?, clamped_datetime(py, token.max)?);
+    let times = (
+        clamped_datetime(py, token.issued_at)?,
+        clamped_datetime(py, token.expires_at)?,
+        clamped_datetime(py, token.max_expires_at)?,
+    );
     let fields = (&token.id, token.hmac.reveal(), owner, requester, renewers, times.0, times.1, times.2);
     names::types::DelegationToken.call(py, fields)
 }

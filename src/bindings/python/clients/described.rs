@@ -94,7 +94,7 @@ pub(crate) fn transaction<'py>(py: Python<'py>, description: &TransactionDescrip
         description.producer_id,
         description.producer_epoch,
         timeout,
-        description.started,
+        description.started_at,
         partitions,
     );
     names::types::TransactionDescription.call(py, fields)

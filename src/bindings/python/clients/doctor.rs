@@ -17,7 +17,7 @@ use crate::clients::described::list;
 pub(crate) fn examination(source: &Arc<ClusterSource>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
     let connector = source.connector()?;
     let admin = source.owned_admin()?;
-    let scope = DiagnosisScope { topics: topic.into_iter().collect(), group, reader: None };
+    let scope = DiagnosisScope { topics: topic.into_iter().collect(), group, idle_consumer: None };
     let examining = async move { examine(&connector, admin.network().config(), &scope).await };
     Ok(Call::raw(examining, |py, report| {
         let findings = list(py, &report.findings, |finding| {

@@ -42,7 +42,7 @@ fn exception(py: Python<'_>, error: MirrorError) -> PyErr {
 fn counts(status: Status) -> Counts {
     let topics = status.topics.into_iter();
     let topics = topics.map(|(name, (state, lag))| (name, (state.name(), lag, state.failure().map(str::to_owned))));
-    (topics.collect(), status.copied)
+    (topics.collect(), status.copied_records)
 }
 
 #[pymethods]
@@ -62,8 +62,8 @@ impl NativeMirror {
             _ => Start::Time(convert::timestamp(start)?),
         };
         let config = convert::configs(config, None)?.into_iter().collect();
-        let (has_groups, has_schemas, has_acls) = parts;
-        let options = Options { topics, start, config, has_groups, has_schemas, has_acls };
+        let (copies_groups, copies_schemas, copies_acls) = parts;
+        let options = Options { topics, start, config, copies_groups, copies_schemas, copies_acls };
         let mirror = Mirror::new(network(py, &clusters.0)?, network(py, &clusters.1)?, options);
         Ok(NativeMirror { mirror, running: Mutex::default() })
     }
@@ -91,7 +91,7 @@ impl NativeMirror {
 
     /// Return when the run last completed a round, in milliseconds since the epoch; 0 if it has not.
     fn last_round(&self) -> i64 {
-        self.running.lock().as_ref().map_or(0, |(run, _)| run.status().last_round)
+        self.running.lock().as_ref().map_or(0, |(run, _)| run.status().last_round_at)
     }
 
     /// End the run, and raise its error.
@@ -108,7 +108,7 @@ impl NativeMirror {
     /// Return the counts and the details that both clusters report.
     fn status(&self, py: Python<'_>) -> PyResult<(Counts, Details)> {
         let status = runtime::wait(py, self.mirror.status())?.map_err(|error| exception(py, error))?;
-        let details = (status.failovers.clone(), status.summary.groups.clone(), status.summary.left_out.clone());
+        let details = (status.failovers.clone(), status.summary.groups.clone(), status.summary.omissions.clone());
         Ok((counts(status), details))
     }
 
@@ -117,7 +117,7 @@ impl NativeMirror {
         let timeout =
             Duration::try_from_secs_f64(timeout).map_err(|error| errors::invalid(format!("timeout: {error}")))?;
         let promoted = runtime::wait(py, self.mirror.promote(timeout))?.map_err(|error| exception(py, error))?;
-        Ok((promoted.topics, promoted.summary.left_out))
+        Ok((promoted.topics, promoted.summary.omissions))
     }
 
     /// Make mirror topics writable, and return their names.

@@ -14,7 +14,7 @@ use crate::clients::topic::Topic;
 
 /// Converts the `topics` argument to partition counts by topic. It is either a dict of counts, or names that get one
 /// partition each.
-pub(crate) fn counted(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i32>> {
+pub(crate) fn partition_counts(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i32>> {
     if topics.is_instance_of::<pyo3::types::PyDict>() {
         return topics.extract();
     }

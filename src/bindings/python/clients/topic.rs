@@ -24,7 +24,7 @@ use strandline_python_scan::scan::ScanArguments;
 use strandline_python_scan::scannable;
 use strandline_python_scan::stream::StreamArguments;
 use strandline_python_scan::{guesses, scan, stream};
-use strandline_python_source::{ClusterSource, PickleReduction, reduced};
+use strandline_python_source::{ClusterSource, PickleReduction, reduce_via_client};
 
 use crate::clients::{client, described};
 
@@ -48,7 +48,7 @@ pub(crate) struct Topic {
 }
 
 /// Unwraps the result of an admin call that was made for a single item.
-fn only<K, T>(results: Result<Vec<(K, Result<T>)>>) -> Result<T> {
+fn single_result<K, T>(results: Result<Vec<(K, Result<T>)>>) -> Result<T> {
     let unanswered = || Err(ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, "the broker did not respond"));
     results?.into_iter().next().map_or_else(unanswered, |(_, result)| result)
 }
@@ -69,14 +69,15 @@ impl Topic {
     fn view(&self, py: Python<'_>) -> PyResult<Arc<CachedTopicMetadata>> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
-        runtime::wait(py, async { only(admin.describe_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
+        runtime::wait(py, async { single_result(admin.describe_topics(&[name.to_owned()]).await) })?
+            .map_err(errors::client)
     }
 
     fn offsets(&self, py: Python<'_>, timestamp: i64) -> PyResult<Vec<Offset>> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let asking = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
             offsets(admin, &view, timestamp).await
         };
         runtime::wait(py, asking)?.map_err(errors::client)
@@ -144,7 +145,7 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let asking = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
             sizes(admin, &view).await
         };
         runtime::wait(py, asking)?.map_err(errors::client)
@@ -155,7 +156,7 @@ impl Topic {
 async fn summary(admin: &Client, name: &str) -> Result<String> {
     // The size is optional, so its lookup must not use up the time limit of the whole summary.
     let deadline = tokio::time::Instant::now() + PATIENCE * 9 / 10;
-    let view = match only(admin.describe_topics(&[name.to_owned()]).await) {
+    let view = match single_result(admin.describe_topics(&[name.to_owned()]).await) {
         Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Ok("not there".to_owned()),
         view => view?,
     };
@@ -222,7 +223,7 @@ impl Topic {
         let admin = source.admin()?;
 
         let lookup = async {
-            let connection = admin.network().any().await?;
+            let connection = admin.network().any_connection().await?;
             if connection.version(ApiKey::Metadata)? < WITH_OPERATIONS {
                 return Ok::<_, ClientError>(false);
             }
@@ -248,7 +249,7 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let asking = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
             record_count(admin, &view).await
         };
         runtime::wait(py, asking)?.map_err(errors::client)
@@ -324,7 +325,7 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let lookup = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
             admin.records_over_time(&partitions(&view), buckets).await
         };
 
@@ -624,8 +625,8 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let request = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
-            let reach = admin.reach(&view).await;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
+            let reach = admin.replica_offsets(&view).await;
             Ok((view, reach))
         };
         let (view, reach) = runtime::wait(py, request)?.map_err(errors::client)?;
@@ -654,7 +655,7 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let resource = [ConfigResource::Topic(name.to_owned())];
-        let asking = async { only(admin.describe_configs(&resource, false).await) };
+        let asking = async { single_result(admin.describe_configs(&resource, false).await) };
         described::configs(py, &runtime::wait(py, asking)?.map_err(errors::client)?)
     }
 
@@ -662,12 +663,13 @@ impl Topic {
     fn delete(&self, py: Python<'_>) -> PyResult<()> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
-        runtime::wait(py, async { only(admin.delete_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
+        runtime::wait(py, async { single_result(admin.delete_topics(&[name.to_owned()]).await) })?
+            .map_err(errors::client)
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<PickleReduction<'py>> {
         let (source, name) = self.parts()?;
-        reduced(py, source, "topic", Some(name))
+        reduce_via_client(py, source, "topic", Some(name))
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {

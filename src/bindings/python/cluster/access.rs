@@ -68,7 +68,7 @@ pub(crate) fn registry_config<'py>(
         let path = write_certificate(data_dir, certificate, key)?;
         config.set_item("ssl.certificate.location", path.to_string_lossy())?;
     }
-    if let Some(authority) = access.authority.as_ref().filter(|_| access.protocol.has_tls()) {
+    if let Some(authority) = access.ca_certificate.as_ref().filter(|_| access.protocol.has_tls()) {
         let path = write_client_file(data_dir, "schema-registry-authority.pem", authority)?;
         config.set_item("ssl.ca.location", path.to_string_lossy())?;
     }
@@ -94,12 +94,12 @@ pub(crate) fn client_config<'py>(
 
     let config = PyDict::new(py);
     let protocol = listener.name();
-    let authority = access.authority.as_deref().filter(|_| listener.has_tls());
+    let authority = access.ca_certificate.as_deref().filter(|_| listener.has_tls());
 
     match style {
         "strandline" => {
             config.set_item("bootstrap_servers", bootstrap)?;
-            for (key, value) in access.client(listener, user) {
+            for (key, value) in access.client_config(listener, user) {
                 config.set_item(key.replace('.', "_"), value)?;
             }
         }

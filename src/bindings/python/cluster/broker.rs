@@ -65,7 +65,7 @@ impl Broker {
             done.map_err(errors::local)?;
             Ok(py.None())
         });
-        acting.whole().wait(py).map(drop)
+        acting.uncancellable().wait(py).map(drop)
     }
 }
 
@@ -301,7 +301,7 @@ impl Network {
     fn change(&self, py: Python<'_>, change: impl FnOnce(&mut LinkFaults) + Send + 'static) -> PyResult<()> {
         let local = self.open()?.local().clone();
         let changing = async move { local.change_links(change).await };
-        Call::raw(changing, call::nothing).whole().wait(py).map(drop)
+        Call::raw(changing, call::nothing).uncancellable().wait(py).map(drop)
     }
 }
 
@@ -386,7 +386,7 @@ impl Network {
         if !(0.0..=1.0).contains(&probability) {
             return Err(PyValueError::new_err(format!("probability is {probability}: it must be from 0 to 1")));
         }
-        self.change(py, move |links| links.break_at(probability))
+        self.change(py, move |links| links.set_break_rate(probability))
     }
 
     /// Restore all links, and stop adding latency and dropping connections.

@@ -105,7 +105,7 @@ impl Clock {
 pub(crate) fn length(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
     let millis = (kinds::duration(name, value)?.as_secs_f64() * 1000.0).round();
     if millis > LAST as f64 {
-        return Err(kinds::refused(name, value, "a duration that ends before the year 10000"));
+        return Err(kinds::invalid_argument(name, value, "a duration that ends before the year 10000"));
     }
     Ok(Duration::from_millis(millis as u64))
 }

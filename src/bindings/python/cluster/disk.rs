@@ -61,7 +61,7 @@ impl Disk {
             done.map_err(errors::local)?;
             Ok(py.None())
         });
-        acting.whole().wait(py).map(drop)
+        acting.uncancellable().wait(py).map(drop)
     }
 
     fn inject_fault(

@@ -32,7 +32,7 @@ impl Cluster {
             }
             local.change_links(LinkFaults::heal).await;
 
-            let refusals = std::mem::take(&mut *brokers.refusals.lock());
+            let refusals = std::mem::take(&mut *brokers.request_faults.lock());
             for (id, fault) in refusals {
                 // This fails if the fault has already ended, for example because its broker stopped.
                 let _ = local.end_refusal(id, fault).await;
@@ -51,6 +51,6 @@ impl Cluster {
         };
 
         let healed = |py: Python<'_>, done: Result<(), LocalError>| done.map(|()| py.None()).map_err(errors::local);
-        Call::raw(healing, healed).whole().wait(py).map(drop)
+        Call::raw(healing, healed).uncancellable().wait(py).map(drop)
     }
 }

@@ -291,7 +291,8 @@ impl Broker {
     fn requests<'py>(&self, py: Python<'py>, start: u64) -> PyResult<Bound<'py, PyAny>> {
         let (brokers, id) = self.open()?;
         let local = brokers.local().clone();
-        let requests = runtime::wait(py, async move { local.requests(id, start).await })?.map_err(errors::local)?;
+        let requests =
+            runtime::wait(py, async move { local.recorded_requests(id, start).await })?.map_err(errors::local)?;
         let requests = requests.ok_or_else(|| {
             PyRuntimeError::new_err(format!("broker {id} has recorded no requests: call record_requests() first"))
         })?;

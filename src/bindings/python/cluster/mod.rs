@@ -189,7 +189,7 @@ impl Cluster {
         let closed_source = source.clone();
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;
-            match brokers.take() {
+            match brokers.mark_closed() {
                 Some((local, temporary)) => LocalBrokers::stop(local, temporary).await,
                 None => Ok(()),
             }
@@ -198,7 +198,7 @@ impl Cluster {
             Ok(()) => closed_source.end_close(py).map(|()| py.None()),
             Err(error) => Err(errors::unclean_stop(error.0)),
         });
-        Ok(closing.whole().after(callbacks))
+        Ok(closing.uncancellable().after_callbacks(callbacks))
     }
 }
 
@@ -250,15 +250,15 @@ impl Cluster {
             protocols: protocols.collect::<PyResult<_>>()?,
             has_client_certificates: client_certificates,
         };
-        let access = ClusterAccess::protect(&mut settings, host, protection).map_err(errors::invalid)?;
+        let access = ClusterAccess::configure_security(&mut settings, host, protection).map_err(errors::invalid)?;
         startup::set_listeners(&mut settings, &access, listen, schema_registry, iceberg);
 
         let configs = paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
         startup::apply_configs(&mut settings, configs, brokers)?;
         if acls.is_some() || settings.is_set("authorizer.class.name") && !access.users.is_empty() {
-            access.authorize(&mut settings).map_err(errors::invalid)?;
+            access.enable_authorization(&mut settings).map_err(errors::invalid)?;
         }
-        access.protect_controllers(&mut settings);
+        access.secure_controller_listener(&mut settings);
 
         let (data_dir, temporary) = startup::choose_data_dir(&mut settings, data_dir)?;
         let url = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir));
@@ -625,7 +625,7 @@ impl Cluster {
     }
 
     fn __aenter__(slf: &Bound<'_, Self>) -> Coroutine {
-        Coroutine::enters("Cluster.__aenter__", slf)
+        Coroutine::for_aenter("Cluster.__aenter__", slf)
     }
 
     /// Closes the cluster as `close` does, without blocking the event loop.

@@ -31,7 +31,7 @@ use strandline_python_source::brokers::LocalBrokers;
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct RequestFault {
     inner: ProcessLocal<(Arc<LocalBrokers>, NodeId, u64)>,
-    shown: String,
+    description: String,
 }
 
 /// Returns the API with this Kafka name.
@@ -90,11 +90,12 @@ impl RequestFault {
         let local = brokers.local().clone();
         let limits = describe_filters(topic.as_deref(), client_id.as_deref());
         let requests = RefusedRequests { api, code, times, topic, client_id };
-        let fault = runtime::wait(py, async move { local.refuse(id, requests).await })?.map_err(errors::local)?;
-        brokers.refusals.lock().push((id, fault));
+        let fault =
+            runtime::wait(py, async move { local.reject_requests(id, requests).await })?.map_err(errors::local)?;
+        brokers.request_faults.lock().push((id, fault));
 
-        let shown = format!("broker {id} refuses {api}{limits} with {}", code.name());
-        Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), shown })
+        let description = format!("broker {id} refuses {api}{limits} with {}", code.name());
+        Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), description })
     }
 
     pub(crate) fn interrupting(
@@ -110,8 +111,9 @@ impl RequestFault {
         let local = brokers.local().clone();
         let limits = describe_filters(topic.as_deref(), client_id.as_deref());
         let requests = InterruptedRequests { api, interruption, times, topic, client_id, selection };
-        let fault = runtime::wait(py, async move { local.interrupt(id, requests).await })?.map_err(errors::local)?;
-        brokers.refusals.lock().push((id, fault));
+        let fault =
+            runtime::wait(py, async move { local.interrupt_requests(id, requests).await })?.map_err(errors::local)?;
+        brokers.request_faults.lock().push((id, fault));
 
         let action = match interruption {
             TransportFault::HoldRequest => "holds",
@@ -119,8 +121,8 @@ impl RequestFault {
             TransportFault::HoldResponse => "holds the responses to",
             TransportFault::LoseResponse => "loses the responses to",
         };
-        let shown = format!("broker {id} {action} {api}{limits}");
-        Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), shown })
+        let description = format!("broker {id} {action} {api}{limits}");
+        Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), description })
     }
 
     fn open(&self) -> PyResult<(&Arc<LocalBrokers>, NodeId, u64)> {
@@ -178,6 +180,6 @@ impl RequestFault {
     }
 
     fn __repr__(&self) -> String {
-        format!("<RequestFault: {}>", self.shown)
+        format!("<RequestFault: {}>", self.description)
     }
 }

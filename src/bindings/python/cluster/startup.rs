@@ -48,7 +48,8 @@ pub(super) fn set_listeners(
     iceberg: bool,
 ) {
     let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
-    let further: String = access.further.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
+    let further: String =
+        access.additional_protocols.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
     settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
 
     if schema_registry {
@@ -106,7 +107,7 @@ pub(super) async fn start_brokers(
     data_dir: &Path,
 ) -> Result<LocalCluster, LocalError> {
     if count == 1 {
-        return LocalCluster::alone(settings).await;
+        return LocalCluster::start_single(settings).await;
     }
     let (host, port) = listen.rsplit_once(':').unwrap_or((listen, "0"));
     LocalCluster::start(&settings, count, host, port.parse().unwrap_or(0), data_dir).await

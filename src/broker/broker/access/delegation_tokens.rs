@@ -51,7 +51,7 @@ impl ClusterMetadata {
         let token = self.read(|image| image.delegation_tokens().get(id).cloned());
         let token = token.filter(|token| !token.is_expired(now))?;
         let credential = rules.key.credential(hash, id)?;
-        Some(DelegationTokenCredential { owner: token.owner.name, credential, expires: token.expires })
+        Some(DelegationTokenCredential { owner: token.owner.name, credential, expires_at: token.expires })
     }
 
     /// Creates a token, and returns it with its HMAC.

@@ -99,7 +99,7 @@ impl AccessControl {
             Ok(user) => Some(Principal::user(user)),
             Err(error) => {
                 tracing::info!(cause = error.0, "rejected an HTTP request: authentication failed");
-                self.node.socket_clock.sleep(logins.delay).await;
+                self.node.socket_clock.sleep(logins.failed_authentication_delay).await;
                 None
             }
         }
@@ -118,7 +118,9 @@ impl AccessControl {
                 connection.set_delegated(*is_delegated);
                 connection.authenticate(Principal::user(user.as_str()));
             }
-            SaslLoginProgress::Refused { .. } => self.node.socket_clock.sleep(login.logins().delay).await,
+            SaslLoginProgress::Refused { .. } => {
+                self.node.socket_clock.sleep(login.logins().failed_authentication_delay).await
+            }
             SaslLoginProgress::Continue(_) | SaslLoginProgress::NoHandshake => {}
         }
         progress

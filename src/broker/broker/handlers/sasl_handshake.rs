@@ -37,7 +37,7 @@ pub(super) async fn handle(
         Err(SaslHandshakeError::Changed) => ErrorCode::SASL_AUTHENTICATION_FAILED,
     };
 
-    node.socket_clock.sleep(login.logins().delay).await;
+    node.socket_clock.sleep(login.logins().failed_authentication_delay).await;
     let reason = format!("authentication with {} was rejected: {error_code}", request.mechanism);
     ApiHandlerOutcome::Last(SaslHandshakeResponse { error_code, mechanisms }, reason)
 }

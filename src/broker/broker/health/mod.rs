@@ -128,7 +128,7 @@ impl HealthMonitor {
         let expiries = presented.iter().filter_map(|(listener, presented)| {
             let first = presented.first_to_expire.as_ref()?;
             let subject = Str::from(&first.subject);
-            let left_ms = first.until.saturating_sub(node.socket_clock.now());
+            let left_ms = first.expires_at.saturating_sub(node.socket_clock.now());
             Some(CertificateHealth { listener: listener.clone(), subject, left_ms })
         });
         let voter =
@@ -153,7 +153,7 @@ impl HealthMonitor {
             problems: Vec::new(),
         };
 
-        let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
+        let unreadable = presented.iter().filter_map(|(_, presented)| presented.reload_error.as_ref());
         let mut lost_logs = replicas.lost_logs();
         lost_logs.retain(|(id, _)| {
             metadata.read(|image| {

@@ -90,7 +90,7 @@ impl SchemaRegistry {
             };
 
             if decision.records.is_empty() {
-                return Ok(Ok(decision.answer));
+                return Ok(Ok(decision.response));
             }
             if let Some(message) = refusal {
                 return Ok(Err(RegistryApiError::new(42205, message)));
@@ -103,7 +103,7 @@ impl SchemaRegistry {
             let pairs = decision.records.iter().map(|record| record.encode()).collect();
             self.append(&partition, pairs).await?;
             self.catch_up(&partition).await?;
-            return Ok(Ok(decision.answer));
+            return Ok(Ok(decision.response));
         }
     }
 

@@ -14,7 +14,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 use super::inventory::BalancerClusterModel;
 use super::{PartitionMove, ReassignmentOptions, ReassignmentProgress};
 use crate::configs::ConfigResource;
-use crate::{Admin, PerItemResults, outcome};
+use crate::{Admin, PerItemResults, item_result};
 
 /// Maximum number of partitions copied concurrently. A moving partition uses disk space on both its old and new
 /// brokers.
@@ -54,13 +54,13 @@ impl<'a> ReassignmentExecutor<'a> {
         self.progress.bytes =
             moves.iter().fold(self.progress.bytes, |sum, partition_move| sum.saturating_add(partition_move.bytes));
 
-        if !survey.misdirected.is_empty() {
-            let cancelled: Vec<_> = survey.misdirected.iter().map(|partition| (partition.clone(), None)).collect();
+        if !survey.moves_to_cancel.is_empty() {
+            let cancelled: Vec<_> = survey.moves_to_cancel.iter().map(|partition| (partition.clone(), None)).collect();
             let ended_codes = [ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
             skipped_items(self.admin.alter_reassignments(&cancelled).await?, &ended_codes)?;
         }
 
-        let (resumed, new) = moves.split_at(survey.moving.len());
+        let (resumed, new) = moves.split_at(survey.ongoing_moves.len());
         if !resumed.is_empty() {
             self.throttle(&[]).await?;
             self.wait_for_moves(0, &mut resumed.iter().collect()).await?;
@@ -91,7 +91,7 @@ impl<'a> ReassignmentExecutor<'a> {
         }
 
         self.wait_for_moves(0, &mut started).await?;
-        self.confirm(survey, &submitted).await?;
+        self.wait_for_target_replicas(survey, &submitted).await?;
         Ok(submitted.len() == new.len())
     }
 
@@ -157,7 +157,7 @@ impl<'a> ReassignmentExecutor<'a> {
 
     /// Waits until the metadata shows the target replicas of all `moves`. Fails on timeout, as when another client has
     /// cancelled a move.
-    async fn confirm(&self, survey: &BalancerClusterModel, moves: &[&PartitionMove]) -> Result<()> {
+    async fn wait_for_target_replicas(&self, survey: &BalancerClusterModel, moves: &[&PartitionMove]) -> Result<()> {
         let clock = &self.admin.network.connector().clock;
         let deadline = clock.monotonic() + METADATA_LAG_TIMEOUT;
         loop {
@@ -222,8 +222,8 @@ impl<'a> ReassignmentExecutor<'a> {
             ..Default::default()
         };
 
-        let response = self.admin.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(ApiKey::ElectLeaders, response.error_code, None, || "elect preferred leaders".to_owned(), ())?;
+        let response = self.admin.call_until(&request, |response| Some(response.error_code)).await?;
+        item_result(ApiKey::ElectLeaders, response.error_code, None, || "elect preferred leaders".to_owned(), ())?;
 
         // These errors are harmless: they mean that the partition changed after the metadata was read.
         let outdated = [
@@ -234,7 +234,7 @@ impl<'a> ReassignmentExecutor<'a> {
         for topic in response.replica_election_results {
             for result in topic.partition_result.iter().filter(|result| !outdated.contains(&result.error_code)) {
                 let context = || format!("elect the preferred leader of {}-{}", topic.topic, result.partition_id);
-                outcome(ApiKey::ElectLeaders, result.error_code, result.error_message.as_ref(), context, ())?;
+                item_result(ApiKey::ElectLeaders, result.error_code, result.error_message.as_ref(), context, ())?;
             }
         }
         Ok(())
@@ -245,7 +245,7 @@ impl<'a> ReassignmentExecutor<'a> {
     ///
     /// If this call set no throttle, an existing throttle is kept, because an operator may have set it for another
     /// reason.
-    pub(super) async fn finish(self) -> Result<Option<String>> {
+    pub(super) async fn remove_throttle(self) -> Result<Option<String>> {
         let admin = self.admin;
         if self.options.throttle.is_none() {
             let note = "an existing replication throttle remains in place: a run that sets a throttle removes it on \

@@ -15,25 +15,25 @@ use crate::Admin;
 #[derive(Debug, Default)]
 pub(super) struct BalancerClusterModel {
     pub(super) brokers: Vec<BalancerBroker>,
-    /// The partitions, sorted by name. `names` holds their names at the same indexes.
+    /// The partitions, sorted by name. `partition_names` holds their names at the same indexes.
     pub(super) partitions: Vec<BalancerPartition>,
-    pub(super) names: Vec<TopicPartition>,
+    pub(super) partition_names: Vec<TopicPartition>,
     /// The id of each topic; zero before Kafka 2.8.
-    pub(super) ids: HashMap<String, Uuid>,
+    pub(super) topic_ids: HashMap<String, Uuid>,
     /// The moves in progress that are allowed to continue.
-    pub(super) moving: Vec<PartitionMove>,
+    pub(super) ongoing_moves: Vec<PartitionMove>,
     /// The moves in progress that must be cancelled because their target includes a broker being drained.
-    pub(super) misdirected: Vec<TopicPartition>,
+    pub(super) moves_to_cancel: Vec<TopicPartition>,
     /// One note per broker that cannot accept replicas, giving the reason.
-    pub(super) closed: Vec<String>,
+    pub(super) ineligible_broker_notes: Vec<String>,
     /// The running brokers that are cordoned.
-    pub(super) cordoned: Vec<NodeId>,
+    pub(super) cordoned_brokers: Vec<NodeId>,
     /// Indexes of the partitions that have no leader.
-    leaderless: Vec<usize>,
+    leaderless_indexes: Vec<usize>,
     /// Topics that appear in a log directory but not in the metadata.
-    hidden: BTreeSet<String>,
+    hidden_topics: BTreeSet<String>,
     /// The topics stored on each broker being drained, if the broker reported its log directories.
-    stored: BTreeMap<NodeId, BTreeSet<String>>,
+    topics_by_broker: BTreeMap<NodeId, BTreeSet<String>>,
 }
 
 impl BalancerClusterModel {
@@ -58,7 +58,7 @@ impl BalancerClusterModel {
         };
 
         for topic in &topics {
-            survey.ids.insert(topic.name.to_string(), topic.id);
+            survey.topic_ids.insert(topic.name.to_string(), topic.id);
             for (index, view) in (0..).zip(&topic.partitions) {
                 let name = TopicPartition::new(&*topic.name, index);
                 let mut replicas = view.replicas.clone();
@@ -69,23 +69,23 @@ impl BalancerClusterModel {
                     replicas =
                         reassignment.replicas.iter().copied().filter(|id| !reassignment.adding.contains(id)).collect();
                     if target.iter().any(|id| leaving.contains(id)) {
-                        survey.misdirected.push(name.clone());
+                        survey.moves_to_cancel.push(name.clone());
                     } else {
                         let before = std::mem::replace(&mut replicas, target.clone());
-                        survey.moving.push(PartitionMove::new(name.clone(), before, target, bytes));
+                        survey.ongoing_moves.push(PartitionMove::new(name.clone(), before, target, bytes));
                     }
                 }
 
                 if view.leader.is_none() {
-                    survey.leaderless.push(survey.names.len());
+                    survey.leaderless_indexes.push(survey.partition_names.len());
                 }
                 survey.partitions.push(BalancerPartition { replicas, bytes });
-                survey.names.push(name);
+                survey.partition_names.push(name);
             }
         }
 
-        survey.hidden = sizes.into_keys().map(|name| name.topic).collect();
-        survey.hidden.remove("__cluster_metadata");
+        survey.hidden_topics = sizes.into_keys().map(|name| name.topic).collect();
+        survey.hidden_topics.remove("__cluster_metadata");
 
         for id in leaving {
             survey.require_visible(admin, *id).await?;
@@ -95,13 +95,17 @@ impl BalancerClusterModel {
 
             // Kafka before 4.0 does not list a broker that is down.
             let has_replicas = survey.partitions.iter().any(|partition| partition.replicas.contains(id));
-            if !has_replicas && admin.lists_fenced_brokers().await? && survey.misdirected.is_empty() {
+            if !has_replicas && admin.lists_fenced_brokers().await? && survey.moves_to_cancel.is_empty() {
                 let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
                 let code = ErrorCode::BROKER_ID_NOT_REGISTERED;
                 let message = format!("the brokers are {ids:?}");
                 return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&message)));
             }
-            survey.brokers.push(BalancerBroker { id: *id, rack: None, role: ReplicaPlacementEligibility::Leaving });
+            survey.brokers.push(BalancerBroker {
+                id: *id,
+                rack: None,
+                eligibility: ReplicaPlacementEligibility::Leaving,
+            });
         }
         Ok(survey)
     }
@@ -109,8 +113,8 @@ impl BalancerClusterModel {
     /// Fails if broker `id` hosts, or may host, replicas of topics that the user is not authorized to describe.
     async fn require_visible(&self, admin: &Admin, id: NodeId) -> Result<()> {
         let context = format!("drain broker {id}");
-        let Some(stored) = self.stored.get(&id) else { return admin.require_all_topics(&context).await };
-        let hidden = stored.intersection(&self.hidden).cloned().collect();
+        let Some(stored) = self.topics_by_broker.get(&id) else { return admin.require_all_topics(&context).await };
+        let hidden = stored.intersection(&self.hidden_topics).cloned().collect();
         let Some(topic) = admin.first_forbidden(hidden).await? else { return Ok(()) };
         let message = format!(
             "it has replicas of topic {topic}, which this user is not authorized to describe: grant DESCRIBE on all \
@@ -134,11 +138,12 @@ impl BalancerClusterModel {
                     let dirs = dirs?;
                     let is_cordoned = dirs.iter().all(|dir| dir.is_cordoned);
                     if is_cordoned {
-                        self.cordoned.push(id);
+                        self.cordoned_brokers.push(id);
                     }
                     if leaving.contains(&id) {
                         let replicas = dirs.iter().flat_map(|dir| &dir.replicas);
-                        self.stored.insert(id, replicas.map(|replica| replica.partition.topic.clone()).collect());
+                        self.topics_by_broker
+                            .insert(id, replicas.map(|replica| replica.partition.topic.clone()).collect());
                     }
                     for replica in dirs.into_iter().flat_map(|dir| dir.replicas) {
                         let size = sizes.entry(replica.partition).or_default();
@@ -148,15 +153,16 @@ impl BalancerClusterModel {
                 }
             };
 
-            let role = match problem {
+            let eligibility = match problem {
                 _ if leaving.contains(&id) => ReplicaPlacementEligibility::Leaving,
                 Some(problem) => {
-                    self.closed.push(format!("broker {id} {problem}, so its partitions are not moved"));
+                    self.ineligible_broker_notes
+                        .push(format!("broker {id} {problem}, so its partitions are not moved"));
                     ReplicaPlacementEligibility::Closed
                 }
                 None => ReplicaPlacementEligibility::Open,
             };
-            self.brokers.push(BalancerBroker { id, rack: described.broker.rack, role });
+            self.brokers.push(BalancerBroker { id, rack: described.broker.rack, eligibility });
         }
         Ok(sizes)
     }
@@ -164,13 +170,13 @@ impl BalancerClusterModel {
     /// Returns whether the partition's topic has the same id in `view` as in this model, meaning that it was not
     /// deleted or recreated.
     pub(super) fn is_same_topic(&self, partition: &TopicPartition, view: &MetadataSnapshot) -> bool {
-        view.topics.get(partition.topic.as_str()).map(|topic| &topic.id) == self.ids.get(&partition.topic)
+        view.topics.get(partition.topic.as_str()).map(|topic| &topic.id) == self.topic_ids.get(&partition.topic)
     }
 
     /// Plans the drain of the leaving brokers.
     pub(super) fn plan_drain(&self) -> Result<BalanceReport> {
         let with_role = |role| -> Vec<NodeId> {
-            self.brokers.iter().filter(|broker| broker.role == role).map(|broker| broker.id).collect()
+            self.brokers.iter().filter(|broker| broker.eligibility == role).map(|broker| broker.id).collect()
         };
         let leaving = with_role(ReplicaPlacementEligibility::Leaving);
         let open = with_role(ReplicaPlacementEligibility::Open);
@@ -178,7 +184,7 @@ impl BalancerClusterModel {
             |code, message: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&message));
 
         let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {
-            let name = &self.names[partition];
+            let name = &self.partition_names[partition];
             let factor = self.partitions[partition].replicas.len();
             let message = format!(
                 "{name} has {factor} replicas, but only brokers {open:?} can accept new ones: add a broker, or \
@@ -188,9 +194,11 @@ impl BalancerClusterModel {
         })?;
 
         let sources = |index: &usize| {
-            let name = &self.names[*index];
-            if let Ok(position) = self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name)) {
-                let before = &self.moving[position].before;
+            let name = &self.partition_names[*index];
+            if let Ok(position) =
+                self.ongoing_moves.binary_search_by(|partition_move| partition_move.partition.cmp(name))
+            {
+                let before = &self.ongoing_moves[position].before;
                 if before.iter().any(|id| leaving.contains(id)) {
                     return Some((name, before));
                 }
@@ -198,7 +206,7 @@ impl BalancerClusterModel {
             let is_moved = plan.moves.binary_search_by_key(index, |(moved, _)| *moved).is_ok();
             is_moved.then_some((name, &self.partitions[*index].replicas))
         };
-        if let Some((name, replicas)) = self.leaderless.iter().find_map(sources) {
+        if let Some((name, replicas)) = self.leaderless_indexes.iter().find_map(sources) {
             let message = format!(
                 "{name} has no leader to copy from: start one of its brokers {replicas:?}, or delete its topic"
             );
@@ -206,8 +214,8 @@ impl BalancerClusterModel {
         }
 
         let mut report = self.report(&plan.moves);
-        if plan.fewer_racks > 0 {
-            let count = plan.fewer_racks;
+        if plan.partitions_losing_racks > 0 {
+            let count = plan.partitions_losing_racks;
             let note = format!("{count} partitions will span fewer racks because no other rack has a broker for them");
             report.notes.push(note);
         }
@@ -230,11 +238,11 @@ impl BalancerClusterModel {
             }
         };
 
-        let mut moves = self.moving.clone();
-        for (index, (name, partition)) in self.names.iter().zip(&self.partitions).enumerate() {
+        let mut moves = self.ongoing_moves.clone();
+        for (index, (name, partition)) in self.partition_names.iter().zip(&self.partitions).enumerate() {
             let BalancerPartition { replicas, bytes } = partition;
-            let moving = self.moving.binary_search_by(|partition_move| partition_move.partition.cmp(name));
-            add_load(BEFORE, moving.map_or(replicas, |move_index| &self.moving[move_index].before), *bytes);
+            let moving = self.ongoing_moves.binary_search_by(|partition_move| partition_move.partition.cmp(name));
+            add_load(BEFORE, moving.map_or(replicas, |move_index| &self.ongoing_moves[move_index].before), *bytes);
 
             let target =
                 planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|move_index| &planned[move_index].1);
@@ -244,8 +252,8 @@ impl BalancerClusterModel {
             }
         }
 
-        let hidden_note = self.hidden.first().map(|topic| {
-            let count = self.hidden.len();
+        let hidden_note = self.hidden_topics.first().map(|topic| {
+            let count = self.hidden_topics.len();
             format!(
                 "{count} topics such as {topic} are not moved: this user is not authorized to describe them, or they \
                  are being deleted"

@@ -14,12 +14,12 @@ type PreferredLeaderCandidates = Vec<BTreeMap<usize, Vec<usize>>>;
 impl PlannedReplicaPlacement {
     /// Balances the preferred leaders if they are uneven. Only partitions whose `may_change` flag is set get a new
     /// leader.
-    pub(super) fn even_leaders(&mut self, may_change: &[bool]) {
-        let mut led = vec![0; self.roles.len()];
+    pub(super) fn balance_leaders(&mut self, may_change: &[bool]) {
+        let mut led = vec![0; self.eligibility.len()];
         for leader in (0..may_change.len()).filter_map(|partition| self.replicas(partition).first()) {
             led[*leader] += 1;
         }
-        if self.is_even(&led) {
+        if self.is_balanced(&led) {
             return;
         }
 
@@ -29,7 +29,7 @@ impl PlannedReplicaPlacement {
         }
 
         let band = self.band(&led);
-        let mut givers = self.open.clone();
+        let mut givers = self.open_brokers.clone();
         loop {
             givers.sort_by_key(|broker| -led[*broker]);
             let Some((from, to, chain)) = self.find_chain(&givers, &led, &band, &mut offers) else { return };
@@ -37,7 +37,9 @@ impl PlannedReplicaPlacement {
             let transfers = (led[from] - band.mean()).min(band.mean() - led[to]).max(1);
             for _ in 0..transfers {
                 let offered = chain.windows(2).map(|link| {
-                    offers[link[0]].get_mut(&link[1]).and_then(|partitions| self.last_led(link[0], partitions))
+                    offers[link[0]]
+                        .get_mut(&link[1])
+                        .and_then(|partitions| self.last_led_partition(link[0], partitions))
                 });
                 let Some(partitions) = offered.collect::<Option<Vec<usize>>>() else { break };
                 for (partition, leader) in partitions.into_iter().zip(&chain[1..]) {
@@ -62,7 +64,7 @@ impl PlannedReplicaPlacement {
         offers: &mut PreferredLeaderCandidates,
     ) -> Option<(usize, usize, Vec<usize>)> {
         givers.iter().find_map(|from| {
-            let reached = self.reach(*from, offers);
+            let reached = self.reachable_brokers(*from, offers);
             let takers = reached.iter().filter(|(to, _)| band.warrants_transfer(led[*from], led[**to], TARGET_PERCENT));
             let (to, _) = takers.min_by_key(|(to, (_, steps))| (led[**to] > band.mean(), *steps, led[**to]))?;
 
@@ -75,14 +77,15 @@ impl PlannedReplicaPlacement {
 
     fn offer(&self, partition: usize, offers: &mut PreferredLeaderCandidates) {
         let Some((leader, followers)) = self.replicas(partition).split_first() else { return };
-        for follower in followers.iter().filter(|follower| self.roles[**follower] == ReplicaPlacementEligibility::Open)
+        for follower in
+            followers.iter().filter(|follower| self.eligibility[**follower] == ReplicaPlacementEligibility::Open)
         {
             offers[*leader].entry(*follower).or_default().push(partition);
         }
     }
 
     /// Returns the last entry of `partitions` that `leader` still leads, popping any stale entries that follow it.
-    fn last_led(&self, leader: usize, partitions: &mut Vec<usize>) -> Option<usize> {
+    fn last_led_partition(&self, leader: usize, partitions: &mut Vec<usize>) -> Option<usize> {
         while partitions.last().is_some_and(|partition| self.replicas(*partition).first() != Some(&leader)) {
             partitions.pop();
         }
@@ -91,12 +94,19 @@ impl PlannedReplicaPlacement {
 
     /// Searches breadth-first for the brokers to which `from` can pass leadership. Maps each broker to its predecessor
     /// in the chain and the chain's length.
-    fn reach(&self, from: usize, offers: &mut PreferredLeaderCandidates) -> BTreeMap<usize, (usize, usize)> {
+    fn reachable_brokers(
+        &self,
+        from: usize,
+        offers: &mut PreferredLeaderCandidates,
+    ) -> BTreeMap<usize, (usize, usize)> {
         let mut reached = BTreeMap::new();
         let mut next = VecDeque::from([(from, 1)]);
-        while let Some((giver, steps)) = next.pop_front().filter(|_| reached.len() + 1 < self.open.len()) {
+        while let Some((giver, steps)) = next.pop_front().filter(|_| reached.len() + 1 < self.open_brokers.len()) {
             for (taker, partitions) in &mut offers[giver] {
-                if *taker != from && !reached.contains_key(taker) && self.last_led(giver, partitions).is_some() {
+                if *taker != from
+                    && !reached.contains_key(taker)
+                    && self.last_led_partition(giver, partitions).is_some()
+                {
                     reached.insert(*taker, (giver, steps));
                     next.push_back((*taker, steps + 1));
                 }

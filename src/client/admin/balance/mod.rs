@@ -123,8 +123,8 @@ impl Admin {
         let plan = plan::balance(&survey.brokers, &survey.partitions);
 
         let mut report = survey.report(&plan.moves);
-        report.notes.extend(survey.closed.iter().cloned());
-        if !plan.is_even {
+        report.notes.extend(survey.ineligible_broker_notes.iter().cloned());
+        if !plan.is_balanced {
             let note = "disk usage remains more than 10% out of balance because of rack placement or partition sizes";
             report.notes.push(note.to_owned());
         }
@@ -135,7 +135,7 @@ impl Admin {
                 report.notes.push("some partitions changed concurrently and were not moved: balance again".to_owned());
             }
             executor.elect_preferred(None).await?;
-            report.notes.extend(executor.finish().await?);
+            report.notes.extend(executor.remove_throttle().await?);
         }
         Ok(report)
     }
@@ -176,7 +176,7 @@ impl Admin {
                 moves = survey.plan_drain()?.moves;
                 let is_from_leaving =
                     |partition_move: &PartitionMove| partition_move.before.iter().any(|id| leaving.contains(id));
-                if survey.misdirected.is_empty() && !moves.iter().any(is_from_leaving) {
+                if survey.moves_to_cancel.is_empty() && !moves.iter().any(is_from_leaving) {
                     break;
                 }
 
@@ -189,7 +189,7 @@ impl Admin {
             }
 
             executor.elect_preferred(Some(&report.moves)).await?;
-            report.notes.extend(executor.finish().await?);
+            report.notes.extend(executor.remove_throttle().await?);
         }
 
         let votes = if keeps_vote {
@@ -222,7 +222,7 @@ impl Admin {
         for (partition, target) in targets {
             let unknown =
                 |_| ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("reassign {partition}"));
-            let index = survey.names.binary_search(partition).map_err(unknown)?;
+            let index = survey.partition_names.binary_search(partition).map_err(unknown)?;
 
             let distinct: BTreeSet<&NodeId> = target.iter().collect();
             let is_known = |id: &NodeId| survey.brokers.iter().any(|broker| broker.id == *id);
@@ -234,7 +234,7 @@ impl Admin {
             }
 
             let is_new = |id: &&NodeId| !survey.partitions[index].replicas.contains(id);
-            if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned.contains(id)) {
+            if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned_brokers.contains(id)) {
                 let message = format!("broker {id} is cordoned: run `strandline cluster uncordon {id}` first");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&message)));
@@ -252,7 +252,7 @@ impl Admin {
             if !executor.run(&survey, &report.moves, true).await? {
                 report.notes.push("some topics were deleted concurrently and were not moved".to_owned());
             }
-            report.notes.extend(executor.finish().await?);
+            report.notes.extend(executor.remove_throttle().await?);
         }
         Ok(report)
     }

@@ -38,7 +38,7 @@ pub struct BalancerBroker {
     /// The broker's rack. All brokers without a rack are treated as being in the same rack.
     pub rack: Option<String>,
     /// Whether replicas may move to or from the broker.
-    pub role: ReplicaPlacementEligibility,
+    pub eligibility: ReplicaPlacementEligibility,
 }
 
 /// A partition in the planner's input.
@@ -56,9 +56,9 @@ pub struct BalancePlan {
     /// The partitions that change, by their index in the input, with their new replicas.
     pub moves: Vec<(usize, Vec<NodeId>)>,
     /// The number of partitions that will span fewer racks than before.
-    pub fewer_racks: usize,
+    pub partitions_losing_racks: usize,
     /// Whether every open broker's disk usage will be within 10% of the mean.
-    pub is_even: bool,
+    pub is_balanced: bool,
 }
 
 /// A drain is impossible because a partition has more replicas than there are remaining brokers.
@@ -73,9 +73,9 @@ pub struct TooFewBrokers {
 pub fn balance(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> BalancePlan {
     let mut layout = PlannedReplicaPlacement::new(brokers, partitions);
     // Balancing replica counts never undoes the byte balance, but may allow further byte transfers.
-    while layout.even_bytes() | layout.even_replicas() {}
+    while layout.balance_bytes() | layout.balance_replica_counts() {}
     let movable = layout.is_movable.clone();
-    layout.even_leaders(&movable);
+    layout.balance_leaders(&movable);
     layout.plan(partitions)
 }
 
@@ -85,25 +85,25 @@ pub fn balance(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> 
 /// Too few brokers remain.
 pub fn drain(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> Result<BalancePlan, TooFewBrokers> {
     let mut layout = PlannedReplicaPlacement::new(brokers, partitions);
-    let is_leaving = |broker: &usize| layout.roles[*broker] == ReplicaPlacementEligibility::Leaving;
+    let is_leaving = |broker: &usize| layout.eligibility[*broker] == ReplicaPlacementEligibility::Leaving;
     let mut evicted: Vec<(usize, usize)> = (0..partitions.len())
         .flat_map(|partition| {
             layout.replicas(partition).iter().copied().filter(is_leaving).map(move |from| (partition, from))
         })
         .collect();
-    evicted.sort_by_key(|(partition, _)| Reverse(layout.sizes[*partition]));
+    evicted.sort_by_key(|(partition, _)| Reverse(layout.partition_sizes[*partition]));
 
-    let mut band = layout.band(&layout.bytes);
-    band.total += evicted.iter().map(|(partition, _)| i128::from(layout.sizes[*partition])).sum::<i128>();
+    let mut band = layout.band(&layout.broker_bytes);
+    band.total += evicted.iter().map(|(partition, _)| i128::from(layout.partition_sizes[*partition])).sum::<i128>();
 
     let mut has_changed = vec![false; partitions.len()];
     for (partition, from) in evicted {
-        let to = layout.successor(partition, &band).ok_or(TooFewBrokers { partition })?;
-        layout.shift(partition, from, to);
+        let to = layout.choose_destination(partition, &band).ok_or(TooFewBrokers { partition })?;
+        layout.move_replica(partition, from, to);
         has_changed[partition] = true;
     }
 
-    layout.even_leaders(&has_changed);
+    layout.balance_leaders(&has_changed);
     Ok(layout.plan(partitions))
 }
 
@@ -146,103 +146,108 @@ pub(super) type BalancerReplica = (i64, u32, usize);
 /// The planner's working replica assignment. Brokers and partitions are identified by index.
 #[derive(Debug)]
 pub(super) struct PlannedReplicaPlacement {
-    ids: Vec<NodeId>,
+    broker_ids: Vec<NodeId>,
     racks: Vec<usize>,
-    pub(super) roles: Vec<ReplicaPlacementEligibility>,
-    pub(super) open: Vec<usize>,
-    /// The replica lists of all partitions, concatenated. `starts` holds each partition's offset into this vector.
-    slots: Vec<usize>,
-    starts: Vec<usize>,
-    sizes: Vec<i64>,
+    pub(super) eligibility: Vec<ReplicaPlacementEligibility>,
+    pub(super) open_brokers: Vec<usize>,
+    /// The replica lists of all partitions, concatenated. `slot_starts` holds each partition's offset into this vector.
+    replica_slots: Vec<usize>,
+    slot_starts: Vec<usize>,
+    partition_sizes: Vec<i64>,
     /// Whether all replicas of a partition are on open brokers.
     is_movable: Vec<bool>,
     /// The movable replicas of each broker.
-    pub(super) held: Vec<BTreeSet<BalancerReplica>>,
+    pub(super) movable_replicas: Vec<BTreeSet<BalancerReplica>>,
     /// Cache of `(broker, rack)` pairs for which none of the broker's replicas can move to the rack.
-    blocked: BTreeSet<(usize, usize)>,
-    pub(super) bytes: Vec<i64>,
-    pub(super) counts: Vec<i64>,
+    blocked_racks: BTreeSet<(usize, usize)>,
+    pub(super) broker_bytes: Vec<i64>,
+    pub(super) replica_counts: Vec<i64>,
 }
 
 impl PlannedReplicaPlacement {
     fn new(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> PlannedReplicaPlacement {
         let mut brokers_by_id: BTreeMap<NodeId, (Option<&str>, ReplicaPlacementEligibility)> =
-            brokers.iter().map(|broker| (broker.id, (broker.rack.as_deref(), broker.role))).collect();
+            brokers.iter().map(|broker| (broker.id, (broker.rack.as_deref(), broker.eligibility))).collect();
         for id in partitions.iter().flat_map(|partition| &partition.replicas) {
             brokers_by_id.entry(*id).or_insert((None, ReplicaPlacementEligibility::Closed));
         }
         let rack_names: Vec<Option<&str>> = brokers_by_id.values().map(|(rack, _)| *rack).collect();
-        let roles: Vec<ReplicaPlacementEligibility> = brokers_by_id.values().map(|(_, role)| *role).collect();
+        let eligibility: Vec<ReplicaPlacementEligibility> = brokers_by_id.values().map(|(_, role)| *role).collect();
 
         // Sizes are reported by brokers, so cap them to keep their sums from overflowing.
         let replica_count: usize = partitions.iter().map(|partition| partition.replicas.len()).sum();
         let max_size = i64::MAX as u64 / 4 / (replica_count as u64 + 1);
-        let sizes = partitions.iter().map(|partition| partition.bytes.min(max_size) as i64).collect();
+        let partition_sizes = partitions.iter().map(|partition| partition.bytes.min(max_size) as i64).collect();
 
         let mut layout = PlannedReplicaPlacement {
-            ids: brokers_by_id.keys().copied().collect(),
+            broker_ids: brokers_by_id.keys().copied().collect(),
             racks: rack_names
                 .iter()
                 .map(|rack| rack_names.iter().position(|other| other == rack).unwrap_or(0))
                 .collect(),
-            open: (0..roles.len()).filter(|broker| roles[*broker] == ReplicaPlacementEligibility::Open).collect(),
-            slots: Vec::new(),
-            starts: vec![0],
-            sizes,
+            open_brokers: (0..eligibility.len())
+                .filter(|broker| eligibility[*broker] == ReplicaPlacementEligibility::Open)
+                .collect(),
+            replica_slots: Vec::new(),
+            slot_starts: vec![0],
+            partition_sizes,
             is_movable: Vec::new(),
-            held: Vec::new(),
-            blocked: BTreeSet::new(),
-            bytes: vec![0; roles.len()],
-            counts: vec![0; roles.len()],
-            roles,
+            movable_replicas: Vec::new(),
+            blocked_racks: BTreeSet::new(),
+            broker_bytes: vec![0; eligibility.len()],
+            replica_counts: vec![0; eligibility.len()],
+            eligibility,
         };
 
-        let mut held: Vec<Vec<BalancerReplica>> = vec![Vec::new(); layout.ids.len()];
+        let mut held: Vec<Vec<BalancerReplica>> = vec![Vec::new(); layout.broker_ids.len()];
         for (index, partition) in partitions.iter().enumerate() {
-            let start = layout.slots.len();
-            layout.slots.extend(partition.replicas.iter().filter_map(|id| layout.ids.binary_search(id).ok()));
-            layout.starts.push(layout.slots.len());
+            let start = layout.replica_slots.len();
+            layout
+                .replica_slots
+                .extend(partition.replicas.iter().filter_map(|id| layout.broker_ids.binary_search(id).ok()));
+            layout.slot_starts.push(layout.replica_slots.len());
 
-            let is_movable =
-                layout.slots[start..].iter().all(|broker| layout.roles[*broker] == ReplicaPlacementEligibility::Open);
+            let is_movable = layout.replica_slots[start..]
+                .iter()
+                .all(|broker| layout.eligibility[*broker] == ReplicaPlacementEligibility::Open);
             layout.is_movable.push(is_movable);
             let sized = layout.sized(index);
-            for broker in &layout.slots[start..] {
-                layout.bytes[*broker] += layout.sizes[index];
-                layout.counts[*broker] += 1;
+            for broker in &layout.replica_slots[start..] {
+                layout.broker_bytes[*broker] += layout.partition_sizes[index];
+                layout.replica_counts[*broker] += 1;
                 held[*broker].extend(is_movable.then_some(sized));
             }
         }
-        layout.held = held.into_iter().map(BTreeSet::from_iter).collect();
+        layout.movable_replicas = held.into_iter().map(BTreeSet::from_iter).collect();
         layout
     }
 
     fn sized(&self, partition: usize) -> BalancerReplica {
-        (self.sizes[partition], (partition as u32).wrapping_mul(0x9e37_79b9), partition)
+        (self.partition_sizes[partition], (partition as u32).wrapping_mul(0x9e37_79b9), partition)
     }
 
     pub(super) fn replicas(&self, partition: usize) -> &[usize] {
-        &self.slots[self.starts[partition]..self.starts[partition + 1]]
+        &self.replica_slots[self.slot_starts[partition]..self.slot_starts[partition + 1]]
     }
 
     pub(super) fn replicas_mut(&mut self, partition: usize) -> &mut [usize] {
-        &mut self.slots[self.starts[partition]..self.starts[partition + 1]]
+        &mut self.replica_slots[self.slot_starts[partition]..self.slot_starts[partition + 1]]
     }
 
     pub(super) fn band(&self, values: &[i64]) -> MeanBrokerLoad {
-        let total = self.open.iter().map(|broker| i128::from(values[*broker])).sum();
-        MeanBrokerLoad { total, brokers: self.open.len().max(1) as i128 }
+        let total = self.open_brokers.iter().map(|broker| i128::from(values[*broker])).sum();
+        MeanBrokerLoad { total, brokers: self.open_brokers.len().max(1) as i128 }
     }
 
     /// Returns whether all open brokers are within 10 % of the mean.
-    pub(super) fn is_even(&self, values: &[i64]) -> bool {
+    pub(super) fn is_balanced(&self, values: &[i64]) -> bool {
         let band = self.band(values);
-        self.open.iter().all(|broker| band.excess(values[*broker], EVEN_PERCENT) == 0)
+        self.open_brokers.iter().all(|broker| band.excess(values[*broker], EVEN_PERCENT) == 0)
     }
 
     /// Returns whether the replica can move to `to` without duplicating a replica or reducing the partition's rack
     /// count.
-    pub(super) fn may_shift(&self, partition: usize, from: usize, to: usize) -> bool {
+    pub(super) fn may_move(&self, partition: usize, from: usize, to: usize) -> bool {
         !self.replicas(partition).contains(&to) && self.keeps_racks(partition, from, self.racks[to])
     }
 
@@ -256,64 +261,65 @@ impl PlannedReplicaPlacement {
     /// replicas, so a positive result is cached.
     pub(super) fn is_blocked(&mut self, from: usize, to: usize) -> bool {
         let rack = self.racks[to];
-        let is_blocked = self.blocked.contains(&(from, rack))
-            || !self.held[from].iter().any(|(_, _, partition)| self.keeps_racks(*partition, from, rack));
+        let is_blocked = self.blocked_racks.contains(&(from, rack))
+            || !self.movable_replicas[from].iter().any(|(_, _, partition)| self.keeps_racks(*partition, from, rack));
         if is_blocked {
-            self.blocked.insert((from, rack));
+            self.blocked_racks.insert((from, rack));
         }
         is_blocked
     }
 
     /// Moves a replica, keeping its position in the partition's replica list.
-    pub(super) fn shift(&mut self, partition: usize, from: usize, to: usize) {
+    pub(super) fn move_replica(&mut self, partition: usize, from: usize, to: usize) {
         let sized = self.sized(partition);
         if let Some(slot) = self.replicas_mut(partition).iter_mut().find(|slot| **slot == from) {
             *slot = to;
         }
-        if self.held[from].remove(&sized) {
-            self.held[to].insert(sized);
+        if self.movable_replicas[from].remove(&sized) {
+            self.movable_replicas[to].insert(sized);
         }
 
         let stays_in_rack = self.racks[from] == self.racks[to];
-        self.blocked.retain(|(broker, _)| stays_in_rack && *broker != to);
-        self.bytes[from] -= sized.0;
-        self.bytes[to] += sized.0;
-        self.counts[from] -= 1;
-        self.counts[to] += 1;
+        self.blocked_racks.retain(|(broker, _)| stays_in_rack && *broker != to);
+        self.broker_bytes[from] -= sized.0;
+        self.broker_bytes[to] += sized.0;
+        self.replica_counts[from] -= 1;
+        self.replica_counts[to] += 1;
     }
 
     /// Chooses the destination for a replica on a leaving broker. Rack diversity comes first. Ties go to a broker below
     /// the target disk usage, then to the broker with the fewest replicas among those with room, then to the broker
     /// with the fewest bytes.
-    fn successor(&self, partition: usize, band: &MeanBrokerLoad) -> Option<usize> {
+    fn choose_destination(&self, partition: usize, band: &MeanBrokerLoad) -> Option<usize> {
         let replicas = self.replicas(partition);
-        let size = self.sizes[partition];
+        let size = self.partition_sizes[partition];
         let min_bytes = band.mean() - band.slack();
         let max_bytes = band.mean() + band.slack();
         let rank = |to: &usize| {
-            let staying = replicas.iter().filter(|other| self.roles[**other] != ReplicaPlacementEligibility::Leaving);
+            let staying =
+                replicas.iter().filter(|other| self.eligibility[**other] != ReplicaPlacementEligibility::Leaving);
             let in_rack = staying.filter(|other| self.racks[**other] == self.racks[*to]).count();
-            match self.bytes[*to] {
+            match self.broker_bytes[*to] {
                 bytes if size > 0 && bytes < min_bytes => (in_rack, 0, bytes),
-                bytes if size == 0 || bytes + size <= max_bytes => (in_rack, 1, self.counts[*to]),
+                bytes if size == 0 || bytes + size <= max_bytes => (in_rack, 1, self.replica_counts[*to]),
                 bytes => (in_rack, 2, bytes),
             }
         };
-        self.open.iter().copied().filter(|to| !replicas.contains(to)).min_by_key(rank)
+        self.open_brokers.iter().copied().filter(|to| !replicas.contains(to)).min_by_key(rank)
     }
 
     fn plan(&self, partitions: &[BalancerPartition]) -> BalancePlan {
         let rack_count = |ids: &[NodeId]| {
-            let brokers = ids.iter().filter_map(|id| self.ids.binary_search(id).ok());
+            let brokers = ids.iter().filter_map(|id| self.broker_ids.binary_search(id).ok());
             brokers.map(|broker| self.racks[broker]).collect::<BTreeSet<_>>().len()
         };
 
-        let mut plan = BalancePlan { is_even: self.is_even(&self.bytes), ..BalancePlan::default() };
+        let mut plan = BalancePlan { is_balanced: self.is_balanced(&self.broker_bytes), ..BalancePlan::default() };
         for (index, partition) in partitions.iter().enumerate() {
-            let ids = || self.replicas(index).iter().map(|broker| self.ids[*broker]);
+            let ids = || self.replicas(index).iter().map(|broker| self.broker_ids[*broker]);
             if !ids().eq(partition.replicas.iter().copied()) {
                 let target: Vec<NodeId> = ids().collect();
-                plan.fewer_racks += usize::from(rack_count(&target) < rack_count(&partition.replicas));
+                plan.partitions_losing_racks += usize::from(rack_count(&target) < rack_count(&partition.replicas));
                 plan.moves.push((index, target));
             }
         }

@@ -19,7 +19,7 @@ enum ReplicaTransferLimit {
 
 impl ReplicaTransferLimit {
     /// Returns the amount to transfer from a broker with load `high` to a broker with load `low`.
-    fn amount(self, band: &MeanBrokerLoad, high: i64, low: i64) -> i64 {
+    fn transfer_amount(self, band: &MeanBrokerLoad, high: i64, low: i64) -> i64 {
         match self {
             ReplicaTransferLimit::ToMean => (high - band.mean()).min(band.mean() - low),
             ReplicaTransferLimit::ToEachOther => (high - low) / 2,
@@ -29,22 +29,24 @@ impl ReplicaTransferLimit {
 
 impl PlannedReplicaPlacement {
     /// Balances disk usage if it is uneven. Returns whether any replica moved.
-    pub(super) fn even_bytes(&mut self) -> bool {
-        if self.is_even(&self.bytes) {
+    pub(super) fn balance_bytes(&mut self) -> bool {
+        if self.is_balanced(&self.broker_bytes) {
             return false;
         }
 
-        let band = self.band(&self.bytes);
+        let band = self.band(&self.broker_bytes);
         let mut has_moved = false;
         loop {
-            let pairs = self.pairs(&self.bytes);
+            let pairs = self.unbalanced_pairs(&self.broker_bytes);
             let mut sweep = |step: &dyn Fn(&mut PlannedReplicaPlacement, usize, usize) -> bool| {
                 pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
             };
             let made_progress =
-                sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToMean))
-                    || sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToEachOther))
-                    || sweep(&|layout, from, to| layout.exchange(from, to, &band));
+                sweep(&|layout, from, to| layout.transfer_bytes(from, to, &band, ReplicaTransferLimit::ToMean))
+                    || sweep(&|layout, from, to| {
+                        layout.transfer_bytes(from, to, &band, ReplicaTransferLimit::ToEachOther)
+                    })
+                    || sweep(&|layout, from, to| layout.swap_replicas(from, to, &band));
             if !made_progress {
                 return has_moved;
             }
@@ -53,14 +55,15 @@ impl PlannedReplicaPlacement {
     }
 
     /// Balances replica counts if they are uneven. Returns whether any replica moved.
-    pub(super) fn even_replicas(&mut self) -> bool {
-        if self.is_even(&self.counts) {
+    pub(super) fn balance_replica_counts(&mut self) -> bool {
+        if self.is_balanced(&self.replica_counts) {
             return false;
         }
         let mut has_moved = false;
         loop {
-            let pairs = self.pairs(&self.counts);
-            let mut sweep = |reach| pairs.iter().filter(|(from, to)| self.give_replicas(*from, *to, reach)).count() > 0;
+            let pairs = self.unbalanced_pairs(&self.replica_counts);
+            let mut sweep =
+                |reach| pairs.iter().filter(|(from, to)| self.transfer_replicas(*from, *to, reach)).count() > 0;
             if !(sweep(ReplicaTransferLimit::ToMean) || sweep(ReplicaTransferLimit::ToEachOther)) {
                 return has_moved;
             }
@@ -69,8 +72,8 @@ impl PlannedReplicaPlacement {
     }
 
     /// Returns all `(from, to)` pairs of open brokers where `from` has the higher load, largest difference first.
-    fn pairs(&self, values: &[i64]) -> Vec<(usize, usize)> {
-        let all = self.open.iter().flat_map(|from| self.open.iter().map(|to| (*from, *to)));
+    fn unbalanced_pairs(&self, values: &[i64]) -> Vec<(usize, usize)> {
+        let all = self.open_brokers.iter().flat_map(|from| self.open_brokers.iter().map(|to| (*from, *to)));
         let mut pairs: Vec<(usize, usize)> = all.filter(|(from, to)| values[*from] > values[*to]).collect();
         pairs.sort_by_key(|(from, to)| values[*to] - values[*from]);
         pairs
@@ -81,16 +84,16 @@ impl PlannedReplicaPlacement {
         if self.is_blocked(from, to) {
             return Vec::new();
         }
-        let fitting = self.held[from].range((min_size, 0, 0)..).take_while(|(size, ..)| *size <= max_size);
-        fitting.filter(|(_, _, partition)| self.may_shift(*partition, from, to)).copied().collect()
+        let fitting = self.movable_replicas[from].range((min_size, 0, 0)..).take_while(|(size, ..)| *size <= max_size);
+        fitting.filter(|(_, _, partition)| self.may_move(*partition, from, to)).copied().collect()
     }
 
-    fn give_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, limit: ReplicaTransferLimit) -> bool {
+    fn transfer_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, limit: ReplicaTransferLimit) -> bool {
         // Computes the number of bytes to transfer and the largest replica size worth moving.
         let next_transfer = |layout: &PlannedReplicaPlacement| {
-            let high = layout.bytes[from];
-            let low = layout.bytes[to];
-            let amount = limit.amount(band, high, low);
+            let high = layout.broker_bytes[from];
+            let low = layout.broker_bytes[to];
+            let amount = limit.transfer_amount(band, high, low);
             let max_size = high - low - band.slack().max(1);
             let max_size =
                 if limit == ReplicaTransferLimit::ToMean { max_size.min(amount + band.slack()) } else { max_size };
@@ -99,27 +102,28 @@ impl PlannedReplicaPlacement {
 
         let Some((_, max_size)) = next_transfer(self) else { return false };
         let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, max_size));
-        let counts = self.band(&self.counts);
+        let counts = self.band(&self.replica_counts);
         let mut has_moved = false;
         while let Some((amount, max_size)) = next_transfer(self) {
             // Moving replicas of this size balances the replica counts along with the bytes.
-            let ideal = amount / limit.amount(&counts, self.counts[from], self.counts[to]).max(1);
+            let ideal =
+                amount / limit.transfer_amount(&counts, self.replica_counts[from], self.replica_counts[to]).max(1);
             let at_least = candidates.range((ideal, 0, 0)..).next().filter(|(size, ..)| *size <= max_size);
             let Some(&best) = at_least.or_else(|| candidates.range(..(max_size + 1, 0, 0)).next_back()) else { break };
             candidates.remove(&best);
-            self.shift(best.2, from, to);
+            self.move_replica(best.2, from, to);
             has_moved = true;
         }
         has_moved
     }
 
     /// Swaps a larger replica for a smaller one. Used when no single move narrows the gap.
-    fn exchange(&mut self, from: usize, to: usize, band: &MeanBrokerLoad) -> bool {
-        if !band.warrants_transfer(self.bytes[from], self.bytes[to], EVEN_PERCENT) {
+    fn swap_replicas(&mut self, from: usize, to: usize, band: &MeanBrokerLoad) -> bool {
+        if !band.warrants_transfer(self.broker_bytes[from], self.broker_bytes[to], EVEN_PERCENT) {
             return false;
         }
 
-        let gap = self.bytes[from] - self.bytes[to];
+        let gap = self.broker_bytes[from] - self.broker_bytes[to];
         let useful = (band.slack() / 2).max(1)..=gap - band.slack().max(1);
         let larger = self.candidates(from, to, *useful.start(), i64::MAX);
         if larger.is_empty() {
@@ -140,19 +144,19 @@ impl PlannedReplicaPlacement {
             .min_by_key(|(difference, ..)| (gap - 2 * difference).abs());
 
         let Some((_, large, small)) = best else { return false };
-        self.shift(large, from, to);
-        self.shift(small, to, from);
+        self.move_replica(large, from, to);
+        self.move_replica(small, to, from);
         true
     }
 
     /// Balances two brokers' replica counts by moving the smallest replicas, which are the cheapest to copy.
-    fn give_replicas(&mut self, from: usize, to: usize, limit: ReplicaTransferLimit) -> bool {
-        let counts = self.band(&self.counts);
-        let bytes = self.band(&self.bytes);
+    fn transfer_replicas(&mut self, from: usize, to: usize, limit: ReplicaTransferLimit) -> bool {
+        let counts = self.band(&self.replica_counts);
+        let bytes = self.band(&self.broker_bytes);
         let is_wanted = |layout: &PlannedReplicaPlacement| {
-            let high = layout.counts[from];
-            let low = layout.counts[to];
-            limit.amount(&counts, high, low) > 0 && counts.warrants_transfer(high, low, TARGET_PERCENT)
+            let high = layout.replica_counts[from];
+            let low = layout.replica_counts[to];
+            limit.transfer_amount(&counts, high, low) > 0 && counts.warrants_transfer(high, low, TARGET_PERCENT)
         };
         if !is_wanted(self) {
             return false;
@@ -164,7 +168,7 @@ impl PlannedReplicaPlacement {
             if !is_wanted(self) || (size > 0 && size > self.max_size_within_band(from, to, &bytes)) {
                 break;
             }
-            self.shift(partition, from, to);
+            self.move_replica(partition, from, to);
             has_moved = true;
         }
         has_moved
@@ -173,11 +177,12 @@ impl PlannedReplicaPlacement {
     /// Finds the largest replica size that leaves neither broker further outside the byte band than it was.
     fn max_size_within_band(&self, from: usize, to: usize, band: &MeanBrokerLoad) -> i64 {
         let is_no_worse = |broker: usize, change: i64| {
-            band.excess(self.bytes[broker] + change, TARGET_PERCENT) <= band.excess(self.bytes[broker], TARGET_PERCENT)
+            band.excess(self.broker_bytes[broker] + change, TARGET_PERCENT)
+                <= band.excess(self.broker_bytes[broker], TARGET_PERCENT)
         };
 
         let mut fits = 0;
-        let mut too_large = self.bytes[from] + 1;
+        let mut too_large = self.broker_bytes[from] + 1;
         while too_large - fits > 1 {
             let size = fits + (too_large - fits) / 2;
             if is_no_worse(from, -size) && is_no_worse(to, size) {

@@ -13,7 +13,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
     let reached = diagnostics.bootstrap.iter().find(|check| check.failure.is_none());
     for check in &diagnostics.bootstrap {
         let Some(failure) = &check.failure else { continue };
-        let (code, text) = bootstrap(check, failure);
+        let (code, text) = describe_bootstrap_failure(check, failure);
         // One reachable bootstrap server is enough, so the failure is then only a warning.
         match reached {
             Some(_) => report.warning(code, text),
@@ -22,10 +22,10 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
     }
 
     let Some(reached) = reached else { return false };
-    if let Some(error) = &diagnostics.no_metadata {
+    if let Some(error) = &diagnostics.metadata_error {
         let (code, advice) = match error {
             // A SASL listener responds to ApiVersions, but closes an unauthenticated connection on any other request.
-            ClientError::Disconnected { .. } if !diagnostics.logs_in => (
+            ClientError::Disconnected { .. } if !diagnostics.uses_authentication => (
                 DiagnosticCode::LoginFailed,
                 "if it requires authentication, set security.protocol to SASL_PLAINTEXT or SASL_SSL",
             ),
@@ -35,11 +35,11 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
         return false;
     }
 
-    advertised(diagnostics, reached, report);
+    check_advertised_addresses(diagnostics, reached, report);
     true
 }
 
-fn bootstrap(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> (DiagnosticCode, String) {
+fn describe_bootstrap_failure(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> (DiagnosticCode, String) {
     let address = check.address();
     match failure {
         ConnectivityFailure::Tls(cause) => {
@@ -76,14 +76,18 @@ fn explain_failure(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> 
 
 /// Reports failures at advertised addresses: one finding per TLS or login failure, and one covering all unreachable
 /// brokers.
-fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &mut DiagnosticReport) {
+fn check_advertised_addresses(
+    diagnostics: &ClusterDiagnostics,
+    reached: &ConnectivityCheck,
+    report: &mut DiagnosticReport,
+) {
     let failed: Vec<(NodeId, &ConnectivityCheck, &ConnectivityFailure)> =
         diagnostics.brokers.iter().filter_map(|(id, check)| Some((*id, check, check.failure.as_ref()?))).collect();
     let (rejected, unreachable): (Vec<_>, Vec<_>) = failed
         .iter()
         .partition(|(_, _, failure)| matches!(failure, ConnectivityFailure::Tls(_) | ConnectivityFailure::Login(_)));
     for (id, check, failure) in rejected {
-        let (code, text) = bootstrap(check, failure);
+        let (code, text) = describe_bootstrap_failure(check, failure);
         report.problem(code, format!("Broker {id}: {text}"));
     }
 
@@ -228,9 +232,9 @@ mod tests {
     #[test]
     fn disconnect_on_metadata_request_suggests_enabling_sasl() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "it closed the connection");
-        let mut diagnostics = ClusterDiagnostics { no_metadata: Some(error), ..diagnostics(&[]) };
+        let mut diagnostics = ClusterDiagnostics { metadata_error: Some(error), ..diagnostics(&[]) };
         assert!(finding_text(&diagnostics, DiagnosticCode::LoginFailed).contains("SASL_PLAINTEXT"));
-        diagnostics.no_metadata = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
+        diagnostics.metadata_error = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
         finding_text(&diagnostics, DiagnosticCode::NoMetadata);
     }
 }

@@ -28,13 +28,13 @@ pub(super) struct ClusterDiagnostics {
     /// The time on this host.
     pub(super) now: Timestamp,
     /// Whether the client is configured to authenticate.
-    pub(super) logs_in: bool,
+    pub(super) uses_authentication: bool,
     /// The connectivity check of each bootstrap server.
     pub(super) bootstrap: Vec<ConnectivityCheck>,
     /// The connectivity check of each broker's advertised address, sorted by broker id.
     pub(super) brokers: Vec<(NodeId, ConnectivityCheck)>,
     /// The error, if no broker returned cluster metadata.
-    pub(super) no_metadata: Option<ClientError>,
+    pub(super) metadata_error: Option<ClientError>,
     /// The brokers' self-reported health.
     pub(super) health: ClusterHealth,
     /// The state of the metadata quorum; `None` if it was not requested.
@@ -52,7 +52,7 @@ pub(super) struct ClusterDiagnostics {
     /// The jobs; `None` if they were not requested.
     pub(super) jobs: Option<Result<StreamingJobListing>>,
     /// The idle consumer being diagnosed, if any.
-    pub(super) reader: Option<IdleConsumer>,
+    pub(super) idle_consumer: Option<IdleConsumer>,
 }
 
 /// The result of trying to connect to an address.
@@ -84,9 +84,9 @@ pub(super) enum ConnectivityFailure {
 #[derive(Debug, Clone)]
 pub(super) struct QuorumDiagnostics {
     pub(super) quorum: QuorumDescription,
-    pub(super) at: Timestamp,
+    pub(super) described_at: Timestamp,
     /// How long the request took.
-    pub(super) within: Duration,
+    pub(super) latency: Duration,
 }
 
 /// The data collected about one topic.
@@ -94,12 +94,12 @@ pub(super) struct QuorumDiagnostics {
 pub(super) struct TopicDiagnostics {
     pub(super) name: String,
     /// Whether the topic is in scope, as opposed to being included in a cluster-wide check.
-    pub(super) is_in_question: bool,
-    pub(super) found: std::result::Result<Arc<CachedTopicMetadata>, ErrorCode>,
+    pub(super) is_in_scope: bool,
+    pub(super) metadata: std::result::Result<Arc<CachedTopicMetadata>, ErrorCode>,
     /// An existing topic with a similar name, if this one does not exist.
-    pub(super) similar: Option<String>,
+    pub(super) similar_name: Option<String>,
     /// Whether the user may read and write the topic; `None` if the broker did not report it.
-    pub(super) rights: Option<TopicPermissions>,
+    pub(super) permissions: Option<TopicPermissions>,
     /// `min.insync.replicas`, if it was fetched.
     pub(super) min_isr: Option<usize>,
     /// The source cluster id and the mirror state, if this is a mirror topic and its configs were fetched.
@@ -111,8 +111,8 @@ pub(super) struct TopicDiagnostics {
 /// The user's permissions on a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TopicPermissions {
-    pub(super) read: bool,
-    pub(super) write: bool,
+    pub(super) can_read: bool,
+    pub(super) can_write: bool,
 }
 
 /// A partition's start and end offsets.
@@ -123,7 +123,7 @@ pub(super) struct PartitionOffsets {
     /// The high watermark.
     pub(super) end: Offset,
     /// The last stable offset.
-    pub(super) stable: Offset,
+    pub(super) last_stable: Offset,
 }
 
 /// An open transaction that holds back a partition's last stable offset.
@@ -155,22 +155,22 @@ pub(super) enum TransactionalIdLookupResult {
 pub(super) struct GroupDiagnostics {
     pub(super) id: String,
     /// An existing group with a similar id, if this one does not exist.
-    pub(super) similar: Option<String>,
-    pub(super) first: GroupStateSample,
+    pub(super) similar_id: Option<String>,
+    pub(super) first_sample: GroupStateSample,
     /// The number of records after the committed offset, or after the start of the log, by partition.
-    pub(super) unread: HashMap<TopicPartition, i64>,
-    pub(super) second: Option<GroupStateSample>,
+    pub(super) unread_counts: HashMap<TopicPartition, i64>,
+    pub(super) second_sample: Option<GroupStateSample>,
 }
 
 /// A snapshot of a group's state and offsets.
 #[derive(Debug, Clone)]
 pub(super) struct GroupStateSample {
-    pub(super) described: Result<GroupDescription>,
+    pub(super) description: Result<GroupDescription>,
     pub(super) committed: Result<HashMap<TopicPartition, CommittedOffset>>,
     /// The per-partition backlog of a share group. For a share group, `committed` holds the start offsets.
-    pub(super) jobs: HashMap<TopicPartition, SharePartitionBacklog>,
+    pub(super) backlog: HashMap<TopicPartition, SharePartitionBacklog>,
     /// The end offset of each partition that has a committed offset.
-    pub(super) ends: HashMap<TopicPartition, Offset>,
+    pub(super) end_offsets: HashMap<TopicPartition, Offset>,
 }
 
 /// The state, at the start of the diagnosis, of a consumer that has received no records.
@@ -249,7 +249,7 @@ impl ConnectivityFailure {
 impl TopicDiagnostics {
     /// Returns the topic's partitions, or an empty iterator if the topic was not found.
     pub(super) fn partitions(&self) -> impl Iterator<Item = (TopicPartition, &CachedPartitionMetadata)> {
-        let partitions = self.found.as_ref().map(|found| found.partitions.as_slice()).unwrap_or_default();
+        let partitions = self.metadata.as_ref().map(|found| found.partitions.as_slice()).unwrap_or_default();
         (0..).zip(partitions).map(|(index, partition)| (TopicPartition::new(&self.name, index), partition))
     }
 }

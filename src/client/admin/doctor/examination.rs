@@ -27,7 +27,7 @@ use super::diagnostics::{
     ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure, GroupDiagnostics, GroupStateSample, OpenTransaction,
     PartitionOffsets, QuorumDiagnostics, TopicDiagnostics, TopicPermissions, TransactionalIdLookupResult,
 };
-use super::topics::similar;
+use super::topics::similar_name;
 use crate::Admin;
 use crate::configs::ConfigResource;
 use crate::health::ClusterHealth;
@@ -54,7 +54,7 @@ const AUTHORIZED_OPERATIONS_MIN_VERSION: i16 = 8;
 /// Collects diagnostics over its own connections, which are closed on drop.
 #[derive(Debug)]
 pub(super) struct DiagnosticsCollector<'a> {
-    question: &'a DiagnosisScope,
+    scope: &'a DiagnosisScope,
     network: Arc<NetworkClient>,
     admin: Admin,
     /// The deadline for the whole run, on the monotonic clock.
@@ -72,7 +72,7 @@ impl<'a> DiagnosticsCollector<'a> {
     pub(super) fn new(
         connector: &ConnectionFactory,
         config: &NetworkConfig,
-        question: &'a DiagnosisScope,
+        scope: &'a DiagnosisScope,
     ) -> DiagnosticsCollector<'a> {
         let config = NetworkConfig {
             connect_timeout: config.connect_timeout.min(CONNECT_TIMEOUT),
@@ -81,7 +81,7 @@ impl<'a> DiagnosticsCollector<'a> {
         };
         let network = NetworkClient::new(connector.clone(), config);
         let deadline = connector.clock.monotonic() + TOTAL_TIMEOUT;
-        DiagnosticsCollector { question, admin: Admin::with_network(network.clone(), STEP_TIMEOUT), network, deadline }
+        DiagnosticsCollector { scope, admin: Admin::with_network(network.clone(), STEP_TIMEOUT), network, deadline }
     }
 
     fn clock(&self) -> &SharedClock {
@@ -103,15 +103,15 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Runs all the steps and returns the collected data.
-    pub(super) async fn diagnostics(&self) -> ClusterDiagnostics {
+    pub(super) async fn collect(&self) -> ClusterDiagnostics {
         let config = self.network.config();
         let bootstrap = config.bootstrap.iter().map(|server| self.try_address(&server.host, server.port));
         let mut diagnostics = ClusterDiagnostics {
             now: self.clock().now(),
-            logs_in: config.security.login.is_some(),
+            uses_authentication: config.security.login.is_some(),
             bootstrap: join_all(bootstrap).await,
-            names_topics: !self.question.topics.is_empty(),
-            reader: self.question.reader.clone(),
+            names_topics: !self.scope.topics.is_empty(),
+            idle_consumer: self.scope.idle_consumer.clone(),
             ..ClusterDiagnostics::default()
         };
         if diagnostics.bootstrap.iter().all(|check| check.failure.is_some()) {
@@ -121,23 +121,23 @@ impl<'a> DiagnosticsCollector<'a> {
         let refresh = self.network.refresh(MetadataRequestScope::All, false);
         let view = match self.with_timeout("the metadata", refresh).await {
             Ok(view) => view,
-            Err(error) => return ClusterDiagnostics { no_metadata: Some(error), ..diagnostics },
+            Err(error) => return ClusterDiagnostics { metadata_error: Some(error), ..diagnostics },
         };
 
-        let (brokers, health) = tokio::join!(self.brokers(&view, &diagnostics.bootstrap), self.health());
+        let (brokers, health) = tokio::join!(self.check_brokers(&view, &diagnostics.bootstrap), self.health());
         diagnostics.brokers = brokers;
         diagnostics.health = health;
         if diagnostics.health.outdated_for().is_some() {
             return diagnostics;
         }
 
-        let Some(admin) = diagnostics.health.source(&self.admin) else {
+        let Some(admin) = diagnostics.health.freshest_client(&self.admin) else {
             return self.with_details(&view, diagnostics).await;
         };
         let current = DiagnosticsCollector { network: admin.network().clone(), admin, ..*self };
         match current.with_timeout("the metadata", current.network.refresh(MetadataRequestScope::All, false)).await {
             Ok(view) => current.with_details(&view, diagnostics).await,
-            Err(error) => ClusterDiagnostics { no_metadata: Some(error), ..diagnostics },
+            Err(error) => ClusterDiagnostics { metadata_error: Some(error), ..diagnostics },
         }
     }
 
@@ -153,23 +153,23 @@ impl<'a> DiagnosticsCollector<'a> {
     /// Adds the data about the quorum, jobs, group, topics and transactions.
     async fn with_details(&self, view: &MetadataSnapshot, mut diagnostics: ClusterDiagnostics) -> ClusterDiagnostics {
         let group = async {
-            match &self.question.group {
-                Some(id) => Some(self.group(id).await),
+            match &self.scope.group {
+                Some(id) => Some(self.examine_group(id).await),
                 None => None,
             }
         };
-        let (quorum, group, jobs) = tokio::join!(self.quorum(), group, self.jobs(view));
+        let (quorum, group, jobs) = tokio::join!(self.describe_quorum(), group, self.list_jobs(view));
         diagnostics.jobs = jobs;
         diagnostics.quorum = Some(quorum);
         diagnostics.group = group;
 
         // Committed offsets are fetched before end offsets, so that a healthy group never appears to be past the end of
         // the log.
-        diagnostics.topics = self.topics(view, diagnostics.group.as_ref()).await;
+        diagnostics.topics = self.topics_in_scope(view, diagnostics.group.as_ref()).await;
         self.add_offsets(view, &mut diagnostics).await;
-        diagnostics.transactions = self.transactions(&diagnostics).await;
+        diagnostics.transactions = self.open_transactions(&diagnostics).await;
         self.resample_group(&mut diagnostics).await;
-        diagnostics.stalls = self.stalls(&diagnostics).await;
+        diagnostics.stalls = self.find_stalls(&diagnostics).await;
         diagnostics.now = self.clock().now();
         diagnostics
     }
@@ -178,12 +178,12 @@ impl<'a> DiagnosticsCollector<'a> {
         let connector = self.network.connector();
         let stage = Mutex::new(ConnectStage::default());
         let on_progress = |reached| *stage.lock() = reached;
-        let options = self.network.config().connections();
+        let options = self.network.config().connection_config();
 
         let failure = tokio::select! {
             dialed = Connection::dial_watched(connector, host, port, options, &on_progress) => match dialed {
                 Ok(connection) => {
-                    self.network.adopt(host, port, connection);
+                    self.network.adopt_connection(host, port, connection);
                     None
                 }
                 Err(error) => Some(ConnectivityFailure::new(&error, *stage.lock())),
@@ -194,7 +194,11 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Tries the advertised address of each broker.
-    async fn brokers(&self, view: &MetadataSnapshot, bootstrap: &[ConnectivityCheck]) -> Vec<(i32, ConnectivityCheck)> {
+    async fn check_brokers(
+        &self,
+        view: &MetadataSnapshot,
+        bootstrap: &[ConnectivityCheck],
+    ) -> Vec<(i32, ConnectivityCheck)> {
         let mut brokers: Vec<_> = view.brokers.values().collect();
         brokers.sort_by_key(|broker| broker.id);
         let each = brokers.into_iter().map(|broker| async {
@@ -209,48 +213,54 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Lists the jobs, except for the automatic diagnosis of an idle consumer, which must not read other topics.
-    async fn jobs(&self, view: &MetadataSnapshot) -> Option<Result<StreamingJobListing>> {
-        if self.question.reader.is_some() || !view.topics.keys().any(|topic| topic.ends_with(STATE_SUFFIX)) {
+    async fn list_jobs(&self, view: &MetadataSnapshot) -> Option<Result<StreamingJobListing>> {
+        if self.scope.idle_consumer.is_some() || !view.topics.keys().any(|topic| topic.ends_with(STATE_SUFFIX)) {
             return None;
         }
         let left = self.deadline.saturating_sub(self.clock().monotonic());
         Some(self.admin.list_jobs(None, STEP_TIMEOUT.min(left)).await)
     }
 
-    async fn quorum(&self) -> Result<QuorumDiagnostics> {
+    async fn describe_quorum(&self) -> Result<QuorumDiagnostics> {
         let began = self.clock().now();
         let since = self.clock().monotonic();
         let quorum = self.with_timeout("DescribeQuorum", self.admin.describe_quorum()).await?;
-        let within = self.clock().monotonic().saturating_sub(since);
-        Ok(QuorumDiagnostics { quorum, at: began + within.as_millis() as Timestamp / 2, within })
+        let latency = self.clock().monotonic().saturating_sub(since);
+        Ok(QuorumDiagnostics { quorum, described_at: began + latency.as_millis() as Timestamp / 2, latency })
     }
 
-    async fn group(&self, id: &str) -> GroupDiagnostics {
-        let first = self.group_now(id).await;
-        let is_missing = match &first.described {
+    async fn examine_group(&self, id: &str) -> GroupDiagnostics {
+        let first_sample = self.sample_group(id).await;
+        let is_missing = match &first_sample.description {
             Ok(described) => described.state == "Dead",
             Err(error) => error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND),
         };
         let mut near = None;
         if is_missing && let Ok(groups) = self.with_timeout("the groups", self.admin.list_groups()).await {
-            near = similar(id, groups.iter().map(|group| group.id.as_str()));
+            near = similar_name(id, groups.iter().map(|group| group.id.as_str()));
         }
-        GroupDiagnostics { id: id.to_owned(), similar: near, first, unread: HashMap::new(), second: None }
+        GroupDiagnostics {
+            id: id.to_owned(),
+            similar_id: near,
+            first_sample,
+            unread_counts: HashMap::new(),
+            second_sample: None,
+        }
     }
 
     /// Requests the state and the committed offsets of a group.
-    async fn group_now(&self, id: &str) -> GroupStateSample {
+    async fn sample_group(&self, id: &str) -> GroupStateSample {
         let ids = [id.to_owned()];
         let describing = async {
-            let described = self.admin.describe_groups(&ids).await?.pop();
-            described.map_or_else(|| Err(ClientError::invalid("the coordinator did not respond")), |(_, group)| group)
+            let description = self.admin.describe_groups(&ids).await?.pop();
+            description.map_or_else(|| Err(ClientError::invalid("the coordinator did not respond")), |(_, group)| group)
         };
-        let (described, committed) = tokio::join!(
+        let (description, committed) = tokio::join!(
             self.with_timeout("the group description", describing),
             self.with_timeout("the committed offsets", self.admin.group_offsets(id, None)),
         );
 
-        let (committed, jobs) = match &described {
+        let (committed, backlog) = match &description {
             Ok(group) if group.is_share_group() => {
                 match self.with_timeout("the jobs", self.admin.offsets_of(group)).await {
                     Ok(offsets) => (Ok(offsets.committed), offsets.jobs),
@@ -259,45 +269,51 @@ impl<'a> DiagnosticsCollector<'a> {
             }
             _ => (committed, HashMap::new()),
         };
-        GroupStateSample { described, committed, jobs, ends: HashMap::new() }
+        GroupStateSample { description, committed, backlog, end_offsets: HashMap::new() }
     }
 
     /// Returns the topics to examine: the named topics, otherwise the topics that the group reads, otherwise all
     /// topics.
-    async fn topics(&self, view: &MetadataSnapshot, group: Option<&GroupDiagnostics>) -> Vec<TopicDiagnostics> {
-        let mut names: BTreeSet<String> = self.question.topics.iter().cloned().collect();
+    async fn topics_in_scope(
+        &self,
+        view: &MetadataSnapshot,
+        group: Option<&GroupDiagnostics>,
+    ) -> Vec<TopicDiagnostics> {
+        let mut names: BTreeSet<String> = self.scope.topics.iter().cloned().collect();
         if names.is_empty()
             && let Some(group) = group
         {
-            let committed = group.first.committed.iter().flat_map(HashMap::keys);
-            let members = group.first.described.iter().flat_map(|described| &described.members);
+            let committed = group.first_sample.committed.iter().flat_map(HashMap::keys);
+            let members = group.first_sample.description.iter().flat_map(|described| &described.members);
             let partitions = committed.chain(members.flat_map(|member| &member.assignment));
             // A group keeps the offsets of deleted topics for some time.
             let existing = partitions.filter(|partition| view.topics.contains_key(partition.topic.as_str()));
             names = existing.map(|partition| partition.topic.clone()).collect();
         }
 
-        let is_in_question = !names.is_empty() || group.is_some();
-        if !is_in_question {
+        let is_in_scope = !names.is_empty() || group.is_some();
+        if !is_in_scope {
             names = view.topics.keys().map(|name| name.to_string()).collect();
         }
-        let details = if is_in_question {
-            self.with_timeout("the topics", self.details(&names)).await.unwrap_or_default()
+        let details = if is_in_scope {
+            self.with_timeout("the topics", self.fetch_topic_details(&names)).await.unwrap_or_default()
         } else {
             HashMap::new()
         };
 
         let mut topics = Vec::with_capacity(names.len());
         for name in names {
-            let (code, rights) = details.get(&name).copied().unwrap_or((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None));
-            let found = view.topics.get(name.as_str()).cloned().ok_or(code);
-            let similar = if found.is_err() { similar(&name, view.topics.keys().map(|known| &**known)) } else { None };
+            let (code, permissions) =
+                details.get(&name).copied().unwrap_or((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None));
+            let metadata = view.topics.get(name.as_str()).cloned().ok_or(code);
+            let similar_name =
+                if metadata.is_err() { similar_name(&name, view.topics.keys().map(|known| &**known)) } else { None };
             topics.push(TopicDiagnostics {
                 name,
-                is_in_question,
-                found,
-                similar,
-                rights,
+                is_in_scope,
+                metadata,
+                similar_name,
+                permissions,
                 min_isr: None,
                 mirror: None,
                 offsets: BTreeMap::new(),
@@ -309,11 +325,11 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Requests metadata for the topics by name, to get each topic's error code and the user's permissions on it.
-    async fn details(
+    async fn fetch_topic_details(
         &self,
         names: &BTreeSet<String>,
     ) -> Result<HashMap<String, (ErrorCode, Option<TopicPermissions>)>> {
-        let connection = self.network.any().await?;
+        let connection = self.network.any_connection().await?;
         let version = connection.version(ApiKey::Metadata)?;
         if version < NO_AUTO_CREATE_MIN_VERSION {
             return Ok(HashMap::new());
@@ -333,8 +349,8 @@ impl<'a> DiagnosticsCollector<'a> {
             // Any visible topic grants Describe, so a missing Describe bit means that the broker did not compute the
             // operations.
             let is_known = topic.topic_authorized_operations > 0 && allows(Operation::Describe);
-            let rights =
-                is_known.then(|| TopicPermissions { read: allows(Operation::Read), write: allows(Operation::Write) });
+            let rights = is_known
+                .then(|| TopicPermissions { can_read: allows(Operation::Read), can_write: allows(Operation::Write) });
             Some((topic.name?.to_string(), (topic.error_code, rights)))
         });
         Ok(details.collect())
@@ -343,8 +359,8 @@ impl<'a> DiagnosticsCollector<'a> {
     /// Fetches `min.insync.replicas` and the mirror state for topics that are in scope or under-replicated.
     async fn add_min_isr(&self, topics: &mut [TopicDiagnostics]) {
         let needs_min_isr = |topic: &&TopicDiagnostics| {
-            topic.found.is_ok()
-                && (topic.is_in_question
+            topic.metadata.is_ok()
+                && (topic.is_in_scope
                     || topic.partitions().any(|(_, partition)| partition.isr.len() < partition.replicas.len()))
         };
         let resources: Vec<ConfigResource> = topics
@@ -376,28 +392,29 @@ impl<'a> DiagnosticsCollector<'a> {
         let reached: HashSet<i32> =
             diagnostics.brokers.iter().filter(|(_, check)| check.failure.is_none()).map(|(id, _)| *id).collect();
         let partitions =
-            diagnostics.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
+            diagnostics.topics.iter().filter(|topic| topic.is_in_scope).flat_map(|topic| topic.partitions());
         let partitions = partitions.map(|(name, _)| name).filter(|name| {
             view.leader(&name.topic, name.partition).is_some_and(|(leader, _)| reached.contains(&leader))
         });
         let wanted: Vec<TopicPartition> = partitions.collect();
 
-        let (starts, ends) = tokio::join!(self.list(&wanted, EARLIEST, false), self.list(&wanted, LATEST, false));
+        let (starts, ends) =
+            tokio::join!(self.list_offsets(&wanted, EARLIEST, false), self.list_offsets(&wanted, LATEST, false));
         // Fetch last stable offsets after end offsets, so that only an open transaction can make the former lower.
-        let stable = if ends.is_empty() { HashMap::new() } else { self.list(&wanted, LATEST, true).await };
+        let last_stable = if ends.is_empty() { HashMap::new() } else { self.list_offsets(&wanted, LATEST, true).await };
 
         for topic in &mut diagnostics.topics {
             let found = topic.partitions().filter_map(|(name, _)| {
                 let start = *starts.get(&name)?;
                 let end = *ends.get(&name)?;
-                let stable = stable.get(&name).copied().unwrap_or(end);
-                Some((name.partition, PartitionOffsets { start, end, stable }))
+                let last_stable = last_stable.get(&name).copied().unwrap_or(end);
+                Some((name.partition, PartitionOffsets { start, end, last_stable }))
             });
             topic.offsets = found.collect();
         }
 
         if let Some(group) = &mut diagnostics.group
-            && let Ok(committed) = &group.first.committed
+            && let Ok(committed) = &group.first_sample.committed
         {
             let mut ranges: Vec<OffsetRange> = Vec::new();
             for (name, end) in &ends {
@@ -407,13 +424,14 @@ impl<'a> DiagnosticsCollector<'a> {
                 }
             }
             let counts = self.admin.count_records(&ranges, SAMPLE_INTERVAL).await;
-            group.unread = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
-            group.first.ends = ends.into_iter().filter(|(name, _)| committed.contains_key(name)).collect();
+            group.unread_counts = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
+            group.first_sample.end_offsets =
+                ends.into_iter().filter(|(name, _)| committed.contains_key(name)).collect();
         }
     }
 
     /// Returns the offset of each partition whose leader responds in time.
-    async fn list(
+    async fn list_offsets(
         &self,
         partitions: &[TopicPartition],
         timestamp: Timestamp,
@@ -433,11 +451,12 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Returns the open transactions that hold back the last stable offset in the topics in scope.
-    async fn transactions(&self, diagnostics: &ClusterDiagnostics) -> Vec<OpenTransaction> {
+    async fn open_transactions(&self, diagnostics: &ClusterDiagnostics) -> Vec<OpenTransaction> {
         let mut blocked: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
         for topic in &diagnostics.topics {
-            let held = topic.offsets.iter().filter(|(_, offsets)| offsets.stable < offsets.end);
-            blocked.extend(held.map(|(index, offsets)| (TopicPartition::new(&topic.name, *index), offsets.stable)));
+            let held = topic.offsets.iter().filter(|(_, offsets)| offsets.last_stable < offsets.end);
+            blocked
+                .extend(held.map(|(index, offsets)| (TopicPartition::new(&topic.name, *index), offsets.last_stable)));
         }
         if blocked.is_empty() {
             return Vec::new();
@@ -459,7 +478,7 @@ impl<'a> DiagnosticsCollector<'a> {
         };
 
         open.retain(|transaction| blocked.contains_key(&transaction.partition));
-        let owners = self.with_timeout("their transactional ids", self.owners(&topics, &open)).await.ok();
+        let owners = self.with_timeout("their transactional ids", self.transactional_ids(&topics, &open)).await.ok();
 
         let open = open.into_iter().filter_map(|transaction| {
             let owner = match &owners {
@@ -479,7 +498,7 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Returns the transactional id of each of these producers, if its transaction is still open.
-    async fn owners(
+    async fn transactional_ids(
         &self,
         topics: &[String],
         open: &[HangingTransaction],
@@ -490,7 +509,7 @@ impl<'a> DiagnosticsCollector<'a> {
         let described = self.admin.describe_transactions(&ids).await?;
 
         let start_times: HashMap<_, _> =
-            described.into_iter().filter_map(|(id, described)| Some((id, described.ok()?.started))).collect();
+            described.into_iter().filter_map(|(id, described)| Some((id, described.ok()?.started_at))).collect();
         let mut owners = HashMap::new();
         for listing in listed {
             let started = start_times.get(&listing.id).copied().flatten();
@@ -509,34 +528,35 @@ impl<'a> DiagnosticsCollector<'a> {
     /// Samples the group again after a second, if it has members and is lagging or not stable.
     async fn resample_group(&self, diagnostics: &mut ClusterDiagnostics) {
         let Some(group) = &diagnostics.group else { return };
-        let Ok(described) = &group.first.described else { return };
-        let committed = group.first.committed.as_ref().ok();
-        let is_behind = group.first.ends.iter().any(|(partition, end)| {
+        let Ok(described) = &group.first_sample.description else { return };
+        let committed = group.first_sample.committed.as_ref().ok();
+        let is_behind = group.first_sample.end_offsets.iter().any(|(partition, end)| {
             committed.and_then(|committed| committed.get(partition)).is_some_and(|committed| committed.offset < *end)
         });
         if described.members.is_empty() || (described.state == "Stable" && !is_behind) {
             return;
         }
 
-        let partitions: Vec<TopicPartition> = group.first.ends.keys().cloned().collect();
+        let partitions: Vec<TopicPartition> = group.first_sample.end_offsets.keys().cloned().collect();
         self.wait(SAMPLE_INTERVAL).await;
-        let (second, ends) = tokio::join!(self.group_now(&group.id), self.list(&partitions, LATEST, false));
+        let (second, end_offsets) =
+            tokio::join!(self.sample_group(&group.id), self.list_offsets(&partitions, LATEST, false));
         if let Some(group) = &mut diagnostics.group {
-            group.second = Some(GroupStateSample { ends, ..second });
+            group.second_sample = Some(GroupStateSample { end_offsets, ..second });
         }
     }
 
     /// Returns the stalled partitions of a share group that was sampled twice, or `None` for any other group.
-    async fn stalls(&self, diagnostics: &ClusterDiagnostics) -> Option<Result<Vec<SharePartitionStall>>> {
+    async fn find_stalls(&self, diagnostics: &ClusterDiagnostics) -> Option<Result<Vec<SharePartitionStall>>> {
         let group = diagnostics.group.as_ref()?;
-        if group.second.is_none() || group.first.jobs.is_empty() {
+        if group.second_sample.is_none() || group.first_sample.backlog.is_empty() {
             return None;
         }
 
         let mut starts = HashMap::new();
-        for (partition, backlog) in &group.first.jobs {
+        for (partition, backlog) in &group.first_sample.backlog {
             // Only the partitions in scope have an end offset.
-            if group.first.ends.contains_key(partition) {
+            if group.first_sample.end_offsets.contains_key(partition) {
                 starts.insert(partition.clone(), backlog.start);
             }
         }
@@ -598,7 +618,8 @@ mod tests {
         broker.on(|_: ListOffsetsRequest, _| ScriptedResponse::Silence);
         let (connector, clock) = connector(&broker);
         let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
-        let question = DiagnosisScope { topics: vec!["t".to_owned()], group: Some("g".to_owned()), reader: None };
+        let question =
+            DiagnosisScope { topics: vec!["t".to_owned()], group: Some("g".to_owned()), idle_consumer: None };
         let report = while_time_passes(&clock, examine(&connector, &config, &question)).await;
         assert!(clock.monotonic() < Duration::from_secs(20), "{:?}", clock.monotonic());
         let codes: Vec<DiagnosticCode> = report.findings.iter().map(|finding| finding.code).collect();

@@ -16,25 +16,27 @@ const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "As
 /// Adds findings about the group being examined.
 pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let Some(group) = &diagnostics.group else { return };
-    let described = match &group.first.described {
-        Ok(described) if described.state == "Dead" && described.members.is_empty() => return missing(group, report),
+    let described = match &group.first_sample.description {
+        Ok(described) if described.state == "Dead" && described.members.is_empty() => {
+            return report_missing_group(group, report);
+        }
         Ok(described) => described,
-        Err(error) => return refused(diagnostics, group, error, report),
+        Err(error) => return report_group_error(diagnostics, group, error, report),
     };
     if described.is_share_group() {
         return super::share_groups::add_findings(diagnostics, group, described, report);
     }
 
     if !described.members.is_empty() {
-        members(diagnostics, group, described, report);
+        check_members(diagnostics, group, described, report);
     }
-    match &group.first.committed {
-        Ok(_) => offsets(diagnostics, group, described, report),
+    match &group.first_sample.committed {
+        Ok(_) => check_offsets(diagnostics, group, described, report),
         Err(error) => report.not_checked(&format!("the committed offsets of group {}", group.id), error),
     }
 }
 
-fn refused(
+fn report_group_error(
     diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     error: &ClientError,
@@ -42,7 +44,7 @@ fn refused(
 ) {
     let id = &group.id;
     match error.code() {
-        Some(ErrorCode::GROUP_ID_NOT_FOUND) => missing(group, report),
+        Some(ErrorCode::GROUP_ID_NOT_FOUND) => report_missing_group(group, report),
         Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
             let command = format!("strandline acls create --allow User:NAME --operation read --group {id}");
             report.problem(
@@ -65,23 +67,23 @@ fn refused(
     }
 }
 
-fn missing(group: &GroupDiagnostics, report: &mut DiagnosticReport) {
+fn report_missing_group(group: &GroupDiagnostics, report: &mut DiagnosticReport) {
     let id = &group.id;
-    let advice = match &group.similar {
+    let advice = match &group.similar_id {
         Some(similar) => format!("did you mean {similar}?"),
         None => "check the consumer's group.id, and whether it has ever connected.".to_owned(),
     };
     report.problem(DiagnosticCode::GroupMissing, format!("Group {id} does not exist: {advice}"));
 }
 
-fn members(
+fn check_members(
     diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     first: &GroupDescription,
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
-    let later = group.second.as_ref().and_then(|sample| sample.described.as_ref().ok());
+    let later = group.second_sample.as_ref().and_then(|sample| sample.description.as_ref().ok());
     let is_rebalancing = |described: &GroupDescription| REBALANCING.contains(&described.state.as_str());
     let latest = later.unwrap_or(first);
     if is_rebalancing(first) || is_rebalancing(latest) {
@@ -107,7 +109,7 @@ fn members(
     }
 
     let owned: BTreeSet<&TopicPartition> = latest.members.iter().flat_map(|member| &member.assignment).collect();
-    for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
+    for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_scope && topic.metadata.is_ok()) {
         let names: Vec<_> = topic.partitions().map(|(name, _)| name).collect();
         let unassigned: Vec<_> = names.iter().filter(|name| !owned.contains(name)).collect();
         if unassigned.len() == names.len() {
@@ -170,8 +172,7 @@ struct GroupPartitionProgress {
 
 fn partition_progress(diagnostics: &ClusterDiagnostics, sample: &GroupStateSample) -> Vec<GroupPartitionProgress> {
     let committed = sample.committed.as_ref().ok();
-    let partitions =
-        diagnostics.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
+    let partitions = diagnostics.topics.iter().filter(|topic| topic.is_in_scope).flat_map(|topic| topic.partitions());
     let progress = |(partition, _): (TopicPartition, _)| {
         let offsets = diagnostics.offsets(&partition)?;
         let committed = committed.and_then(|offsets| offsets.get(&partition)).map(|committed| committed.offset);
@@ -180,14 +181,14 @@ fn partition_progress(diagnostics: &ClusterDiagnostics, sample: &GroupStateSampl
     partitions.filter_map(progress).collect()
 }
 
-fn offsets(
+fn check_offsets(
     diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     described: &GroupDescription,
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
-    let partitions = partition_progress(diagnostics, &group.first);
+    let partitions = partition_progress(diagnostics, &group.first_sample);
     let reset_command = |partitions: &[&GroupPartitionProgress]| {
         let topic = partitions.first().map_or("", |progress| &progress.partition.topic);
         format!("`strandline groups reset {id} --topic {topic} --to earliest --execute`")
@@ -242,11 +243,11 @@ fn offsets(
 
     // Lag is meaningless if a committed offset is past the end of the log.
     if past_end.is_empty() {
-        lag(group, described, &partitions, report);
+        check_lag(group, described, &partitions, report);
     }
 }
 
-fn lag(
+fn check_lag(
     group: &GroupDiagnostics,
     described: &GroupDescription,
     partitions: &[GroupPartitionProgress],
@@ -256,7 +257,7 @@ fn lag(
     let mut topics: BTreeMap<&str, Offset> = BTreeMap::new();
     for progress in partitions.iter().filter(|progress| progress.committed.is_some() || progress.end > progress.start) {
         let from = progress.committed.unwrap_or(progress.start);
-        let unread = group.unread.get(&progress.partition).copied().unwrap_or(progress.end - from);
+        let unread = group.unread_counts.get(&progress.partition).copied().unwrap_or(progress.end - from);
         *topics.entry(&progress.partition.topic).or_default() += unread.max(0);
     }
 
@@ -300,14 +301,18 @@ fn lag(
 
 /// Returns the number of records that arrived between the two samples, or 0 if any committed offset advanced.
 fn lag_growth(group: &GroupDiagnostics) -> Offset {
-    let Some(second) = &group.second else { return 0 };
-    let (Ok(before), Ok(after)) = (&group.first.committed, &second.committed) else { return 0 };
+    let Some(second) = &group.second_sample else { return 0 };
+    let (Ok(before), Ok(after)) = (&group.first_sample.committed, &second.committed) else { return 0 };
     if after.iter().any(|(partition, later)| before.get(partition).is_none_or(|earlier| earlier.offset < later.offset))
     {
         return 0;
     }
 
-    let growths = group.first.ends.iter().filter_map(|(partition, end)| Some(second.ends.get(partition)? - end));
+    let growths = group
+        .first_sample
+        .end_offsets
+        .iter()
+        .filter_map(|(partition, end)| Some(second.end_offsets.get(partition)? - end));
     growths.filter(|growth| *growth > 0).sum()
 }
 
@@ -347,24 +352,36 @@ mod tests {
         let committed = committed.iter().map(|(index, offset)| (name(*index), CommittedOffset::new(*offset)));
         let ends = ends.iter().map(|(index, end)| (name(*index), *end));
         GroupStateSample {
-            described: Ok(described),
+            description: Ok(described),
             committed: Ok(committed.collect()),
-            jobs: HashMap::new(),
-            ends: ends.collect(),
+            backlog: HashMap::new(),
+            end_offsets: ends.collect(),
         }
     }
 
     /// Returns diagnostics for a group that reads topic `t`, whose two partitions span offsets 10 to 100.
-    fn with(first: GroupStateSample) -> ClusterDiagnostics {
+    fn with(first_sample: GroupStateSample) -> ClusterDiagnostics {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1]), partition(Some(1), &[1], &[1])]);
-        topic.offsets = (0..2).map(|index| (index, PartitionOffsets { start: 10, end: 100, stable: 100 })).collect();
-        let group = GroupDiagnostics { id: "g".to_owned(), similar: None, first, unread: HashMap::new(), second: None };
+        topic.offsets =
+            (0..2).map(|index| (index, PartitionOffsets { start: 10, end: 100, last_stable: 100 })).collect();
+        let group = GroupDiagnostics {
+            id: "g".to_owned(),
+            similar_id: None,
+            first_sample,
+            unread_counts: HashMap::new(),
+            second_sample: None,
+        };
         ClusterDiagnostics { topics: vec![topic], names_topics: true, group: Some(group), ..healthy() }
     }
 
     fn refused(code: ErrorCode) -> ClusterDiagnostics {
-        let described = Err(ClientError::kafka(code, "describe group g"));
-        with(GroupStateSample { described, committed: Ok(HashMap::new()), jobs: HashMap::new(), ends: HashMap::new() })
+        let description = Err(ClientError::kafka(code, "describe group g"));
+        with(GroupStateSample {
+            description,
+            committed: Ok(HashMap::new()),
+            backlog: HashMap::new(),
+            end_offsets: HashMap::new(),
+        })
     }
 
     fn reads(diagnostics: &ClusterDiagnostics) -> bool {
@@ -384,7 +401,7 @@ mod tests {
         let mut diagnostics = refused(ErrorCode::GROUP_ID_NOT_FOUND);
         finding_text(&diagnostics, DiagnosticCode::GroupMissing);
         if let Some(group) = &mut diagnostics.group {
-            group.similar = Some("gg".to_owned());
+            group.similar_id = Some("gg".to_owned());
         }
         assert_eq!(
             finding_text(&diagnostics, DiagnosticCode::GroupMissing),
@@ -406,10 +423,10 @@ mod tests {
     fn unreachable_coordinator_is_not_reported_as_a_second_problem() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "refused");
         let mut diagnostics = with(GroupStateSample {
-            described: Err(error),
+            description: Err(error),
             committed: Ok(HashMap::new()),
-            jobs: HashMap::new(),
-            ends: HashMap::new(),
+            backlog: HashMap::new(),
+            end_offsets: HashMap::new(),
         });
         finding_text(&diagnostics, DiagnosticCode::NoCoordinator);
         diagnostics.brokers = vec![(1, tried("kafka", Some(ConnectivityFailure::Refused)))];
@@ -433,7 +450,7 @@ mod tests {
         finding_text(&diagnostics, DiagnosticCode::Rebalancing);
         assert!(diagnostics.report().is_ok(), "once is not often");
         if let Some(group) = &mut diagnostics.group {
-            group.second = Some(rebalancing());
+            group.second_sample = Some(rebalancing());
         }
         assert!(finding_text(&diagnostics, DiagnosticCode::Rebalancing).contains("slow at 10.0.0.7"));
         assert!(!diagnostics.report().is_ok());
@@ -481,7 +498,7 @@ mod tests {
         let mut diagnostics = with(at(50, 100));
         let mut after = |second| {
             if let Some(group) = &mut diagnostics.group {
-                group.second = Some(second);
+                group.second_sample = Some(second);
             }
             diagnostics.clone()
         };

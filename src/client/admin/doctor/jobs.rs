@@ -19,7 +19,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
     }
 
     let jobs: Vec<&StreamingJobDescription> =
-        listing.jobs.iter().filter(|job| is_general || is_in_question(diagnostics, job)).collect();
+        listing.jobs.iter().filter(|job| is_general || is_in_scope(diagnostics, job)).collect();
     let findings_before = report.findings.len();
     for job in &jobs {
         check_job(job, report);
@@ -34,7 +34,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
 }
 
 /// Returns whether a job writes to a topic in scope or has the same name as the group being examined.
-fn is_in_question(diagnostics: &ClusterDiagnostics, job: &StreamingJobDescription) -> bool {
+fn is_in_scope(diagnostics: &ClusterDiagnostics, job: &StreamingJobDescription) -> bool {
     let writes_topic = diagnostics.topics.iter().any(|topic| job.report.outputs.contains(&topic.name));
     writes_topic || diagnostics.group.as_ref().is_some_and(|group| group.id == job.name)
 }

@@ -44,7 +44,7 @@ pub struct DiagnosisScope {
     /// The group to examine.
     pub group: Option<String>,
     /// The state of a consumer that receives nothing.
-    pub reader: Option<IdleConsumer>,
+    pub idle_consumer: Option<IdleConsumer>,
 }
 
 /// Examines the cluster that `config` connects to, and returns the findings.
@@ -56,6 +56,6 @@ pub fn examine<'a>(
     Box::pin(async move {
         let examination = DiagnosticsCollector::new(connector, config, question);
         // Disable logging: the clients would only repeat the failures that the report contains.
-        examination.diagnostics().with_subscriber(Dispatch::none()).await.report()
+        examination.collect().with_subscriber(Dispatch::none()).await.report()
     })
 }

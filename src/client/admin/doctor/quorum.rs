@@ -80,13 +80,13 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
         report.warning(DiagnosticCode::VoterSilent, text);
     }
 
-    clock(now, observed, report);
+    check_clock(now, observed, report);
 }
 
-fn clock(leader_time: Timestamp, observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
-    let difference = leader_time - observed.at;
+fn check_clock(leader_time: Timestamp, observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
+    let difference = leader_time - observed.described_at;
     let leader = observed.quorum.leader;
-    if difference.abs() > MAX_CLOCK_SKEW_MS + observed.within.as_millis() as i64 {
+    if difference.abs() > MAX_CLOCK_SKEW_MS + observed.latency.as_millis() as i64 {
         let direction = if difference > 0 { "ahead of" } else { "behind" };
         report.warning(
             DiagnosticCode::ClockDiffers,

@@ -5,7 +5,7 @@ use super::report::{DiagnosticCode, DiagnosticReport, truncated_list};
 
 /// Adds the findings about the consumer itself.
 pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
-    let Some(reader) = &diagnostics.reader else { return };
+    let Some(reader) = &diagnostics.idle_consumer else { return };
     if !reader.paused.is_empty() {
         let text =
             format!("This consumer has paused {}: resume it to continue reading.", truncated_list(&reader.paused));
@@ -43,8 +43,8 @@ mod tests {
 
     fn with(reader: IdleConsumer) -> ClusterDiagnostics {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
-        topic.offsets.insert(0, PartitionOffsets { start: 0, end: 7, stable: 7 });
-        ClusterDiagnostics { topics: vec![topic], reader: Some(reader), ..healthy() }
+        topic.offsets.insert(0, PartitionOffsets { start: 0, end: 7, last_stable: 7 });
+        ClusterDiagnostics { topics: vec![topic], idle_consumer: Some(reader), ..healthy() }
     }
 
     #[test]

@@ -13,17 +13,17 @@ pub(super) fn add_findings(
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
-    if let Err(error) = &group.first.committed {
+    if let Err(error) = &group.first_sample.committed {
         return report.not_checked(&format!("the jobs of share group {id}"), error);
     }
 
     let mut topics = Vec::new();
     let mut jobs: Vec<&SharePartitionBacklog> = Vec::new();
     let mut lag: i64 = 0;
-    for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
+    for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_scope && topic.metadata.is_ok()) {
         let count_before = jobs.len();
-        for (name, backlog) in group.first.jobs.iter().filter(|(name, _)| name.topic == topic.name) {
-            lag += backlog.lag.or_else(|| group.unread.get(name).copied()).unwrap_or(0);
+        for (name, backlog) in group.first_sample.backlog.iter().filter(|(name, _)| name.topic == topic.name) {
+            lag += backlog.lag.or_else(|| group.unread_counts.get(name).copied()).unwrap_or(0);
             jobs.push(backlog);
         }
 

@@ -51,10 +51,10 @@ pub(super) fn topic(name: &str, partitions: &[CachedPartitionMetadata]) -> Topic
         CachedTopicMetadata { name: name.into(), id: Uuid::ZERO, internal: false, partitions: partitions.to_vec() };
     TopicDiagnostics {
         name: name.to_owned(),
-        is_in_question: true,
-        found: Ok(Arc::new(view)),
-        similar: None,
-        rights: None,
+        is_in_scope: true,
+        metadata: Ok(Arc::new(view)),
+        similar_name: None,
+        permissions: None,
         min_isr: None,
         mirror: None,
         offsets: Default::default(),
@@ -62,7 +62,7 @@ pub(super) fn topic(name: &str, partitions: &[CachedPartitionMetadata]) -> Topic
 }
 
 /// Returns a quorum led by node 1, with one voter per entry of `last_fetches`.
-pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> QuorumDiagnostics {
+pub(super) fn quorum(described_at: Timestamp, last_fetches: &[Timestamp]) -> QuorumDiagnostics {
     let voter = |(id, last_fetch): (NodeId, &Timestamp)| QuorumReplica {
         id,
         directory_id: Uuid::ZERO,
@@ -71,5 +71,5 @@ pub(super) fn quorum(at: Timestamp, last_fetches: &[Timestamp]) -> QuorumDiagnos
     };
     let voters = (1..).zip(last_fetches).map(voter).collect();
     let quorum = QuorumDescription { leader: 1, epoch: 1, high_watermark: 1, voters, observers: Vec::new() };
-    QuorumDiagnostics { quorum, at, within: Duration::ZERO }
+    QuorumDiagnostics { quorum, described_at, latency: Duration::ZERO }
 }

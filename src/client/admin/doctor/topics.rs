@@ -11,10 +11,10 @@ use super::report::{DiagnosticCode, DiagnosticReport, counted, truncated_list};
 /// Adds the findings about topics.
 pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     for topic in &diagnostics.topics {
-        match topic.found {
-            Err(code) => missing(topic, code, report),
-            Ok(_) if topic.is_in_question => {
-                rights(diagnostics, topic, report);
+        match topic.metadata {
+            Err(code) => report_missing_topic(topic, code, report),
+            Ok(_) if topic.is_in_scope => {
+                check_permissions(diagnostics, topic, report);
                 if let Some((source, _)) = topic.mirror.as_ref().filter(|(_, state)| state == mirror::MIRRORING) {
                     let text = format!(
                         "Topic {} is a read-only mirror of cluster {source}: check its lag (`strandline mirror status`), \
@@ -23,17 +23,17 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
                     );
                     report.warning(DiagnosticCode::MirrorTopic, text);
                 }
-                records(topic, report);
+                check_records(topic, report);
             }
             Ok(_) => {}
         }
     }
-    replicas(diagnostics, report);
+    check_replicas(diagnostics, report);
 }
 
-fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticReport) {
+fn report_missing_topic(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticReport) {
     let name = &topic.name;
-    match (code, &topic.similar) {
+    match (code, &topic.similar_name) {
         (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some(similar)) => {
             let text = format!("Topic {name} does not exist: did you mean {similar}?");
             report.problem(DiagnosticCode::TopicMissing, text);
@@ -46,8 +46,10 @@ fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticRep
             );
         }
         (ErrorCode::TOPIC_AUTHORIZATION_FAILED, _) => {
-            let text =
-                format!("This user has no access to topic {name}, or it does not exist: {}.", allow("read", name));
+            let text = format!(
+                "This user has no access to topic {name}, or it does not exist: {}.",
+                grant_advice("read", name)
+            );
             report.problem(DiagnosticCode::TopicDenied, text);
         }
         (ErrorCode::INVALID_TOPIC_EXCEPTION, _) => {
@@ -61,33 +63,34 @@ fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticRep
 }
 
 /// Returns advice on granting `operation` on `topic`.
-fn allow(operation: &str, topic: &str) -> String {
+fn grant_advice(operation: &str, topic: &str) -> String {
     format!("grant access (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
 }
 
-fn rights(diagnostics: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
+fn check_permissions(diagnostics: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
     let name = &topic.name;
-    match topic.rights {
-        Some(rights) if !rights.read => {
-            let text = format!("This user is not authorized to read topic {name}: {}.", allow("read", name));
+    match topic.permissions {
+        Some(rights) if !rights.can_read => {
+            let text = format!("This user is not authorized to read topic {name}: {}.", grant_advice("read", name));
             // A user with only write permission may be a producer, so warn unless a consumer or group is being
             // diagnosed.
-            let may_be_producer = rights.write && diagnostics.reader.is_none() && diagnostics.group.is_none();
+            let may_be_producer =
+                rights.can_write && diagnostics.idle_consumer.is_none() && diagnostics.group.is_none();
             if may_be_producer {
                 report.warning(DiagnosticCode::TopicDenied, text);
             } else {
                 report.problem(DiagnosticCode::TopicDenied, text);
             }
         }
-        Some(rights) if !rights.write => {
-            let text = format!("This user can read topic {name} but not write to it: {}.", allow("write", name));
+        Some(rights) if !rights.can_write => {
+            let text = format!("This user can read topic {name} but not write to it: {}.", grant_advice("write", name));
             report.warning(DiagnosticCode::WriteDenied, text);
         }
         _ => {}
     }
 }
 
-fn records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
+fn check_records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
     let name = &topic.name;
     let with_leader = topic.partitions().filter(|(_, partition)| partition.leader.is_some()).count();
     if topic.offsets.len() < with_leader {
@@ -114,7 +117,7 @@ fn records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
 }
 
 /// Adds one finding per kind of replication problem, with the number of affected partitions.
-fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+fn check_replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let partitions: Vec<_> = diagnostics
         .topics
         .iter()
@@ -166,7 +169,7 @@ fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
 
     if leaderless.is_empty() && under_min.is_empty() && behind.is_empty() && !partitions.is_empty() {
         let count = counted(partitions.len(), "partition");
-        let existing = diagnostics.topics.iter().filter(|topic| topic.found.is_ok());
+        let existing = diagnostics.topics.iter().filter(|topic| topic.metadata.is_ok());
         let names = existing.clone().map(|topic| &topic.name);
         let subject = match existing.count() {
             1 => format!("Topic {}, {count}", truncated_list(names)),
@@ -184,7 +187,7 @@ fn brokers<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
 }
 
 /// Returns the closest name in `known`, if `name` could be a misspelling of it.
-pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
+pub(super) fn similar_name<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     let normalize = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
     let max_edits = (name.len() / 3).clamp(1, 4);
     let name = normalize(name);
@@ -208,7 +211,11 @@ mod tests {
     }
 
     fn absent(code: ErrorCode, similar: Option<&str>) -> ClusterDiagnostics {
-        with(TopicDiagnostics { found: Err(code), similar: similar.map(str::to_owned), ..topic("flihgts", &[]) })
+        with(TopicDiagnostics {
+            metadata: Err(code),
+            similar_name: similar.map(str::to_owned),
+            ..topic("flihgts", &[])
+        })
     }
 
     #[test]
@@ -223,7 +230,7 @@ mod tests {
     #[test]
     fn similar_matches_only_names_within_a_few_edits() {
         let known = ["flights", "weather", "sea-levels"];
-        let near = |name| similar(name, known.into_iter());
+        let near = |name| similar_name(name, known.into_iter());
         assert_eq!(near("flihgts").as_deref(), Some("flights"));
         assert_eq!(near("Sea_Levels").as_deref(), Some("sea-levels"));
         assert_eq!(near("trains"), None);
@@ -233,12 +240,12 @@ mod tests {
     fn a_denied_topic_is_a_problem() {
         finding_text(&absent(ErrorCode::TOPIC_AUTHORIZATION_FAILED, None), DiagnosticCode::TopicDenied);
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
-        topic.rights = Some(TopicPermissions { read: false, write: false });
+        topic.permissions = Some(TopicPermissions { can_read: false, can_write: false });
         finding_text(&with(topic.clone()), DiagnosticCode::TopicDenied);
         assert!(!with(topic.clone()).report().is_ok());
-        topic.rights = Some(TopicPermissions { read: false, write: true });
+        topic.permissions = Some(TopicPermissions { can_read: false, can_write: true });
         assert!(with(topic.clone()).report().is_ok(), "a producer need not read");
-        topic.rights = Some(TopicPermissions { read: true, write: false });
+        topic.permissions = Some(TopicPermissions { can_read: true, can_write: false });
         let diagnostics = with(topic);
         finding_text(&diagnostics, DiagnosticCode::WriteDenied);
         assert!(diagnostics.report().is_ok());
@@ -273,7 +280,7 @@ mod tests {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.offsets.insert(0, PartitionOffsets::default());
         assert!(finding_text(&with(topic.clone()), DiagnosticCode::TopicEmpty).contains("is empty"));
-        topic.offsets.insert(0, PartitionOffsets { start: 9, end: 9, stable: 9 });
+        topic.offsets.insert(0, PartitionOffsets { start: 9, end: 9, last_stable: 9 });
         let diagnostics = with(topic);
         assert!(finding_text(&diagnostics, DiagnosticCode::TopicEmpty).contains("was deleted"));
         assert!(diagnostics.report().is_ok());

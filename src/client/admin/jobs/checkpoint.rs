@@ -20,9 +20,9 @@ pub(super) struct StreamingJobCheckpoint {
     /// Whether the checkpoint was written by an older release that did not publish status records.
     pub(super) is_legacy: bool,
     pub(super) positions: JobSourceOffsets,
-    pub(super) owned: StreamingJobOwnedTopics,
+    pub(super) owned_topics: StreamingJobOwnedTopics,
     /// The topics that held no records before the job first used them.
-    pub(super) started_empty: BTreeSet<String>,
+    pub(super) initially_empty_topics: BTreeSet<String>,
     /// The IDs that the job's topics had when it last used them.
     pub(super) output_ids: BTreeMap<String, String>,
     /// An export's directory or URL, unless it may contain credentials.
@@ -50,8 +50,8 @@ impl StreamingJobCheckpoint {
             run: json["run"].as_str().map(str::to_owned),
             is_legacy: json["positions"].is_null(),
             positions,
-            owned: owned_topics(name, kind, &json),
-            started_empty: started_empty(&json),
+            owned_topics: owned_topics(name, kind, &json),
+            initially_empty_topics: initially_empty_topics(&json),
             output_ids: Deserialize::deserialize(&json["output_ids"]).unwrap_or_default(),
             target: json["target"].as_str().filter(|target| !target.contains(['@', '?'])).map(str::to_owned),
         })
@@ -70,7 +70,7 @@ fn keys(object: &Value) -> impl Iterator<Item = String> {
     object.as_object().into_iter().flat_map(|fields| fields.keys().cloned())
 }
 
-fn started_empty(json: &Value) -> BTreeSet<String> {
+fn initially_empty_topics(json: &Value) -> BTreeSet<String> {
     let topics = &json["started_empty"];
     keys(topics).filter(|topic| topics[topic.as_str()].as_bool() == Some(true)).collect()
 }

@@ -45,11 +45,11 @@ pub struct StreamingJobDeletionPlan {
     topics: Vec<String>,
     /// Outputs that are kept even though their deletion was requested, because they may hold records from other
     /// applications.
-    spared: Vec<String>,
+    kept_outputs: Vec<String>,
     /// Watermark topics that other jobs still use. Their readers must stop waiting for this pipeline.
     shared_watermarks: Vec<String>,
     /// The rejected-rows topic, if it should be deleted only when empty.
-    rejected: Option<String>,
+    rejected_rows_topic: Option<String>,
 }
 
 impl StreamingJobDeletionPlan {
@@ -71,13 +71,13 @@ impl StreamingJobDeletionPlan {
 
         let mut topics = Vec::from_iter(job.owned.changelogs.iter().cloned());
         let mut shared_watermarks = Vec::new();
-        let mut spared = Vec::new();
+        let mut kept_outputs = Vec::new();
         for output in &job.owned.outputs {
             // A view or capture replaces the whole content of its topics, whereas a pipeline appends.
             let wrote_everything = job.report.kind != "pipeline" || job.started_empty.contains(output);
             let is_owned = wrote_everything && !recreated.contains(output);
             if with_outputs && !is_owned {
-                spared.push(output.clone());
+                kept_outputs.push(output.clone());
             }
 
             let deletes_output = with_outputs && is_owned;
@@ -110,13 +110,14 @@ impl StreamingJobDeletionPlan {
             }
         }
 
-        let mut rejected = job.owned.rejected.clone();
+        let mut rejected_rows_topic = job.owned.rejected.clone();
         if with_outputs {
             topics.extend(
-                rejected.take_if(|topic| job.started_empty.contains(topic.as_str()) && !recreated.contains(topic)),
+                rejected_rows_topic
+                    .take_if(|topic| job.started_empty.contains(topic.as_str()) && !recreated.contains(topic)),
             );
         }
-        Ok(StreamingJobDeletionPlan { job, topics, spared, shared_watermarks, rejected })
+        Ok(StreamingJobDeletionPlan { job, topics, kept_outputs, shared_watermarks, rejected_rows_topic })
     }
 }
 
@@ -164,7 +165,13 @@ impl Admin {
     /// Fails if a request fails.
     pub fn delete_job(&self, deletion: StreamingJobDeletionPlan) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
-            let StreamingJobDeletionPlan { job, mut topics, spared, shared_watermarks, rejected } = deletion;
+            let StreamingJobDeletionPlan {
+                job,
+                mut topics,
+                kept_outputs: spared,
+                shared_watermarks,
+                rejected_rows_topic: rejected,
+            } = deletion;
             for topic in spared {
                 tracing::warn!(
                     "keeping topic {topic}, which may hold records that job {} did not write: delete the topic \

@@ -49,11 +49,11 @@ pub struct StreamingJobDescription {
 impl StreamingJobDescription {
     /// Returns the job that a state topic describes, if any.
     pub(super) fn new(name: &str, tail: &LatestJobStateRecords, now: Timestamp) -> Option<StreamingJobDescription> {
-        if tail.is_foreign {
+        if tail.has_unknown_records {
             return None;
         }
 
-        let mut status = match tail.superseding() {
+        let mut status = match tail.superseding_checkpoint() {
             Some(checkpoint) => implied_status(checkpoint, tail.status.as_ref()),
             None => tail.status.clone()?,
         };
@@ -90,8 +90,8 @@ impl StreamingJobDescription {
             is_legacy: checkpoint.is_some_and(|checkpoint| checkpoint.is_legacy),
             has_checkpoint: checkpoint.is_some(),
             topic_ids: status.topic_ids,
-            owned: tail.owned(),
-            started_empty: checkpoint.map(|checkpoint| checkpoint.started_empty.clone()).unwrap_or_default(),
+            owned: tail.owned_topics(),
+            started_empty: checkpoint.map(|checkpoint| checkpoint.initially_empty_topics.clone()).unwrap_or_default(),
             output_ids: checkpoint.map(|checkpoint| checkpoint.output_ids.clone()).unwrap_or_default(),
         })
     }
@@ -117,7 +117,7 @@ fn implied_status(checkpoint: &StreamingJobCheckpoint, earlier: Option<&JobStatu
         kind: checkpoint.kind.to_owned(),
         state: if is_starting { StreamingJobState::Running } else { StreamingJobState::Stopped },
         inputs: checkpoint.positions.keys().cloned().collect(),
-        outputs: checkpoint.owned.outputs.iter().chain(&checkpoint.target).cloned().collect(),
+        outputs: checkpoint.owned_topics.outputs.iter().chain(&checkpoint.target).cloned().collect(),
         heartbeat_ms: DEFAULT_HEARTBEAT_MS,
         ..StreamingJobRunReport::default()
     };

@@ -18,7 +18,7 @@ use crate::record_counts::OffsetRange;
 type TopicsByName = HashMap<String, Arc<CachedTopicMetadata>>;
 
 /// Returns the unread offset ranges of a job's inputs, or `None` if any range is unknown.
-fn unread(
+fn unread_ranges(
     report: &StreamingJobRunReport,
     topics: &TopicsByName,
     logs: &HashMap<TopicPartition, Range<Offset>>,
@@ -48,7 +48,7 @@ impl Admin {
                 Ok(())
             };
             // A timeout is not an error: it leaves the lags unset.
-            let _ = self.limited("the lag of jobs", within, measuring).await;
+            let _ = self.with_timeout("the lag of jobs", within, measuring).await;
         })
     }
 
@@ -78,7 +78,7 @@ impl Admin {
         let mut distinct = BTreeSet::new();
         for job in jobs {
             if !job.report.positions.is_empty()
-                && let Some(ranges) = unread(&job.report, &topics, &logs)
+                && let Some(ranges) = unread_ranges(&job.report, &topics, &logs)
                 && self.has_same_inputs(job, &topics).await
             {
                 distinct.extend(ranges.iter().cloned());

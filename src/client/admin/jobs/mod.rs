@@ -46,11 +46,11 @@ pub type JobSourceOffsets = BTreeMap<String, BTreeMap<i32, Offset>>;
 
 impl Admin {
     /// Returns the result of `work`, or a timeout error after `within`.
-    async fn limited<T>(&self, what: &str, within: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn with_timeout<T>(&self, what: &str, within: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             result = work => result,
             () = self.network.connector().clock.sleep(within) => {
-                Err(ClientError::timeout(what, within).because(self.network.trouble()))
+                Err(ClientError::timeout(what, within).because(self.network.recent_error()))
             }
         }
     }

@@ -15,7 +15,7 @@ use strandline_record::{BatchBuilder, BatchOptions};
 use super::status::{JobStatusRecord, is_topic};
 use super::tail::LatestJobStateRecords;
 use super::{StreamingJobDescription, StreamingJobRunReport, StreamingJobState, state_topic};
-use crate::{Admin, outcome, unanswered};
+use crate::{Admin, item_result, missing_item_error};
 
 /// A status that a run wants to publish.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -64,13 +64,13 @@ fn next_status(
     now: Timestamp,
 ) -> Result<JobStatusRecord, JobStatusPublishOutcome> {
     let mut report = update.report.clone();
-    let newest = tail.pending.as_ref().or(tail.checkpoint.as_ref());
-    if tail.is_foreign || newest.is_some_and(|checkpoint| checkpoint.kind != report.kind) {
+    let newest = tail.pending_checkpoint.as_ref().or(tail.checkpoint.as_ref());
+    if tail.has_unknown_records || newest.is_some_and(|checkpoint| checkpoint.kind != report.kind) {
         return Err(JobStatusPublishOutcome::Foreign);
     }
 
     let mut status = tail.status.clone().unwrap_or_default();
-    status.owned = tail.owned();
+    status.owned = tail.owned_topics();
     if update.is_owner {
         let owned_before = status.owner.as_ref() == Some(&report.run);
         let is_current = match newest {
@@ -108,7 +108,7 @@ fn next_status(
         time: now,
         last_success: own_success.or(job.and_then(|job| job.last_success)),
         service_started: update.service_age_ms.map(|age| now.saturating_sub(age)),
-        seen: tail.seen,
+        seen: tail.resolved_offset,
         checkpoint: tail.checkpoint.as_ref().map(|checkpoint| checkpoint.offset),
         ..status
     })
@@ -188,7 +188,7 @@ impl Admin {
         let connection = self.network.connection_for(leader, BrokerConnectionPurpose::Join).await?;
         let response = connection.call(&request).await?;
         let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
-        let result = result.ok_or_else(|| unanswered(context()))?;
-        outcome(ApiKey::Produce, result.error_code, result.error_message.as_ref(), context, ())
+        let result = result.ok_or_else(|| missing_item_error(context()))?;
+        item_result(ApiKey::Produce, result.error_code, result.error_message.as_ref(), context, ())
     }
 }

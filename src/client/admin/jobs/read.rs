@@ -47,7 +47,7 @@ impl Admin {
         Box::pin(async move {
             let clock = &self.network.connector().clock;
             let deadline = clock.monotonic() + within;
-            let names = self.limited("the list of jobs", within, self.candidates(names)).await?;
+            let names = self.with_timeout("the list of jobs", within, self.candidate_names(names)).await?;
             let mut listing = StreamingJobListing::default();
             if names.is_empty() {
                 return Ok(listing);
@@ -60,7 +60,8 @@ impl Admin {
             let logs = &logs;
             let reads = names.into_iter().map(|name: String| async move {
                 let reading = self.read_tail(&name, logs.get(&state_partition(&name)).cloned());
-                let tail = self.limited("the job's status", deadline.saturating_sub(clock.monotonic()), reading).await;
+                let tail =
+                    self.with_timeout("the job's status", deadline.saturating_sub(clock.monotonic()), reading).await;
                 (name, tail)
             });
             let tails: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENCY).collect().await;
@@ -80,7 +81,7 @@ impl Admin {
     }
 
     /// Returns the candidate job names: those that may have a state topic.
-    async fn candidates(&self, names: Option<&[String]>) -> Result<Vec<String>> {
+    async fn candidate_names(&self, names: Option<&[String]>) -> Result<Vec<String>> {
         let mut topics = Vec::new();
         if let Some(names) = names {
             let wanted: Vec<_> = names.iter().map(|name| state_topic(name)).collect();
@@ -108,8 +109,8 @@ impl Admin {
         let earliest = lookups_at(EARLIEST);
         let latest = lookups_at(LATEST);
         let (starts, ends) = tokio::join!(
-            self.offsets_soon(&earliest, false, within),
-            self.offsets_soon(&latest, read_committed, within)
+            self.list_offsets_best_effort(&earliest, false, within),
+            self.list_offsets_best_effort(&latest, read_committed, within)
         );
 
         let ranges = ends.into_iter().filter_map(|(partition, end)| {
@@ -124,7 +125,7 @@ impl Admin {
         let offset_at = |time| async move {
             let listed = self.list_offsets(&HashMap::from([(partition.clone(), time)])).await?;
             let offset = listed.get(partition).map(|listed| listed.offset);
-            offset.ok_or_else(|| crate::unanswered(format!("offsets of {partition}")))
+            offset.ok_or_else(|| crate::missing_item_error(format!("offsets of {partition}")))
         };
         let (start, end) = tokio::join!(offset_at(EARLIEST), offset_at(LATEST));
         Ok(start?..end?)
@@ -177,7 +178,7 @@ impl Admin {
     /// cannot describe the quorum use their own clock.
     pub(super) async fn cluster_time(&self) -> Timestamp {
         if !self.is_quorum_hidden.load(Ordering::Relaxed) {
-            match self.limited("the controller's clock", CLOCK_TIMEOUT, self.describe_quorum()).await {
+            match self.with_timeout("the controller's clock", CLOCK_TIMEOUT, self.describe_quorum()).await {
                 Ok(quorum) => {
                     let leader = quorum.voters.iter().find(|voter| voter.id == quorum.leader);
                     if let Some(time) = leader.and_then(|leader| leader.last_fetch) {

@@ -25,26 +25,26 @@ pub(super) struct LatestJobStateRecords {
     /// The last committed checkpoint.
     pub(super) checkpoint: Option<StreamingJobCheckpoint>,
     /// A later checkpoint whose transaction marker is not written yet.
-    pub(super) pending: Option<StreamingJobCheckpoint>,
+    pub(super) pending_checkpoint: Option<StreamingJobCheckpoint>,
     /// The offset before which the outcome of every record is known.
-    pub(super) seen: Offset,
+    pub(super) resolved_offset: Offset,
     /// Whether the topic contains a record that no job wrote.
-    pub(super) is_foreign: bool,
+    pub(super) has_unknown_records: bool,
 }
 
 impl LatestJobStateRecords {
     /// Returns the checkpoint if a reset or another run wrote it after the status.
-    pub(super) fn superseding(&self) -> Option<&StreamingJobCheckpoint> {
+    pub(super) fn superseding_checkpoint(&self) -> Option<&StreamingJobCheckpoint> {
         let checkpoint = self.checkpoint.as_ref()?;
         let Some(status) = &self.status else { return Some(checkpoint) };
         let is_same_run = checkpoint.run.as_ref() == Some(&status.report.run);
         (checkpoint.offset >= status.seen && !is_same_run).then_some(checkpoint)
     }
 
-    pub(super) fn owned(&self) -> StreamingJobOwnedTopics {
+    pub(super) fn owned_topics(&self) -> StreamingJobOwnedTopics {
         let mut owned = self.status.as_ref().map(|status| status.owned.clone()).unwrap_or_default();
         if let Some(checkpoint) = &self.checkpoint {
-            let saved = checkpoint.owned.clone();
+            let saved = checkpoint.owned_topics.clone();
             owned.changelogs.extend(saved.changelogs);
             owned.outputs.extend(saved.outputs);
             owned.rejected = owned.rejected.or(saved.rejected);
@@ -68,7 +68,7 @@ pub(super) struct JobStateTopicReverseScanner<'a> {
 
 impl<'a> JobStateTopicReverseScanner<'a> {
     pub(super) fn new(name: &'a str, log: Range<Offset>) -> JobStateTopicReverseScanner<'a> {
-        let tail = LatestJobStateRecords { seen: log.end, ..LatestJobStateRecords::default() };
+        let tail = LatestJobStateRecords { resolved_offset: log.end, ..LatestJobStateRecords::default() };
         let outcomes = HashMap::new();
         JobStateTopicReverseScanner {
             name,
@@ -82,7 +82,7 @@ impl<'a> JobStateTopicReverseScanner<'a> {
 
     pub(super) fn next_range(&mut self) -> Option<Range<Offset>> {
         let is_legacy = self.tail.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.is_legacy);
-        if self.tail.is_foreign || is_legacy || self.position <= self.log_start {
+        if self.tail.has_unknown_records || is_legacy || self.position <= self.log_start {
             return None;
         }
 
@@ -130,7 +130,7 @@ impl<'a> JobStateTopicReverseScanner<'a> {
 
     fn add_status(&mut self, record: &RecordView<'_>) {
         let Ok(status) = serde_json::from_slice::<JobStatusRecord>(record.value.unwrap_or_default()) else {
-            self.tail.is_foreign = true;
+            self.tail.has_unknown_records = true;
             return;
         };
         if self.tail.status.as_ref().is_none_or(|later| status.generation > later.generation) {
@@ -140,11 +140,11 @@ impl<'a> JobStateTopicReverseScanner<'a> {
 
     fn add_checkpoint(&mut self, record: &RecordView<'_>, is_committed: bool) {
         match StreamingJobCheckpoint::parse(self.name, record) {
-            None => self.tail.is_foreign = true,
+            None => self.tail.has_unknown_records = true,
             Some(checkpoint) if is_committed => self.tail.checkpoint = Some(checkpoint),
             Some(checkpoint) => {
-                self.tail.seen = record.offset;
-                self.tail.pending.get_or_insert(checkpoint);
+                self.tail.resolved_offset = record.offset;
+                self.tail.pending_checkpoint.get_or_insert(checkpoint);
             }
         }
     }
@@ -197,7 +197,7 @@ mod tests {
             let (tail, _) = self.search();
             let generation = tail.status.map_or(0, |status| status.generation) + u64::from(takes_over);
             let checkpoint = tail.checkpoint.map(|checkpoint| checkpoint.offset);
-            JobStatusRecord { generation, seen: tail.seen, checkpoint, ..JobStatusRecord::default() }
+            JobStatusRecord { generation, seen: tail.resolved_offset, checkpoint, ..JobStatusRecord::default() }
         }
     }
 
@@ -240,7 +240,7 @@ mod tests {
                 let (tail, _) = log.search();
                 prop_assert_eq!(tail.status.map(|status| (status.generation, status.time)), newest);
                 prop_assert_eq!(tail.checkpoint.map(|checkpoint| checkpoint.offset), committed);
-                prop_assert_eq!(tail.pending.map(|checkpoint| checkpoint.offset), open);
+                prop_assert_eq!(tail.pending_checkpoint.map(|checkpoint| checkpoint.offset), open);
             }
         }
     }

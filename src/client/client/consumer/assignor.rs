@@ -40,7 +40,7 @@ pub struct AssignorMember {
     /// The generation in which `owned` was assigned; -1 if the member did not report one.
     pub generation: i32,
     /// For `sticky`: the partitions that the member revoked before joining, and the generation that assigned them.
-    pub previous: (Vec<TopicPartition>, i32),
+    pub previous_assignment: (Vec<TopicPartition>, i32),
 }
 
 /// Assigned partitions by member id.
@@ -166,11 +166,12 @@ fn round_robin(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, sh
 
 /// Returns the index of the member that owns each partition. If two members claim a partition, the later generation
 /// wins; on a tie, the partition has no owner.
-fn owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPartition, Option<usize>> {
+fn partition_owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPartition, Option<usize>> {
     let mut owners: HashMap<&TopicPartition, (i32, Option<usize>)> = HashMap::new();
     for (index, member) in members.iter().enumerate() {
         let owned = member.owned.iter().map(|partition| (partition, member.generation));
-        let previously_owned = member.previous.0.iter().map(|partition| (partition, member.previous.1));
+        let previously_owned =
+            member.previous_assignment.0.iter().map(|partition| (partition, member.previous_assignment.1));
         for (partition, generation) in owned.chain(previously_owned) {
             let owner = owners.entry(partition).or_insert((generation, Some(index)));
             if owner.1 == Some(index) {
@@ -188,7 +189,7 @@ fn owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPartition, Opt
 }
 
 fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignments: &mut MemberAssignments) {
-    let owners = owners(members);
+    let owners = partition_owners(members);
     let is_subscribed = |member: usize, partition: &TopicPartition| members[member].topics.contains(&partition.topic);
 
     let mut loads: Vec<Vec<TopicPartition>> = vec![Vec::new(); members.len()];
@@ -243,7 +244,7 @@ fn find_balancing_move(members: &[&AssignorMember], loads: &[Vec<TopicPartition>
 
 /// Removes partitions that another member still owns: they are assigned after that member has revoked them.
 fn withhold_unrevoked(members: &[&AssignorMember], shares: &mut MemberAssignments) {
-    let owners = owners(members);
+    let owners = partition_owners(members);
     for (index, member) in members.iter().enumerate() {
         if let Some(share) = shares.get_mut(&member.id) {
             share.retain(|partition| owners.get(partition).copied().flatten().is_none_or(|owner| owner == index));
@@ -321,8 +322,8 @@ mod tests {
         let before =
             |partitions: &[i32]| (partitions.iter().map(|index| TopicPartition::new("t", *index)).collect(), 4);
         let members = [
-            AssignorMember { previous: before(&[1, 2]), ..member("a", &["t"], &[]) },
-            AssignorMember { previous: before(&[0, 3]), ..member("b", &["t"], &[]) },
+            AssignorMember { previous_assignment: before(&[1, 2]), ..member("a", &["t"], &[]) },
+            AssignorMember { previous_assignment: before(&[0, 3]), ..member("b", &["t"], &[]) },
         ];
         let shares = PartitionAssignor::Sticky.assign(&members, &topics(&[("t", 4)]));
         assert_eq!((text(&shares, "a").as_str(), text(&shares, "b").as_str()), ("t-1 t-2", "t-0 t-3"));

@@ -27,12 +27,12 @@ pub struct FetchedBatch {
     batch: Bytes,
     /// The batch's decompressed records.
     body: Bytes,
-    /// The byte offset of the first record in `body`. `index` is that record's index in the batch.
-    start: usize,
-    index: i32,
-    count: usize,
+    /// The byte offset of the first record in `body`. `first_record_index` is that record's index in the batch.
+    start_position: usize,
+    first_record_index: i32,
+    record_count: usize,
     /// The byte offset in `body` at which the last record ends.
-    end: usize,
+    end_position: usize,
     /// The offset that follows these records, or the whole batch if they include its last record.
     next_offset: Offset,
 }
@@ -49,19 +49,19 @@ impl FetchedBatch {
 
         // Every record is parsed once here, so that reading them later cannot fail.
         let mut records = batch.records(&body);
-        let mut start = 0;
-        let mut index = 0;
-        let mut count = 0;
+        let mut start_position = 0;
+        let mut first_record_index = 0;
+        let mut record_count = 0;
         loop {
             let record_start = records.position();
             let record_index = records.index();
             let Some(record) = records.next().transpose()? else { break };
             if record.offset >= from {
-                if count == 0 {
-                    start = record_start;
-                    index = record_index;
+                if record_count == 0 {
+                    start_position = record_start;
+                    first_record_index = record_index;
                 }
-                count += 1;
+                record_count += 1;
             }
         }
 
@@ -69,14 +69,14 @@ impl FetchedBatch {
             topic_id: Uuid::ZERO,
             partition: partition.clone(),
             next_offset: batch.next_offset(),
-            end: body.len(),
+            end_position: body.len(),
             batch: bytes,
             body,
-            start,
-            index,
-            count,
+            start_position,
+            first_record_index,
+            record_count,
         };
-        Ok((count > 0).then_some(fetched))
+        Ok((record_count > 0).then_some(fetched))
     }
 
     /// Returns the partition.
@@ -86,12 +86,12 @@ impl FetchedBatch {
 
     /// Returns the number of records. It is 0 only after [`FetchedBatch::split_to`] has taken all of them.
     pub fn len(&self) -> usize {
-        self.count
+        self.record_count
     }
 
     /// Returns whether no records are left.
     pub fn is_empty(&self) -> bool {
-        self.count == 0
+        self.record_count == 0
     }
 
     /// Returns the offset at which reading continues after these records.
@@ -120,24 +120,28 @@ impl FetchedBatch {
     /// Returns the byte range of these records in the body.
     #[inline]
     pub fn range(&self) -> Range<usize> {
-        self.start..self.end
+        self.start_position..self.end_position
     }
 
     /// Returns the records.
     pub fn records(&self) -> impl Iterator<Item = RecordView<'_>> {
         // `flatten` hides no errors: every record was parsed when the batch was fetched.
-        self.header().records_from(&self.body, self.start, self.index).take(self.count).flatten()
+        self.header()
+            .records_from(&self.body, self.start_position, self.first_record_index)
+            .take(self.record_count)
+            .flatten()
     }
 
     /// Removes and returns the first record.
     #[inline]
     pub fn pop_front(&mut self) -> Option<RecordView<'_>> {
-        self.count = self.count.checked_sub(1)?;
+        self.record_count = self.record_count.checked_sub(1)?;
         // `ok` hides no errors: the batch and its records were parsed when the batch was fetched.
-        let mut records = Batch::parse(&self.batch).ok()?.records_from(&self.body, self.start, self.index);
+        let mut records =
+            Batch::parse(&self.batch).ok()?.records_from(&self.body, self.start_position, self.first_record_index);
         let record = records.next()?.ok();
-        self.start = records.position();
-        self.index = records.index();
+        self.start_position = records.position();
+        self.first_record_index = records.index();
         record
     }
 
@@ -155,24 +159,24 @@ impl FetchedBatch {
     /// Splits off and returns the first `count` records, or all records if there are at most `count`.
     pub fn split_to(&mut self, count: usize) -> FetchedBatch {
         let mut first = self.clone();
-        if count >= self.count {
-            self.count = 0;
+        if count >= self.record_count {
+            self.record_count = 0;
             return first;
         }
 
         let (position, index, last_offset) = {
-            let mut records = self.header().records_from(&self.body, self.start, self.index);
+            let mut records = self.header().records_from(&self.body, self.start_position, self.first_record_index);
             let last_offset = records.by_ref().take(count).flatten().last().map(|record| record.offset);
             (records.position(), records.index(), last_offset)
         };
 
-        first.count = count;
-        first.end = position;
+        first.record_count = count;
+        first.end_position = position;
         first.next_offset = last_offset.map_or(first.next_offset, |last_offset| last_offset + 1);
 
-        self.start = position;
-        self.index = index;
-        self.count -= count;
+        self.start_position = position;
+        self.first_record_index = index;
+        self.record_count -= count;
         first
     }
 }
@@ -221,7 +225,7 @@ impl fmt::Debug for FetchedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FetchedBatch")
             .field("partition", &format_args!("{}", self.partition))
-            .field("records", &self.count)
+            .field("records", &self.record_count)
             .field("next_offset", &self.next_offset)
             .finish()
     }
@@ -240,7 +244,7 @@ enum BufferedBatch {
 pub(super) struct FetchedPartition {
     partition: Arc<TopicPartition>,
     /// The offset that was requested.
-    from: Offset,
+    fetch_offset: Offset,
     batches: VecDeque<BufferedBatch>,
     /// The size of the batches as fetched. They share one allocation, so taking some of them frees nothing.
     fetched_bytes: usize,
@@ -254,27 +258,27 @@ pub(super) struct FetchedPartition {
 #[derive(Debug, Clone)]
 pub(super) struct FetchDecodeOptions {
     pub(super) partition: Arc<TopicPartition>,
-    pub(super) from: Offset,
+    pub(super) fetch_offset: Offset,
     pub(super) check_crcs: bool,
     /// Under `read_committed`, the producer id and first offset of each aborted transaction.
-    pub(super) aborted: Option<Vec<(ProducerId, Offset)>>,
+    pub(super) aborted_transactions: Option<Vec<(ProducerId, Offset)>>,
 }
 
 impl FetchedPartition {
     /// Decodes a partition's batches, skipping control batches and, under `read_committed`, aborted batches.
     pub(super) fn read(options: FetchDecodeOptions, bytes: &Bytes) -> Result<FetchedPartition> {
-        let FetchDecodeOptions { partition, from, check_crcs, aborted } = options;
+        let FetchDecodeOptions { partition, fetch_offset, check_crcs, aborted_transactions } = options;
         let batch_error = |cause| ClientError::Batch { partition: TopicPartition::clone(&partition), cause };
         let mut fetched = FetchedPartition {
             partition: partition.clone(),
-            from,
+            fetch_offset,
             batches: VecDeque::new(),
             fetched_bytes: bytes.len(),
-            next_offset: from,
+            next_offset: fetch_offset,
             leader_epoch: None,
         };
 
-        let mut aborted = aborted.map(AbortedProducers::new);
+        let mut aborted_transactions = aborted_transactions.map(AbortedProducers::new);
         let mut position = 0;
         for batch in batches(bytes) {
             let batch = match batch {
@@ -286,7 +290,7 @@ impl FetchedPartition {
             let slice = bytes.slice(position..position + batch.size_in_bytes());
             position += batch.size_in_bytes();
 
-            if batch.last_offset() < from {
+            if batch.last_offset() < fetch_offset {
                 continue;
             }
             if check_crcs {
@@ -295,8 +299,8 @@ impl FetchedPartition {
 
             fetched.next_offset = batch.next_offset();
             fetched.leader_epoch = Some(batch.partition_leader_epoch());
-            let is_aborted = match &mut aborted {
-                Some(aborted) => aborted.drops(&batch).map_err(batch_error)?,
+            let is_aborted = match &mut aborted_transactions {
+                Some(aborted_transactions) => aborted_transactions.is_batch_aborted(&batch).map_err(batch_error)?,
                 None => false,
             };
             if is_aborted || batch.is_control() {
@@ -306,7 +310,7 @@ impl FetchedPartition {
             if batch.is_compressed() && batch.record_count() > 0 {
                 fetched.batches.push_back(BufferedBatch::Compressed(slice));
             } else {
-                let ready = FetchedBatch::new(&partition, slice, from).map_err(batch_error)?;
+                let ready = FetchedBatch::new(&partition, slice, fetch_offset).map_err(batch_error)?;
                 fetched.batches.extend(ready.map(BufferedBatch::Ready));
             }
         }
@@ -351,7 +355,7 @@ impl FetchedPartition {
     pub(super) fn decompress_next(&mut self) -> Result<()> {
         let Some(BufferedBatch::Compressed(bytes)) = self.batches.front() else { return Ok(()) };
         let batch_error = |cause| ClientError::Batch { partition: TopicPartition::clone(&self.partition), cause };
-        match FetchedBatch::new(&self.partition, bytes.clone(), self.from).map_err(batch_error)? {
+        match FetchedBatch::new(&self.partition, bytes.clone(), self.fetch_offset).map_err(batch_error)? {
             Some(batch) => self.batches[0] = BufferedBatch::Ready(batch),
             None => drop(self.batches.pop_front()),
         }
@@ -377,29 +381,29 @@ impl FetchedPartition {
 #[derive(Clone)]
 pub struct AbortedProducers {
     /// Aborted transactions that have not been reached yet, in descending order of first offset.
-    coming: Vec<(ProducerId, Offset)>,
-    now: HashSet<ProducerId>,
+    upcoming: Vec<(ProducerId, Offset)>,
+    active: HashSet<ProducerId>,
 }
 
 impl AbortedProducers {
     /// Creates a tracker from a fetch response's aborted transactions, as (producer id, first offset) pairs.
-    pub fn new(mut coming: Vec<(ProducerId, Offset)>) -> AbortedProducers {
-        coming.sort_by_key(|(_, first)| std::cmp::Reverse(*first));
-        AbortedProducers { coming, now: HashSet::new() }
+    pub fn new(mut upcoming: Vec<(ProducerId, Offset)>) -> AbortedProducers {
+        upcoming.sort_by_key(|(_, first)| std::cmp::Reverse(*first));
+        AbortedProducers { upcoming, active: HashSet::new() }
     }
 
     /// Returns whether a batch belongs to an aborted transaction. Must be called for each batch in order.
-    pub fn drops(&mut self, batch: &Batch<'_>) -> std::result::Result<bool, BatchError> {
-        while let Some((producer, _)) = self.coming.pop_if(|(_, first)| *first <= batch.last_offset()) {
-            self.now.insert(producer);
+    pub fn is_batch_aborted(&mut self, batch: &Batch<'_>) -> std::result::Result<bool, BatchError> {
+        while let Some((producer, _)) = self.upcoming.pop_if(|(_, first)| *first <= batch.last_offset()) {
+            self.active.insert(producer);
         }
         if batch.is_control() {
             if EndTxnMarker::read(batch)?.is_some_and(|marker| !marker.committed) {
-                self.now.remove(&batch.producer_id());
+                self.active.remove(&batch.producer_id());
             }
             return Ok(false);
         }
-        Ok(batch.is_transactional() && self.now.contains(&batch.producer_id()))
+        Ok(batch.is_transactional() && self.active.contains(&batch.producer_id()))
     }
 }
 
@@ -429,8 +433,13 @@ mod tests {
         [&prefix[..], &built[16..]].concat().into()
     }
 
-    fn reading(from: Offset, aborted: Option<Vec<(ProducerId, Offset)>>) -> FetchDecodeOptions {
-        FetchDecodeOptions { partition: Arc::new(TopicPartition::new("t", 0)), from, check_crcs: true, aborted }
+    fn reading(fetch_offset: Offset, aborted_transactions: Option<Vec<(ProducerId, Offset)>>) -> FetchDecodeOptions {
+        FetchDecodeOptions {
+            partition: Arc::new(TopicPartition::new("t", 0)),
+            fetch_offset,
+            check_crcs: true,
+            aborted_transactions,
+        }
     }
 
     fn offsets(fetched: &mut FetchedPartition, max_records: usize) -> Vec<Vec<Offset>> {

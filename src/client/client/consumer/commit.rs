@@ -39,7 +39,7 @@ fn with_saved_metadata(
 /// The background commit that runs before partitions are revoked. It is aborted on drop.
 #[derive(Debug)]
 pub(super) struct PreRevokeCommitTask {
-    ended: Arc<AtomicBool>,
+    has_ended: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
@@ -52,12 +52,12 @@ impl Drop for PreRevokeCommitTask {
 impl Consumer {
     /// Returns the monotonic time of the next auto-commit, or `None` if auto-commit is disabled or there is no group.
     pub(super) fn next_auto_commit(&self) -> Option<Duration> {
-        (self.config.auto_commit.is_some() && self.group.is_some()).then_some(self.next_commit)
+        (self.config.auto_commit.is_some() && self.group.is_some()).then_some(self.next_commit_at)
     }
 
     /// Sets the auto-commit interval and returns the previous one. `None` disables auto-commit.
     pub fn set_auto_commit(&mut self, interval: Option<Duration>) -> Option<Duration> {
-        self.next_commit = self.now() + interval.unwrap_or_default();
+        self.next_commit_at = self.now() + interval.unwrap_or_default();
         std::mem::replace(&mut Arc::make_mut(&mut self.config).auto_commit, interval)
     }
 
@@ -66,11 +66,11 @@ impl Consumer {
         if self.next_auto_commit().is_none_or(|at| self.now() < at) {
             return;
         }
-        self.next_commit = self.now() + self.config.auto_commit.unwrap_or_default();
+        self.next_commit_at = self.now() + self.config.auto_commit.unwrap_or_default();
 
-        let Some((committer, member)) = self.committing() else { return };
+        let Some((committer, member)) = self.commit_context() else { return };
         // If a commit is still in progress, the next one will include these offsets.
-        let Ok(commit_guard) = self.committing.clone().try_lock_owned() else { return };
+        let Ok(commit_guard) = self.commit_lock.clone().try_lock_owned() else { return };
         let offsets = with_saved_metadata(self.assignment.lock().positions(), &commit_guard);
         if offsets.is_empty() {
             return;
@@ -90,14 +90,14 @@ impl Consumer {
             // The next commit includes these offsets, so only repeated failures are logged.
             let subject = format!("auto-commit for group {}", committer.group);
             match committed {
-                Err(error) if !error.is_missing_topic() => network.note_trouble(&subject, &error),
-                _ => network.troubles().passed(&subject),
+                Err(error) if !error.is_missing_topic() => network.record_error(&subject, &error),
+                _ => network.connection_errors().record_recovery(&subject),
             }
         });
     }
 
     /// Commits the positions before partitions are revoked, if auto-commit is enabled.
-    pub(super) fn commit_now(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(super) fn commit_before_revoke(&self) -> impl Future<Output = ()> + Send + use<> {
         let group = self.config.group_id.clone();
         let commit = (self.config.auto_commit.is_some() && self.group.is_some()).then(|| self.commit(None));
         async move {
@@ -118,24 +118,24 @@ impl Consumer {
             return events;
         }
 
-        let commit = self.commit_now();
-        let arrived = self.arrived.clone();
-        let ended = Arc::new(AtomicBool::new(false));
-        let task_ended = ended.clone();
+        let commit = self.commit_before_revoke();
+        let arrived = self.caller_wakeup.clone();
+        let has_ended = Arc::new(AtomicBool::new(false));
+        let task_ended = has_ended.clone();
         let task = self.network.spawn(async move {
             commit.await;
             task_ended.store(true, Ordering::Release);
             arrived.notify_one();
         });
-        self.last_commit = Some(PreRevokeCommitTask { ended, task });
-        self.events = events;
+        self.pre_revoke_commit = Some(PreRevokeCommitTask { has_ended, task });
+        self.deferred_events = events;
         Vec::new()
     }
 
     /// Returns `true` unless the pre-revoke commit is still in progress.
     pub(super) fn has_last_commit_ended(&mut self) -> bool {
-        self.last_commit.take_if(|commit| commit.ended.load(Ordering::Acquire));
-        self.last_commit.is_none()
+        self.pre_revoke_commit.take_if(|commit| commit.has_ended.load(Ordering::Acquire));
+        self.pre_revoke_commit.is_none()
     }
 
     /// Returns the identity used for commits, including transactional commits; `None` without a group.
@@ -143,17 +143,17 @@ impl Consumer {
     /// A consumer that was removed from its group keeps its old identity until it rejoins, so that the coordinator
     /// rejects its commits.
     pub fn committer(&self) -> Option<ConsumerGroupMetadata> {
-        self.committing().map(|(committer, _)| committer)
+        self.commit_context().map(|(committer, _)| committer)
     }
 
     /// Returns the identity for commits, plus the shared group state if the consumer is a group member.
-    fn committing(&self) -> Option<(ConsumerGroupMetadata, Option<Arc<SharedGroupState>>)> {
-        let GroupMembershipDriver { link, .. } = self.group.as_ref()?;
+    fn commit_context(&self) -> Option<(ConsumerGroupMetadata, Option<Arc<SharedGroupState>>)> {
+        let GroupMembershipDriver { shared, .. } = self.group.as_ref()?;
         let id = self.config.group_id.as_ref()?;
         if self.subscription.is_shared() {
-            Some((link.committer(), Some(link.clone())))
+            Some((shared.committer(), Some(shared.clone())))
         } else {
-            Some((ConsumerGroupMetadata::anyone(id), None))
+            Some((ConsumerGroupMetadata::non_member(id), None))
         }
     }
 
@@ -187,7 +187,7 @@ impl Consumer {
                 continue;
             }
             offset.topic_id = match assignment.get(name) {
-                Some(partition) if are_positions => partition.read_from,
+                Some(partition) if are_positions => partition.returned_topic_id,
                 _ => Uuid::ZERO,
             };
         }
@@ -200,11 +200,11 @@ impl Consumer {
         keeps_metadata: bool,
     ) -> impl Future<Output = Result<()>> + Send + use<> {
         let no_group = || ClientError::invalid("group.id is not set: set it to commit offsets");
-        let committing = self.check_open().and_then(|()| self.committing().ok_or_else(no_group));
+        let committing = self.check_open().and_then(|()| self.commit_context().ok_or_else(no_group));
         let network = self.network.clone();
         let config = self.config.clone();
         let assignment = self.assignment.clone();
-        let commit_lock = self.committing.clone();
+        let commit_lock = self.commit_lock.clone();
         let metrics = self.metrics();
 
         async move {

@@ -39,8 +39,8 @@ pub(super) async fn track(fetcher: Fetcher) {
 }
 
 fn unfetched(assignment: &Assignment) -> UnfetchedPartitions {
-    let unfetched = assignment.iter().filter(|partition| !partition.fetching && partition.fetch_from >= 0);
-    unfetched.map(|partition| (TopicPartition::clone(&partition.name), partition.fetch_from)).collect()
+    let unfetched = assignment.iter().filter(|partition| !partition.is_fetching && partition.fetch_offset >= 0);
+    unfetched.map(|partition| (TopicPartition::clone(&partition.name), partition.fetch_offset)).collect()
 }
 
 fn store(fetcher: &Fetcher, results: Vec<(TopicPartition, Result<ListedOffset>)>) {
@@ -59,9 +59,9 @@ fn store(fetcher: &Fetcher, results: Vec<(TopicPartition, Result<ListedOffset>)>
 
         // A fetch response may have reported a later offset in the meantime.
         if let Some(partition) = fetcher.assignment.lock().get_mut(&name) {
-            partition.marks.high_watermark = partition.marks.high_watermark.max(end);
+            partition.watermarks.high_watermark = partition.watermarks.high_watermark.max(end);
             if fetcher.config.read_committed {
-                partition.marks.last_stable = partition.marks.last_stable.max(end);
+                partition.watermarks.last_stable = partition.watermarks.last_stable.max(end);
             }
         }
     }

@@ -45,21 +45,21 @@ pub(super) struct Fetcher {
     pub(super) config: Arc<ConsumerConfig>,
     pub(super) assignment: Arc<Mutex<Assignment>>,
     /// Wakes the caller.
-    pub(super) arrived: Arc<Notify>,
+    pub(super) caller_wakeup: Arc<Notify>,
     pub(super) metrics: Arc<ConsumerMetrics>,
     sessions: Arc<Mutex<HashMap<NodeId, FetchSession>>>,
-    sizes: Arc<Mutex<HashMap<NodeId, FetchSizeEstimate>>>,
-    busy: Arc<Mutex<HashSet<NodeId>>>,
-    refreshing: Arc<AtomicBool>,
+    size_estimates: Arc<Mutex<HashMap<NodeId, FetchSizeEstimate>>>,
+    busy_brokers: Arc<Mutex<HashSet<NodeId>>>,
+    is_refreshing: Arc<AtomicBool>,
 }
 
 /// The fetch request for one partition.
 #[derive(Debug, Clone)]
 struct PartitionFetchRequest {
     name: Arc<TopicPartition>,
-    stamp: u64,
+    seek_generation: u64,
     params: PartitionFetchParams,
-    from_leader: bool,
+    is_from_leader: bool,
 }
 
 impl Fetcher {
@@ -67,13 +67,23 @@ impl Fetcher {
         network: Arc<NetworkClient>,
         config: Arc<ConsumerConfig>,
         assignment: Arc<Mutex<Assignment>>,
-        arrived: Arc<Notify>,
+        caller_wakeup: Arc<Notify>,
     ) -> Fetcher {
         let sessions = Arc::default();
-        let busy = Arc::default();
-        let refreshing = Arc::default();
+        let busy_brokers = Arc::default();
+        let is_refreshing = Arc::default();
         let metrics = Arc::new(ConsumerMetrics::new(assignment.clone(), network.clone(), config.read_committed));
-        Fetcher { network, config, assignment, arrived, metrics, sessions, sizes: Arc::default(), busy, refreshing }
+        Fetcher {
+            network,
+            config,
+            assignment,
+            caller_wakeup,
+            metrics,
+            sessions,
+            size_estimates: Arc::default(),
+            busy_brokers,
+            is_refreshing,
+        }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -82,8 +92,8 @@ impl Fetcher {
 
     /// Refreshes the metadata for `topics` in the background, or for all topics if `None`. Does nothing if a refresh is
     /// already running.
-    pub(super) fn refresh(&self, topics: Option<Vec<Arc<str>>>) {
-        if self.refreshing.swap(true, Ordering::AcqRel) {
+    pub(super) fn refresh_metadata(&self, topics: Option<Vec<Arc<str>>>) {
+        if self.is_refreshing.swap(true, Ordering::AcqRel) {
             return;
         }
 
@@ -95,25 +105,25 @@ impl Fetcher {
                 if error.is_refusal() {
                     fetcher.assignment.lock().fail_all(error);
                 }
-                fetcher.network.connector().clock.sleep(fetcher.config.retry.first).await;
+                fetcher.network.connector().clock.sleep(fetcher.config.retry.initial).await;
             }
 
-            fetcher.refreshing.store(false, Ordering::Release);
-            fetcher.arrived.notify_one();
+            fetcher.is_refreshing.store(false, Ordering::Release);
+            fetcher.caller_wakeup.notify_one();
         });
     }
 
     pub(super) fn refresh_assigned(&self) {
         let topics: Vec<Arc<str>> = self.assignment.lock().topics().into_iter().map(Arc::from).collect();
         if !topics.is_empty() {
-            self.refresh(Some(topics));
+            self.refresh_metadata(Some(topics));
         }
     }
 
     /// Starts any pending position lookups and fetch requests. Returns the deadline for the next call.
-    pub(super) fn drive(&self) -> Option<Duration> {
-        self.locate();
-        let (requests, wake_at) = self.gather();
+    pub(super) fn start_requests(&self) -> Option<Duration> {
+        self.start_position_lookups();
+        let (requests, wake_at) = self.collect_ready_requests();
         for (node, requested) in requests {
             self.fetch(node, requested);
         }
@@ -121,13 +131,13 @@ impl Fetcher {
     }
 
     /// Returns the fetch requests that are ready, grouped by broker, and the time at which more may become ready.
-    fn gather(&self) -> (HashMap<NodeId, Vec<PartitionFetchRequest>>, Option<Duration>) {
+    fn collect_ready_requests(&self) -> (HashMap<NodeId, Vec<PartitionFetchRequest>>, Option<Duration>) {
         let now = self.now();
         let view = self.network.view();
         let mut wake_at: Option<Duration> = None;
         let mut has_leaderless = false;
         let mut requests: HashMap<NodeId, Vec<PartitionFetchRequest>> = HashMap::new();
-        let mut blocked_nodes: HashSet<NodeId> = self.busy.lock().clone();
+        let mut blocked_nodes: HashSet<NodeId> = self.busy_brokers.lock().clone();
         let mut prefetched_bytes: HashMap<NodeId, usize> = HashMap::new();
         let prefetch_budget = usize::try_from(self.config.fetch_max_bytes).unwrap_or(0).max(MIN_PREFETCH_BYTES);
 
@@ -156,7 +166,8 @@ impl Fetcher {
                 continue;
             }
 
-            let preferred = partition.preferred.filter(|(node, until)| now < *until && view.brokers.contains_key(node));
+            let preferred =
+                partition.preferred_replica.filter(|(node, until)| now < *until && view.brokers.contains_key(node));
             let node = preferred.map_or(leader, |(node, _)| node);
             let node_bytes = prefetched_bytes.entry(node).or_default();
             *node_bytes += partition.fetched_bytes();
@@ -167,9 +178,9 @@ impl Fetcher {
 
             requests.entry(node).or_default().push(PartitionFetchRequest {
                 name: name.clone(),
-                stamp: partition.stamp,
-                params: PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch },
-                from_leader: preferred.is_none(),
+                seek_generation: partition.seek_generation,
+                params: PartitionFetchParams { topic_id, fetch_offset: partition.fetch_offset, leader_epoch },
+                is_from_leader: preferred.is_none(),
             });
         }
 
@@ -179,7 +190,7 @@ impl Fetcher {
         drop(assignment);
 
         if !recreated.is_empty() {
-            self.locate();
+            self.start_position_lookups();
             wake_at = Some(now + self.config.retry.after(1));
         }
         if has_leaderless {
@@ -190,39 +201,42 @@ impl Fetcher {
     }
 
     fn fetch(&self, node: NodeId, mut requested: Vec<PartitionFetchRequest>) {
-        // Another task may have started the same fetch since `gather`, and a record must not be returned twice.
-        if !self.busy.lock().insert(node) {
+        // Another task may have started the same fetch since `collect_ready_requests`, and a record must not be
+        // returned twice.
+        if !self.busy_brokers.lock().insert(node) {
             return;
         }
 
         {
             let mut assignment = self.assignment.lock();
             requested.retain(|requested| {
-                let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return false };
-                let is_due = !partition.fetching && partition.fetch_from == requested.params.from;
+                let Some(partition) = assignment.get_if_unchanged(&requested.name, requested.seek_generation) else {
+                    return false;
+                };
+                let is_due = !partition.is_fetching && partition.fetch_offset == requested.params.fetch_offset;
                 if is_due {
-                    partition.fetching = true;
+                    partition.is_fetching = true;
                 }
                 is_due
             });
         }
         if requested.is_empty() {
-            self.busy.lock().remove(&node);
+            self.busy_brokers.lock().remove(&node);
             return;
         }
 
         let fetcher = self.clone();
         self.network.spawn(async move {
-            let result = fetcher.exchange(node, &requested).await;
+            let result = fetcher.send_fetch(node, &requested).await;
             match result {
-                Ok(response) => fetcher.answered(node, &requested, response),
+                Ok(response) => fetcher.on_fetch_response(node, &requested, response),
                 Err(error) => fetcher.on_fetch_failed(node, &requested, &error),
             }
 
-            fetcher.busy.lock().remove(&node);
+            fetcher.busy_brokers.lock().remove(&node);
             // The next fetch need not wait for the caller.
-            fetcher.drive();
-            fetcher.arrived.notify_one();
+            fetcher.start_requests();
+            fetcher.caller_wakeup.notify_one();
         });
     }
 
@@ -232,16 +246,16 @@ impl Fetcher {
             _ => tracing::debug!(node, %error, "a fetch failed"),
         }
 
-        self.sessions.lock().entry(node).or_default().lost();
+        self.sessions.lock().entry(node).or_default().on_response_lost();
         if error.wants_metadata() {
-            self.network.doubt(node);
+            self.network.deprioritize(node);
         }
         for partition in requested {
-            self.failed(partition, error);
+            self.on_partition_error(partition, error);
         }
     }
 
-    async fn exchange(&self, node: NodeId, requested: &[PartitionFetchRequest]) -> Result<FetchResponse> {
+    async fn send_fetch(&self, node: NodeId, requested: &[PartitionFetchRequest]) -> Result<FetchResponse> {
         let connection = self.network.connection_for(node, BrokerConnectionPurpose::Fetch).await?;
         let mut version = connection.version(ApiKey::Fetch)?;
         if requested.iter().any(|requested| requested.params.topic_id.is_zero()) {
@@ -250,19 +264,23 @@ impl Fetcher {
 
         let wanted =
             requested.iter().map(|requested| (TopicPartition::clone(&requested.name), requested.params)).collect();
-        let session_request = self.sessions.lock().entry(node).or_default().next(wanted);
-        let max_bytes =
-            self.sizes.lock().entry(node).or_default().limit(self.config.fetch_min_bytes, self.config.fetch_max_bytes);
-        let request = self.request(session_request, max_bytes);
+        let session_request = self.sessions.lock().entry(node).or_default().next_request(wanted);
+        let max_bytes = self
+            .size_estimates
+            .lock()
+            .entry(node)
+            .or_default()
+            .limit(self.config.fetch_min_bytes, self.config.fetch_max_bytes);
+        let request = self.build_request(session_request, max_bytes);
         let timeout = self.network.config().request_timeout + self.config.fetch_max_wait;
         let sent_at = self.now();
         let response = connection.call_at(&request, version, timeout).await?;
 
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let bytes = partitions.filter_map(|partition| partition.records.as_ref()).map(|records| records.len()).sum();
-        self.sizes.lock().entry(node).or_default().record_response(bytes, self.now().saturating_sub(sent_at));
+        self.size_estimates.lock().entry(node).or_default().record_response(bytes, self.now().saturating_sub(sent_at));
         self.metrics.record_fetch(sent_at, response.throttle_time_ms);
-        self.sessions.lock().entry(node).or_default().answered(response.error_code, response.session_id);
+        self.sessions.lock().entry(node).or_default().on_response(response.error_code, response.session_id);
 
         match response.error_code {
             ErrorCode::NONE => Ok(response),
@@ -270,7 +288,7 @@ impl Fetcher {
         }
     }
 
-    fn request(&self, session_request: FetchSessionRequest, max_bytes: i32) -> FetchRequest {
+    fn build_request(&self, session_request: FetchSessionRequest, max_bytes: i32) -> FetchRequest {
         let mut topics: BTreeMap<String, FetchTopic> = BTreeMap::new();
         for (name, params) in session_request.to_send {
             let topic = topics.entry(name.topic).or_insert_with_key(|topic| FetchTopic {
@@ -281,14 +299,14 @@ impl Fetcher {
             topic.partitions.push(FetchPartition {
                 partition: name.partition,
                 current_leader_epoch: params.leader_epoch,
-                fetch_offset: params.from,
+                fetch_offset: params.fetch_offset,
                 partition_max_bytes: self.config.max_partition_fetch_bytes,
                 ..FetchPartition::default()
             });
         }
 
         let mut forgotten: BTreeMap<String, ForgottenTopic> = BTreeMap::new();
-        for (name, topic_id) in session_request.forget {
+        for (name, topic_id) in session_request.to_forget {
             let topic = forgotten.entry(name.topic).or_insert_with_key(|topic| ForgottenTopic {
                 topic: topic.as_str().into(),
                 topic_id,
@@ -321,7 +339,7 @@ impl Fetcher {
         }
     }
 
-    fn answered(&self, node: NodeId, requested: &[PartitionFetchRequest], mut response: FetchResponse) {
+    fn on_fetch_response(&self, node: NodeId, requested: &[PartitionFetchRequest], mut response: FetchResponse) {
         let mut results: HashMap<(usize, i32), PartitionData> = HashMap::new();
         for (index, topic) in response.responses.iter_mut().enumerate() {
             for result in std::mem::take(&mut topic.partitions) {
@@ -342,15 +360,17 @@ impl Fetcher {
             match result {
                 Some(result) => {
                     self.note_leader(requested, &result, &response);
-                    self.partition_answered(node, requested, result);
+                    self.on_partition_response(node, requested, result);
                 }
                 // An incremental fetch response omits unchanged partitions.
                 None => {
-                    let marks = self.sessions.lock().get(&node).and_then(|session| session.marks(&requested.name));
-                    if let Some(partition) = self.assignment.lock().unchanged(&requested.name, requested.stamp) {
-                        partition.fetching = false;
+                    let marks = self.sessions.lock().get(&node).and_then(|session| session.watermarks(&requested.name));
+                    if let Some(partition) =
+                        self.assignment.lock().get_if_unchanged(&requested.name, requested.seek_generation)
+                    {
+                        partition.is_fetching = false;
                         if let Some(marks) = marks {
-                            partition.marks = marks;
+                            partition.watermarks = marks;
                         }
                     }
                 }
@@ -371,19 +391,20 @@ impl Fetcher {
         self.network.note_leader(&name.topic, name.partition, leader.leader_id, leader.leader_epoch, endpoint);
     }
 
-    fn partition_answered(&self, node: NodeId, requested: &PartitionFetchRequest, answer: PartitionData) {
+    fn on_partition_response(&self, node: NodeId, requested: &PartitionFetchRequest, answer: PartitionData) {
         if answer.error_code != ErrorCode::NONE {
             let error = ClientError::fetch_failed(answer.error_code, &requested.name, answer.error_message.as_deref());
-            return self.failed(requested, &error);
+            return self.on_partition_error(requested, &error);
         }
 
-        let aborted = self.config.read_committed.then(|| {
-            let aborted = answer.aborted_transactions.iter().flatten();
-            aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
+        let aborted_transactions = self.config.read_committed.then(|| {
+            let aborted_transactions = answer.aborted_transactions.iter().flatten();
+            aborted_transactions.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
         });
         let partition = requested.name.clone();
-        let from = requested.params.from;
-        let options = FetchDecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
+        let fetch_offset = requested.params.fetch_offset;
+        let options =
+            FetchDecodeOptions { partition, fetch_offset, check_crcs: self.config.check_crcs, aborted_transactions };
         // The records are checked before the lock is taken.
         let fetched = FetchedPartition::read(options, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
 
@@ -397,22 +418,22 @@ impl Fetcher {
         let awaits_metadata = preferred.is_some_and(|replica| !self.look_up_replica(replica));
 
         let mut assignment = self.assignment.lock();
-        let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return };
-        partition.fetching = false;
-        partition.marks = marks;
+        let Some(partition) = assignment.get_if_unchanged(&requested.name, requested.seek_generation) else { return };
+        partition.is_fetching = false;
+        partition.watermarks = marks;
         if partition.failures > 0 {
-            self.network.troubles().passed(&requested.name.to_string());
+            self.network.connection_errors().record_recovery(&requested.name.to_string());
         }
         if let Some(replica) = preferred {
-            partition.preferred = Some((replica, self.now() + self.network.config().metadata_max_age));
+            partition.preferred_replica = Some((replica, self.now() + self.network.config().metadata_max_age));
         }
 
         match fetched {
             Ok(fetched) => {
-                partition.arrived(fetched);
+                partition.on_fetch_response(fetched);
                 if awaits_metadata {
                     // The leader would immediately redirect the next fetch too.
-                    partition.not_before = self.now() + self.config.retry.first;
+                    partition.not_before = self.now() + self.config.retry.initial;
                 }
             }
             Err(error) => {
@@ -429,41 +450,43 @@ impl Fetcher {
         let subject = format!("preferred read replica {replica}");
         let is_known = self.network.view().brokers.contains_key(&replica);
         if is_known {
-            self.network.troubles().passed(&subject);
+            self.network.connection_errors().record_recovery(&subject);
         } else {
-            self.network.note_trouble(&subject, &ClientError::kafka(ErrorCode::BROKER_NOT_AVAILABLE, subject.as_str()));
+            self.network.record_error(&subject, &ClientError::kafka(ErrorCode::BROKER_NOT_AVAILABLE, subject.as_str()));
             self.refresh_assigned();
         }
         is_known
     }
 
-    fn failed(&self, requested: &PartitionFetchRequest, error: &ClientError) {
+    fn on_partition_error(&self, requested: &PartitionFetchRequest, error: &ClientError) {
         let now = self.now();
         let mut needs_refresh = error.wants_metadata();
         {
             let mut assignment = self.assignment.lock();
-            let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return };
-            partition.fetching = false;
+            let Some(partition) = assignment.get_if_unchanged(&requested.name, requested.seek_generation) else {
+                return;
+            };
+            partition.is_fetching = false;
             // Deliver the intact records before the error, because a seek past the damage would discard them.
             if matches!(error, ClientError::CorruptLog { .. }) && partition.drain_first() {
                 return;
             }
 
             let mut failure = None;
-            if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) && requested.from_leader {
-                if partition.out_of_range() {
+            if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) && requested.is_from_leader {
+                if partition.on_offset_out_of_range() {
                     failure = partition.reset(self.config.offset_reset, self.network.connector().clock.now()).err();
                     if failure.is_none() {
                         let name = &requested.name;
-                        let offset = requested.params.from;
+                        let offset = requested.params.fetch_offset;
                         tracing::warn!(
                             "offset {offset} is out of range for {name}: resuming according to auto.offset.reset"
                         );
                     }
                 }
-            } else if !requested.from_leader {
+            } else if !requested.is_from_leader {
                 // Fall back to the leader immediately, without backoff.
-                partition.preferred = None;
+                partition.preferred_replica = None;
                 needs_refresh = false;
             } else {
                 partition.failures += 1;
@@ -476,7 +499,7 @@ impl Fetcher {
                     );
                 // Connection failures are logged separately.
                 if is_transient && error.code().is_some() {
-                    self.network.note_trouble(&requested.name.to_string(), error);
+                    self.network.record_error(&requested.name.to_string(), error);
                 }
                 failure = (!is_transient).then(|| error.clone());
             }
@@ -500,8 +523,8 @@ mod tests {
     use super::*;
     use strandline_network::config::NetworkConfig;
 
-    /// Two tasks that call `drive` concurrently gather the same requests. The second task may send its request during
-    /// or after the first task's fetch.
+    /// Two tasks that call `start_requests` concurrently gather the same requests. The second task may send its request
+    /// during or after the first task's fetch.
     #[tokio::test]
     async fn concurrent_fetches_request_a_partition_once() {
         let broker = FakeBroker::new(1);
@@ -513,19 +536,19 @@ mod tests {
         network.refresh(MetadataRequestScope::All, false).await.unwrap();
         let assignment = Arc::new(Mutex::new(Assignment::default()));
         assignment.lock().set([name(0)]);
-        assignment.lock().get_mut(&name(0)).unwrap().found(0, -1);
+        assignment.lock().get_mut(&name(0)).unwrap().on_position_found(0, -1);
         let config = Arc::new(ConsumerConfig::new(&values).unwrap());
         let fetcher = Fetcher::new(network, config, assignment.clone(), Arc::default());
-        let (gathered, _) = fetcher.gather();
+        let (gathered, _) = fetcher.collect_ready_requests();
         let fetch_all = || gathered.clone().into_iter().for_each(|(node, requested)| fetcher.fetch(node, requested));
         fetch_all();
         fetch_all();
         // Pause the partition so that no further fetch follows the response and the broker becomes idle.
-        assignment.lock().get_mut(&name(0)).unwrap().paused = true;
-        while_time_passes(&clock, fetcher.arrived.notified()).await;
-        assert!(fetcher.busy.lock().is_empty());
+        assignment.lock().get_mut(&name(0)).unwrap().is_paused = true;
+        while_time_passes(&clock, fetcher.caller_wakeup.notified()).await;
+        assert!(fetcher.busy_brokers.lock().is_empty());
         fetch_all();
-        assert!(fetcher.busy.lock().is_empty());
+        assert!(fetcher.busy_brokers.lock().is_empty());
         assert_eq!(broker.count(ApiKey::Fetch), 1);
     }
 }

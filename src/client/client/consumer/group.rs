@@ -43,7 +43,7 @@ const COMMIT_REBALANCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A consumer's membership in its group.
 #[derive(Debug)]
 pub(super) struct GroupMembershipDriver {
-    pub(super) link: Arc<SharedGroupState>,
+    pub(super) shared: Arc<SharedGroupState>,
     task: Option<JoinHandle<()>>,
 }
 
@@ -55,16 +55,16 @@ pub(super) struct SharedGroupState {
     group: Arc<str>,
     state: Mutex<MembershipDriverState>,
     /// Wakes the driver task.
-    changed: Notify,
+    driver_wakeup: Notify,
     /// Wakes the caller.
-    arrived: Arc<Notify>,
+    caller_wakeup: Arc<Notify>,
 }
 
 #[derive(Debug)]
 struct MembershipDriverState {
     member: Box<dyn GroupMembership>,
     /// Requests waiting for the driver task to send them.
-    outgoing: Vec<OutgoingMemberRequest>,
+    unsent_requests: Vec<OutgoingMemberRequest>,
     wake_at: Option<Duration>,
 }
 
@@ -77,33 +77,40 @@ impl GroupMembershipDriver {
         network: Arc<NetworkClient>,
         config: Arc<ConsumerConfig>,
         group: &str,
-        arrived: Arc<Notify>,
+        caller_wakeup: Arc<Notify>,
     ) -> Result<GroupMembershipDriver> {
         let settings = GroupMemberConfig::new(&config, group, rand::random())?;
-        let member: Box<dyn GroupMembership> = if config.follows_coordinator {
+        let member: Box<dyn GroupMembership> = if config.uses_consumer_protocol {
             Box::new(ConsumerMember::new(settings, Uuid::random().to_string()))
         } else {
             Box::new(ClassicMember::new(settings))
         };
 
-        let state = Mutex::new(MembershipDriverState { member, outgoing: Vec::new(), wake_at: None });
-        let link = SharedGroupState { network, config, group: group.into(), state, changed: Notify::new(), arrived };
-        Ok(GroupMembershipDriver { link: Arc::new(link), task: None })
+        let state = Mutex::new(MembershipDriverState { member, unsent_requests: Vec::new(), wake_at: None });
+        let link = SharedGroupState {
+            network,
+            config,
+            group: group.into(),
+            state,
+            driver_wakeup: Notify::new(),
+            caller_wakeup,
+        };
+        Ok(GroupMembershipDriver { shared: Arc::new(link), task: None })
     }
 
     /// Advances the membership during a poll: see [`GroupMembership::poll`].
     pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &MetadataSnapshot) -> GroupMemberEffects {
         if self.task.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.task = Some(self.link.network.spawn(self.link.clone().run()));
+            self.task = Some(self.shared.network.spawn(self.shared.clone().run()));
         }
-        self.link.handle(|member, now| member.poll(topics, view, now))
+        self.shared.handle_event(|member, now| member.poll(topics, view, now))
     }
 
     /// Leaves the group and waits until the member has left or a background task has failed.
     pub(super) async fn leave(&self, reason: &'static str) {
-        self.link.handle(|member, now| member.leave(reason, now));
-        while !self.link.state.lock().member.has_left() && self.link.network.supervisor().failure().is_none() {
-            self.link.arrived.notified().await;
+        self.shared.handle_event(|member, now| member.leave(reason, now));
+        while !self.shared.state.lock().member.has_left() && self.shared.network.supervisor().failure().is_none() {
+            self.shared.caller_wakeup.notified().await;
         }
     }
 
@@ -117,15 +124,15 @@ impl GroupMembershipDriver {
 
 impl SharedGroupState {
     /// Passes an event to the member and queues the resulting requests for the driver task.
-    fn handle(
+    fn handle_event(
         &self,
         event: impl FnOnce(&mut dyn GroupMembership, Duration) -> GroupMemberEffects,
     ) -> GroupMemberEffects {
-        self.handle_with(|member, now| ((), event(member, now))).1
+        self.handle_event_with(|member, now| ((), event(member, now))).1
     }
 
-    /// Like [`SharedGroupState::handle`], for an event that also returns a value.
-    fn handle_with<T>(
+    /// Like [`SharedGroupState::handle_event`], for an event that also returns a value.
+    fn handle_event_with<T>(
         &self,
         event: impl FnOnce(&mut dyn GroupMembership, Duration) -> (T, GroupMemberEffects),
     ) -> (T, GroupMemberEffects) {
@@ -135,23 +142,23 @@ impl SharedGroupState {
 
         let is_earlier = step.wake_at.is_some_and(|at| state.wake_at.is_none_or(|before| at < before));
         state.wake_at = step.wake_at;
-        state.outgoing.append(&mut step.requests);
-        let has_work = is_earlier || !state.outgoing.is_empty();
+        state.unsent_requests.append(&mut step.requests);
+        let has_work = is_earlier || !state.unsent_requests.is_empty();
         drop(state);
 
         if has_work {
-            self.changed.notify_one();
+            self.driver_wakeup.notify_one();
         }
         (result, step)
     }
 
     /// Records that the caller has entered `poll`.
-    pub(super) fn poll_begins(&self) {
+    pub(super) fn on_poll_start(&self) {
         self.state.lock().member.idle_since(None);
     }
 
     /// Records that the caller has returned from `poll`.
-    pub(super) fn poll_ended(&self) {
+    pub(super) fn on_poll_end(&self) {
         self.state.lock().member.idle_since(Some(self.network.connector().clock.monotonic()));
     }
 
@@ -171,9 +178,9 @@ impl SharedGroupState {
         loop {
             let (outgoing, wake_at) = {
                 let mut state = self.state.lock();
-                (std::mem::take(&mut state.outgoing), state.wake_at)
+                (std::mem::take(&mut state.unsent_requests), state.wake_at)
             };
-            pending.extend(outgoing.into_iter().map(|outgoing| self.exchange(outgoing)));
+            pending.extend(outgoing.into_iter().map(|outgoing| self.send_request(outgoing)));
 
             let wake = async {
                 match wake_at {
@@ -183,19 +190,19 @@ impl SharedGroupState {
             };
             tokio::select! {
                 Some((ticket, answer)) = pending.next() => {
-                    self.handle(|member, now| member.answered(ticket, answer, now));
+                    self.handle_event(|member, now| member.on_response(ticket, answer, now));
                 }
                 () = wake => {
-                    self.handle(|member, now| member.wake(now));
+                    self.handle_event(|member, now| member.wake(now));
                 }
-                () = self.changed.notified() => continue,
+                () = self.driver_wakeup.notified() => continue,
             }
-            self.arrived.notify_one();
+            self.caller_wakeup.notify_one();
         }
     }
 
     /// Sends a request and returns its ticket and response.
-    async fn exchange(&self, outgoing: OutgoingMemberRequest) -> (u64, Result<GroupMemberResponse>) {
+    async fn send_request(&self, outgoing: OutgoingMemberRequest) -> (u64, Result<GroupMemberResponse>) {
         let OutgoingMemberRequest { ticket, request } = outgoing;
         let timeout = self.network.config().request_timeout;
         let response = match request {
@@ -241,8 +248,8 @@ impl SharedGroupState {
 
         let subject = format!("group {}", self.group);
         match code {
-            ErrorCode::NONE => self.network.troubles().passed(&subject),
-            code if code.retriable() => self.network.note_trouble(&subject, &ClientError::kafka(code, &*subject)),
+            ErrorCode::NONE => self.network.connection_errors().record_recovery(&subject),
+            code if code.retriable() => self.network.record_error(&subject, &ClientError::kafka(code, &*subject)),
             code => tracing::debug!(group = %self.group, %code, "the coordinator has refused a request of a member"),
         }
     }
@@ -310,8 +317,8 @@ impl SharedGroupState {
     async fn assign(&self, plan: &GroupAssignmentInput) -> Result<GroupAssignmentResult> {
         let topics: Vec<Arc<str>> = plan.topics().into_iter().map(Arc::from).collect();
         let view = self.network.refresh(MetadataRequestScope::Topics(&topics), self.config.allow_auto_create).await?;
-        if plan.is_settled() {
-            return Ok(plan.keep(&self.assigned_partitions().await));
+        if plan.keeps_assignment() {
+            return Ok(plan.keep_assignment(&self.assigned_partitions().await));
         }
 
         let count = |name: &Arc<str>| Some((name.to_string(), view.topics.get(name)?.partitions.len()));
@@ -386,9 +393,11 @@ impl SharedGroupState {
                 CommitErrorAction::Refused(error) => return Err(error),
                 CommitErrorAction::Repeat(current) if waited < within => committer = current,
                 CommitErrorAction::RepeatLater if waited < within.min(COMMIT_REBALANCE_TIMEOUT) => {
-                    clock.sleep(self.config.retry.first).await;
+                    clock.sleep(self.config.retry.initial).await;
                 }
-                CommitErrorAction::Repeat(_) | CommitErrorAction::RepeatLater => return Err(offsets::explained(error)),
+                CommitErrorAction::Repeat(_) | CommitErrorAction::RepeatLater => {
+                    return Err(offsets::with_commit_advice(error));
+                }
             }
         }
         Ok(())
@@ -409,7 +418,7 @@ impl SharedGroupState {
     }
 
     fn check_membership(&self) -> Result<()> {
-        self.state.lock().member.removal().map_or(Ok(()), Err)
+        self.state.lock().member.removal_error().map_or(Ok(()), Err)
     }
 
     fn on_commit_rejected(
@@ -419,7 +428,7 @@ impl SharedGroupState {
         error: ClientError,
     ) -> CommitErrorAction {
         let partitions: Vec<_> = offsets.keys().collect();
-        self.handle_with(|member, now| member.commit_refused(committer, &partitions, error, now)).0
+        self.handle_event_with(|member, now| member.on_commit_rejected(committer, &partitions, error, now)).0
     }
 }
 

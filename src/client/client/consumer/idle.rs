@@ -44,30 +44,30 @@ const MAX_CHECK_GAP: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct ConsumerIdleTracker {
     /// The time spent in polls since the last record.
-    waited: Duration,
+    idle_time: Duration,
     /// The monotonic time of the last check.
-    checked: Option<Duration>,
+    checked_at: Option<Duration>,
     /// Whether the consumer has received a record.
-    has_received: bool,
+    has_received_record: bool,
     /// The diagnosis task, which runs at most once per consumer.
-    examination: Option<JoinHandle<()>>,
+    diagnosis_task: Option<JoinHandle<()>>,
 }
 
 impl ConsumerIdleTracker {
     /// Resets the idle time when a record arrives.
     pub(super) fn on_record(&mut self) {
-        self.waited = Duration::ZERO;
-        self.checked = None;
-        self.has_received = true;
+        self.idle_time = Duration::ZERO;
+        self.checked_at = None;
+        self.has_received_record = true;
     }
 
     /// Accounts for an empty poll at monotonic time `now`. Returns whether a diagnosis is due.
     fn on_empty_poll(&mut self, now: Duration) -> bool {
-        let since = self.checked.replace(now).unwrap_or(now);
-        self.waited += now.saturating_sub(since).min(MAX_CHECK_GAP);
-        let is_long = self.waited >= IDLE_THRESHOLD && self.examination.is_none();
+        let since = self.checked_at.replace(now).unwrap_or(now);
+        self.idle_time += now.saturating_sub(since).min(MAX_CHECK_GAP);
+        let is_long = self.idle_time >= IDLE_THRESHOLD && self.diagnosis_task.is_none();
         if is_long {
-            self.waited = Duration::ZERO;
+            self.idle_time = Duration::ZERO;
         }
         is_long
     }
@@ -75,7 +75,7 @@ impl ConsumerIdleTracker {
 
 impl Drop for ConsumerIdleTracker {
     fn drop(&mut self) {
-        if let Some(examination) = &self.examination {
+        if let Some(examination) = &self.diagnosis_task {
             examination.abort();
         }
     }
@@ -84,8 +84,8 @@ impl Drop for ConsumerIdleTracker {
 impl Consumer {
     /// Handles an empty poll at monotonic time `now`, and starts a diagnosis if one is due.
     pub(super) fn without_records(&mut self, now: Duration) {
-        if self.silence.on_empty_poll(now) && !self.awaits_new_records() {
-            self.silence.examination = Some(self.examine());
+        if self.idle_tracker.on_empty_poll(now) && !self.awaits_new_records() {
+            self.idle_tracker.diagnosis_task = Some(self.spawn_diagnosis());
         }
     }
 
@@ -93,7 +93,7 @@ impl Consumer {
     fn awaits_new_records(&self) -> bool {
         let view = self.network.view();
         let is_missing = |topic: &String| !view.topics.contains_key(topic.as_str());
-        if self.missing().next().is_some() || self.subscription().iter().any(is_missing) {
+        if self.missing_topics().next().is_some() || self.subscription().iter().any(is_missing) {
             return false;
         }
         let assignment = self.assignment.lock();
@@ -104,9 +104,9 @@ impl Consumer {
     fn has_read(&self, partition: &AssignedPartition) -> bool {
         if partition.is_skipped() {
             // Once the consumer has received records, assume that a pause is intentional.
-            return self.silence.has_received;
+            return self.idle_tracker.has_received_record;
         }
-        let has_records = partition.marks.log_start < partition.marks.high_watermark;
+        let has_records = partition.watermarks.log_start < partition.watermarks.high_watermark;
         partition.lag(false) == Some(0) && !(has_records && self.has_skipped(partition))
     }
 
@@ -114,8 +114,8 @@ impl Consumer {
     /// `auto.offset.reset` is not set.
     fn has_skipped(&self, partition: &AssignedPartition) -> bool {
         let began_at_end =
-            self.config.offset_reset_is_default && partition.reset_by == Some(OffsetResetStrategy::Latest);
-        began_at_end && !self.silence.has_received
+            self.config.offset_reset_is_default && partition.reset_strategy == Some(OffsetResetStrategy::Latest);
+        began_at_end && !self.idle_tracker.has_received_record
     }
 
     /// Returns the partitions that started at their end because `auto.offset.reset` is not set, unless the consumer
@@ -137,23 +137,23 @@ impl Consumer {
                 .collect()
         };
         let position = |partition: &AssignedPartition| {
-            if let ConsumerPosition::At(offset) = partition.place { Some(offset) } else { None }
+            if let ConsumerPosition::At(offset) = partition.position { Some(offset) } else { None }
         };
 
         IdleConsumer {
             positions: assignment.iter().map(|partition| ((*partition.name).clone(), position(partition))).collect(),
-            paused: names(&|partition| partition.paused && !self.silence.has_received),
+            paused: names(&|partition| partition.is_paused && !self.idle_tracker.has_received_record),
             began_at_end: names(&|partition| self.has_skipped(partition)),
             read_committed: self.config.read_committed,
         }
     }
 
     /// Examines the cluster in the background and logs the findings that explain why the consumer is idle.
-    fn examine(&self) -> JoinHandle<()> {
+    fn spawn_diagnosis(&self) -> JoinHandle<()> {
         let reader = self.diagnosis_snapshot();
         let mut topics: Vec<String> = self.subscription().into_iter().collect();
         topics.extend(reader.positions.keys().map(|partition| partition.topic.clone()));
-        topics.extend(self.missing().map(|topic| topic.to_string()));
+        topics.extend(self.missing_topics().map(|topic| topic.to_string()));
         topics.sort();
         topics.dedup();
 
@@ -162,10 +162,11 @@ impl Consumer {
         let config = self.network.config().clone();
 
         self.network.spawn(async move {
-            let scope = DiagnosisScope { topics, group, reader: Some(reader.clone()) };
+            let scope = DiagnosisScope { topics, group, idle_consumer: Some(reader.clone()) };
             let report = examine(&connector, &config, &scope).await;
 
-            let reasons: Vec<_> = report.findings.iter().filter(|finding| explains(finding, &reader)).collect();
+            let reasons: Vec<_> =
+                report.findings.iter().filter(|finding| explains_idleness(finding, &reader)).collect();
             if !reasons.is_empty() {
                 let texts: Vec<&str> = reasons.iter().map(|finding| finding.text.as_str()).collect();
                 tracing::warn!(
@@ -179,7 +180,7 @@ impl Consumer {
 }
 
 /// Returns whether a finding explains why the consumer receives nothing.
-fn explains(finding: &DiagnosticFinding, reader: &IdleConsumer) -> bool {
+fn explains_idleness(finding: &DiagnosticFinding, reader: &IdleConsumer) -> bool {
     match finding.code {
         DiagnosticCode::OpenTransaction => reader.read_committed,
         DiagnosticCode::Paused | DiagnosticCode::BeganAtEnd => true,
@@ -243,21 +244,21 @@ mod tests {
     async fn caught_up_consumer_is_not_diagnosed() {
         let (mut reader, clock) = consumer(&[("auto.offset.reset", "earliest")]);
         while !while_time_passes(&clock, reader.poll(None, LONG)).await.unwrap().batches.is_empty() {}
-        assert!(reader.silence.examination.is_none());
+        assert!(reader.idle_tracker.diagnosis_task.is_none());
         // Pausing after receiving records does not trigger a diagnosis either.
         reader.pause(&[name(0)]).unwrap();
         while_time_passes(&clock, reader.poll(None, LONG)).await.unwrap();
-        assert!(reader.silence.examination.is_none());
+        assert!(reader.idle_tracker.diagnosis_task.is_none());
     }
 
     #[tokio::test]
     async fn explicit_latest_offset_reset_is_not_diagnosed() {
         let (mut follower, clock) = consumer(&[("auto.offset.reset", "latest")]);
         while_time_passes(&clock, follower.poll(None, LONG)).await.unwrap();
-        assert!(follower.silence.examination.is_none());
+        assert!(follower.idle_tracker.diagnosis_task.is_none());
         follower.pause(&[name(0)]).unwrap();
         while_time_passes(&clock, follower.poll(None, LONG)).await.unwrap();
-        assert!(follower.silence.examination.is_some(), "it has never received a record");
+        assert!(follower.idle_tracker.diagnosis_task.is_some(), "it has never received a record");
     }
 
     #[tokio::test]
@@ -265,7 +266,7 @@ mod tests {
         let (mut reader, _) = consumer(&[]);
         let endless = tokio::spawn(std::future::pending());
         let handle = endless.abort_handle();
-        reader.silence.examination = Some(endless);
+        reader.idle_tracker.diagnosis_task = Some(endless);
         reader.close(Duration::ZERO).await;
         tokio::task::yield_now().await;
         assert!(handle.is_finished());

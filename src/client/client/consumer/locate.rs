@@ -34,8 +34,8 @@ type FetchPositionLookup = (TopicPartition, u64);
 /// A position to be validated against the leader's log.
 #[derive(Debug, Clone)]
 struct UnvalidatedFetchPosition {
-    sought: FetchPositionLookup,
-    from: Offset,
+    lookup: FetchPositionLookup,
+    fetch_offset: Offset,
     epoch: LeaderEpoch,
     leader: NodeId,
     leader_epoch: LeaderEpoch,
@@ -43,7 +43,7 @@ struct UnvalidatedFetchPosition {
 
 impl Fetcher {
     /// Starts background lookups for positions that are unknown or need validation.
-    pub(super) fn locate(&self) {
+    pub(super) fn start_position_lookups(&self) {
         let now = self.now();
         let view = self.network.view();
         let mut unknown = Vec::new();
@@ -51,37 +51,43 @@ impl Fetcher {
         let mut unvalidated = Vec::new();
 
         for partition in self.assignment.lock().iter_mut() {
-            if partition.locating || now < partition.not_before {
+            if partition.is_looking_up_position || now < partition.not_before {
                 continue;
             }
 
-            let sought = (TopicPartition::clone(&partition.name), partition.stamp);
-            match partition.place {
-                ConsumerPosition::Unknown => unknown.push(sought),
-                ConsumerPosition::Reset(timestamp) => resets.push((sought, timestamp)),
+            let lookup = (TopicPartition::clone(&partition.name), partition.seek_generation);
+            match partition.position {
+                ConsumerPosition::Unknown => unknown.push(lookup),
+                ConsumerPosition::Reset(timestamp) => resets.push((lookup, timestamp)),
                 ConsumerPosition::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
                     Some((leader, leader_epoch)) if partition.needs_validation(leader_epoch) => {
-                        let from = partition.fetch_from;
+                        let fetch_offset = partition.fetch_offset;
                         let epoch = partition.fetched_epoch;
-                        unvalidated.push(UnvalidatedFetchPosition { sought, from, epoch, leader, leader_epoch });
+                        unvalidated.push(UnvalidatedFetchPosition {
+                            lookup,
+                            fetch_offset,
+                            epoch,
+                            leader,
+                            leader_epoch,
+                        });
                     }
                     _ => continue,
                 },
             }
-            partition.locating = true;
+            partition.is_looking_up_position = true;
         }
 
         if !unknown.is_empty() {
-            let sought = unknown.clone();
-            self.spawn_lookup(sought, |fetcher| async move { fetcher.find_committed(unknown).await });
+            let lookup = unknown.clone();
+            self.spawn_lookup(lookup, |fetcher| async move { fetcher.find_committed(unknown).await });
         }
         if !resets.is_empty() {
-            let sought = resets.iter().map(|(sought, _)| sought.clone()).collect();
-            self.spawn_lookup(sought, |fetcher| async move { fetcher.resolve_timestamps(resets).await });
+            let lookup = resets.iter().map(|(lookup, _)| lookup.clone()).collect();
+            self.spawn_lookup(lookup, |fetcher| async move { fetcher.resolve_timestamps(resets).await });
         }
         if !unvalidated.is_empty() {
-            let sought = unvalidated.iter().map(|unvalidated| unvalidated.sought.clone()).collect();
-            self.spawn_lookup(sought, |fetcher| async move { fetcher.validate_positions(unvalidated).await });
+            let lookup = unvalidated.iter().map(|unvalidated| unvalidated.lookup.clone()).collect();
+            self.spawn_lookup(lookup, |fetcher| async move { fetcher.validate_positions(unvalidated).await });
         }
     }
 
@@ -96,13 +102,13 @@ impl Fetcher {
         self.network.spawn(async move {
             lookup.await;
             for (name, stamp) in &lookups {
-                if let Some(partition) = fetcher.assignment.lock().unchanged(name, *stamp) {
-                    partition.locating = false;
+                if let Some(partition) = fetcher.assignment.lock().get_if_unchanged(name, *stamp) {
+                    partition.is_looking_up_position = false;
                 }
             }
 
-            fetcher.drive();
-            fetcher.arrived.notify_one();
+            fetcher.start_requests();
+            fetcher.caller_wakeup.notify_one();
         });
     }
 
@@ -114,14 +120,14 @@ impl Fetcher {
     ) {
         let (name, stamp) = lookup;
         let mut assignment = self.assignment.lock();
-        let Some(partition) = assignment.unchanged(name, *stamp) else { return };
+        let Some(partition) = assignment.get_if_unchanged(name, *stamp) else { return };
         if let Err(error) = change(partition) {
-            self.postpone(partition);
+            self.postpone_lookup(partition);
             assignment.fail(name, error);
         }
     }
 
-    fn postpone(&self, partition: &mut AssignedPartition) {
+    fn postpone_lookup(&self, partition: &mut AssignedPartition) {
         partition.failures += 1;
         partition.not_before = self.now() + self.config.retry.after(partition.failures);
     }
@@ -131,7 +137,7 @@ impl Fetcher {
         tracing::debug!(partition = %sought.0, %error, "could not find the position in a partition");
         self.update_if_unchanged(sought, |partition| {
             if error.retriable() {
-                self.postpone(partition);
+                self.postpone_lookup(partition);
                 return Ok(());
             }
             Err(error)
@@ -160,7 +166,7 @@ impl Fetcher {
             self.update_if_unchanged(sought, |partition| match committed.get(&sought.0) {
                 Some(committed) => {
                     partition.leader_epoch = committed.leader_epoch;
-                    partition.found(committed.offset, committed.leader_epoch);
+                    partition.on_position_found(committed.offset, committed.leader_epoch);
                     Ok(())
                 }
                 None => partition.reset(self.config.offset_reset, now),
@@ -186,25 +192,25 @@ impl Fetcher {
                 let sought = (name, *stamp);
                 match result {
                     Ok(listed) => {
-                        self.network.troubles().passed(&subject);
+                        self.network.connection_errors().record_recovery(&subject);
                         self.update_if_unchanged(&sought, |partition| {
-                            partition.found(listed.offset, listed.leader_epoch);
-                            partition.locating = false;
+                            partition.on_position_found(listed.offset, listed.leader_epoch);
+                            partition.is_looking_up_position = false;
                             Ok(())
                         });
                     }
                     Err(error) => {
                         needs_refresh |= error.wants_metadata();
                         if error.code().is_some() {
-                            self.network.note_trouble(&subject, &error);
+                            self.network.record_error(&subject, &error);
                         }
                         self.on_lookup_failed(&sought, error);
                     }
                 }
             }
             // Start fetching the resolved partitions while the other lookups are still running.
-            self.drive();
-            self.arrived.notify_one();
+            self.start_requests();
+            self.caller_wakeup.notify_one();
         })
         .await;
 
@@ -226,12 +232,12 @@ impl Fetcher {
         match self.epoch_ends(leader, &requested).await {
             Ok(Some(ends)) => {
                 for position in &requested {
-                    match ends.get(&position.sought.0) {
-                        Some(end) if end.error_code == ErrorCode::NONE => self.compared(position, end),
+                    match ends.get(&position.lookup.0) {
+                        Some(end) if end.error_code == ErrorCode::NONE => self.on_epoch_end_offset(position, end),
                         end => {
                             let code = end.map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |end| end.error_code);
-                            let error = ClientError::kafka(code, format!("leader epochs of {}", position.sought.0));
-                            self.on_lookup_failed(&position.sought, error);
+                            let error = ClientError::kafka(code, format!("leader epochs of {}", position.lookup.0));
+                            self.on_lookup_failed(&position.lookup, error);
                             self.refresh_assigned();
                         }
                     }
@@ -240,15 +246,15 @@ impl Fetcher {
             // The broker does not support the request.
             Ok(None) => {
                 for position in &requested {
-                    self.update_if_unchanged(&position.sought, |partition| {
-                        partition.compared_epoch = position.leader_epoch;
+                    self.update_if_unchanged(&position.lookup, |partition| {
+                        partition.validated_epoch = position.leader_epoch;
                         Ok(())
                     });
                 }
             }
             Err(error) => {
                 for position in &requested {
-                    self.on_lookup_failed(&position.sought, error.clone());
+                    self.on_lookup_failed(&position.lookup, error.clone());
                 }
                 self.refresh_assigned();
             }
@@ -268,7 +274,7 @@ impl Fetcher {
 
         let mut topics: BTreeMap<&str, Vec<OffsetForLeaderPartition>> = BTreeMap::new();
         for position in requested {
-            let name = &position.sought.0;
+            let name = &position.lookup.0;
             topics.entry(&name.topic).or_default().push(OffsetForLeaderPartition {
                 partition: name.partition,
                 current_leader_epoch: position.leader_epoch,
@@ -287,12 +293,12 @@ impl Fetcher {
         Ok(Some(ends.collect()))
     }
 
-    fn compared(&self, unvalidated: &UnvalidatedFetchPosition, epoch_end: &EpochEndOffset) {
-        let name = &unvalidated.sought.0;
+    fn on_epoch_end_offset(&self, unvalidated: &UnvalidatedFetchPosition, epoch_end: &EpochEndOffset) {
+        let name = &unvalidated.lookup.0;
         let now = self.network.connector().clock.now();
-        self.update_if_unchanged(&unvalidated.sought, |partition| {
+        self.update_if_unchanged(&unvalidated.lookup, |partition| {
             let end = if epoch_end.leader_epoch < 0 { -1 } else { epoch_end.end_offset };
-            match partition.compared(unvalidated.from, unvalidated.leader_epoch, end) {
+            match partition.on_epoch_end_offset(unvalidated.fetch_offset, unvalidated.leader_epoch, end) {
                 LogDivergence::Nowhere => Ok(()),
                 LogDivergence::At { position } if self.config.offset_reset == OffsetResetStrategy::None => {
                     Err(ClientError::Truncated { partition: name.clone(), end, position })
@@ -306,8 +312,8 @@ impl Fetcher {
                     if end < 0 {
                         return partition.reset(self.config.offset_reset, now);
                     }
-                    partition.found(end, epoch_end.leader_epoch);
-                    partition.compared_epoch = unvalidated.leader_epoch;
+                    partition.on_position_found(end, epoch_end.leader_epoch);
+                    partition.validated_epoch = unvalidated.leader_epoch;
                     Ok(())
                 }
             }

@@ -19,7 +19,7 @@ pub struct ReadAhead {
     /// For each partition, the offset from which no record has reached the application.
     pub first_offsets: HashMap<TopicPartition, Offset>,
     /// For each partition, the number of earlier records that have not reached it either.
-    pub waiting: HashMap<TopicPartition, Offset>,
+    pub earlier_record_counts: HashMap<TopicPartition, Offset>,
 }
 
 /// A consumer's metrics, which any thread can read while the consumer polls.
@@ -90,10 +90,10 @@ impl ConsumerMetrics {
         let mut lag = HashMap::new();
         for partition in self.assignment.lock().iter() {
             assigned_partitions += 1;
-            let ConsumerPosition::At(position) = partition.place else { continue };
+            let ConsumerPosition::At(position) = partition.position else { continue };
             let Some(unpolled) = partition.lag(self.read_committed) else { continue };
             let buffered = read_ahead.first_offsets.get(&*partition.name).map_or(0, |first| (position - first).max(0));
-            let waiting = read_ahead.waiting.get(&*partition.name).copied().unwrap_or(0);
+            let waiting = read_ahead.earlier_record_counts.get(&*partition.name).copied().unwrap_or(0);
             lag.insert(TopicPartition::clone(&partition.name), unpolled + buffered + waiting);
         }
 

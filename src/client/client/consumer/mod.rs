@@ -96,7 +96,7 @@ pub struct Consumer {
     network: Arc<NetworkClient>,
     config: Arc<ConsumerConfig>,
     assignment: Arc<Mutex<Assignment>>,
-    arrived: Arc<Notify>,
+    caller_wakeup: Arc<Notify>,
     fetcher: Fetcher,
     subscription: Subscription,
     /// The subscribed topics for which a poll has returned an authorization error.
@@ -106,21 +106,21 @@ pub struct Consumer {
     revoked: Vec<TopicPartition>,
     /// The in-progress commit that precedes a revocation. While it runs, polls return no records but still honor their
     /// timeout.
-    last_commit: Option<PreRevokeCommitTask>,
+    pre_revoke_commit: Option<PreRevokeCommitTask>,
     /// Topics that are read in full without a group, with their assigned partition counts (0 until the topic exists).
-    whole: Vec<(Arc<str>, usize)>,
-    /// The earliest monotonic time at which the metadata of the `whole` topics may be refreshed again.
+    whole_topics: Vec<(Arc<str>, usize)>,
+    /// The earliest monotonic time at which the metadata of the `whole_topics` topics may be refreshed again.
     next_topic_refresh: Duration,
     /// Rebalance events that are held back until the pre-revoke commit has ended.
-    events: Vec<RebalanceEvent>,
+    deferred_events: Vec<RebalanceEvent>,
     /// The monotonic time of the next auto-commit.
-    next_commit: Duration,
+    next_commit_at: Duration,
     /// Held by the commit in progress, so that an older commit cannot arrive after a newer one.
-    committing: Arc<tokio::sync::Mutex<commit::CommitMetadata>>,
-    silence: ConsumerIdleTracker,
+    commit_lock: Arc<tokio::sync::Mutex<commit::CommitMetadata>>,
+    idle_tracker: ConsumerIdleTracker,
     /// The task that [`Consumer::track_lag`] has started.
     lag_tracker: Option<JoinHandle<()>>,
-    closed: bool,
+    is_closed: bool,
 }
 
 impl Consumer {
@@ -145,35 +145,35 @@ impl Consumer {
         let network = NetworkClient::new(connector, network_config);
 
         let assignment = Arc::new(Mutex::new(Assignment::default()));
-        let arrived = Arc::new(Notify::new());
-        let waiting_call = arrived.clone();
+        let caller_wakeup = Arc::new(Notify::new());
+        let waiting_call = caller_wakeup.clone();
         network.supervisor().on_failure(move |_| waiting_call.notify_one());
 
         let group = config
             .group_id
             .as_deref()
-            .map(|id| GroupMembershipDriver::new(network.clone(), config.clone(), id, arrived.clone()))
+            .map(|id| GroupMembershipDriver::new(network.clone(), config.clone(), id, caller_wakeup.clone()))
             .transpose()?;
-        let fetcher = Fetcher::new(network.clone(), config.clone(), assignment.clone(), arrived.clone());
-        let next_commit = network.connector().clock.monotonic() + config.auto_commit.unwrap_or_default();
+        let fetcher = Fetcher::new(network.clone(), config.clone(), assignment.clone(), caller_wakeup.clone());
+        let next_commit_at = network.connector().clock.monotonic() + config.auto_commit.unwrap_or_default();
         Ok(Consumer {
             network,
             assignment,
-            arrived,
+            caller_wakeup,
             fetcher,
             subscription: Subscription::None,
             denied_topics: BTreeSet::new(),
             group,
             revoked: Vec::new(),
-            last_commit: None,
-            whole: Vec::new(),
+            pre_revoke_commit: None,
+            whole_topics: Vec::new(),
             next_topic_refresh: Duration::ZERO,
-            events: Vec::new(),
-            next_commit,
-            committing: Arc::default(),
-            silence: ConsumerIdleTracker::default(),
+            deferred_events: Vec::new(),
+            next_commit_at,
+            commit_lock: Arc::default(),
+            idle_tracker: ConsumerIdleTracker::default(),
             lag_tracker: None,
-            closed: false,
+            is_closed: false,
             config,
         })
     }
@@ -235,7 +235,7 @@ impl Consumer {
 
         self.subscription = subscription;
         self.denied_topics.clear();
-        self.whole.clear();
+        self.whole_topics.clear();
         Ok(())
     }
 
@@ -249,9 +249,9 @@ impl Consumer {
             return Err(ClientError::invalid("topics are subscribed to: unsubscribe before assigning partitions"));
         }
         self.subscription = Subscription::Assigned;
-        self.whole.clear();
+        self.whole_topics.clear();
         self.assignment.lock().set(partitions);
-        self.fetcher.drive();
+        self.fetcher.start_requests();
         Ok(())
     }
 
@@ -284,7 +284,7 @@ impl Consumer {
                 assignment.seek(name, offset.map_or(ConsumerPosition::Reset(EARLIEST), ConsumerPosition::At));
             }
         }
-        self.fetcher.drive();
+        self.fetcher.start_requests();
         Ok(())
     }
 
@@ -292,17 +292,17 @@ impl Consumer {
     pub fn unsubscribe(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if self.subscription.is_shared() {
-                self.commit_now().await;
+                self.commit_before_revoke().await;
                 self.leave("unsubscribed").await;
             }
             self.subscription = Subscription::None;
-            self.whole.clear();
+            self.whole_topics.clear();
             self.assignment.lock().clear();
         })
     }
 
     fn check_open(&self) -> Result<()> {
-        if self.closed {
+        if self.is_closed {
             return Err(ClientError::Closed("consumer"));
         }
         self.network.supervisor().failure().map_or(Ok(()), |cause| Err(ClientError::panicked(&cause)))
@@ -336,7 +336,7 @@ impl Consumer {
             }
 
             let member = self.group.as_ref().filter(|_| self.subscription.is_shared());
-            let _poll_guard = member.map(|group| ConsumerPollGuard::begin(&group.link));
+            let _poll_guard = member.map(|group| ConsumerPollGuard::begin(&group.shared));
             let max_records = max_records.unwrap_or(self.config.max_poll_records).max(1);
             let deadline = self.now() + timeout;
             loop {
@@ -344,17 +344,18 @@ impl Consumer {
                 self.auto_commit();
                 self.assign_new_partitions();
                 if self.subscription.is_shared() {
-                    let events = self.step()?;
+                    let events = self.advance_membership()?;
                     if !events.is_empty() {
                         return Ok(PollResult { events, batches: Vec::new() });
                     }
                 }
 
-                let batches = if self.last_commit.is_some() { Vec::new() } else { self.take_records(max_records)? };
+                let batches =
+                    if self.pre_revoke_commit.is_some() { Vec::new() } else { self.take_records(max_records)? };
                 // Taking records frees buffer space, so send the next fetch before the caller processes them.
-                let wake_at = self.fetcher.drive();
+                let wake_at = self.fetcher.start_requests();
                 if !batches.is_empty() {
-                    self.silence.on_record();
+                    self.idle_tracker.on_record();
                     return Ok(PollResult { events: Vec::new(), batches });
                 }
 
@@ -367,7 +368,7 @@ impl Consumer {
                 let wake_at = wake_at.into_iter().chain(self.next_auto_commit()).fold(deadline, Duration::min);
                 let wait = wake_at.saturating_sub(now).min(Duration::from_secs(1)).max(Duration::from_millis(1));
                 tokio::select! {
-                    () = self.arrived.notified() => {}
+                    () = self.caller_wakeup.notified() => {}
                     () = self.network.connector().clock.sleep(wait) => {}
                 }
                 self.check_open()?;
@@ -401,8 +402,8 @@ impl Consumer {
         self.check_open()?;
         self.fetcher.metrics.record_poll();
         let Some(group) = self.group.as_ref().filter(|_| self.subscription.is_shared()) else { return Ok(Vec::new()) };
-        let _poll_guard = ConsumerPollGuard::begin(&group.link);
-        self.step()
+        let _poll_guard = ConsumerPollGuard::begin(&group.shared);
+        self.advance_membership()
     }
 
     /// Returns the group's committed offsets for these partitions, omitting partitions without a committed offset.
@@ -451,7 +452,7 @@ impl Consumer {
     /// `timeout`.
     pub fn close(&mut self, timeout: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if self.closed {
+            if self.is_closed {
                 return;
             }
 
@@ -460,7 +461,7 @@ impl Consumer {
                 // Reserve part of the timeout for leaving the group, because the other members wait for that.
                 tokio::select! {
                     biased;
-                    () = self.commit_now() => {}
+                    () = self.commit_before_revoke() => {}
                     () = clock.sleep(timeout.mul_f64(0.8)) => {
                         tracing::warn!("the final offset commit timed out, so messages may be delivered again");
                     }
@@ -479,15 +480,15 @@ impl Consumer {
     }
 
     fn shut_down(&mut self) {
-        self.closed = true;
+        self.is_closed = true;
         if let Some(lag_tracker) = self.lag_tracker.take() {
             lag_tracker.abort();
         }
-        self.last_commit = None;
+        self.pre_revoke_commit = None;
         if let Some(group) = &mut self.group {
             group.stop();
         }
-        self.silence = ConsumerIdleTracker::default();
+        self.idle_tracker = ConsumerIdleTracker::default();
         // The background tasks end when nothing is assigned.
         self.assignment.lock().clear();
         self.network.close();
@@ -500,7 +501,7 @@ impl Drop for Consumer {
     }
 }
 
-fn not_assigned(partition: &TopicPartition) -> ClientError {
+fn not_assigned_error(partition: &TopicPartition) -> ClientError {
     ClientError::invalid(format!("{partition} is not assigned to this consumer"))
 }
 

@@ -8,7 +8,7 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 use super::subscription::ConsumerPosition;
-use super::{Consumer, not_assigned};
+use super::{Consumer, not_assigned_error};
 use crate::{ClientError, Result};
 
 impl Consumer {
@@ -25,7 +25,7 @@ impl Consumer {
         if offset < 0 {
             return Err(ClientError::invalid(format!("the offset is {offset}: it must be at least 0")));
         }
-        self.set_place(partition, ConsumerPosition::At(offset))
+        self.set_position(partition, ConsumerPosition::At(offset))
     }
 
     /// Rewinds to a record that was already returned. Unlike a seek, this ties the position to that record's topic id.
@@ -34,9 +34,9 @@ impl Consumer {
         let mut assignment = self.assignment.lock();
         assignment.seek(name, ConsumerPosition::At(offset));
         let Some(partition) = assignment.get_mut(name) else { return };
-        partition.topic_id = partition.read_from;
+        partition.topic_id = partition.returned_topic_id;
         drop(assignment);
-        self.fetcher.drive();
+        self.fetcher.start_requests();
     }
 
     /// Seeks to the first available record. An empty `partitions` means all assigned partitions.
@@ -69,18 +69,18 @@ impl Consumer {
 
     fn seek_all(&mut self, partitions: &[TopicPartition], timestamp: Timestamp) -> Result<()> {
         let all = if partitions.is_empty() { self.assignment() } else { partitions.to_vec() };
-        all.iter().try_for_each(|partition| self.set_place(partition, ConsumerPosition::Reset(timestamp)))
+        all.iter().try_for_each(|partition| self.set_position(partition, ConsumerPosition::Reset(timestamp)))
     }
 
-    fn set_place(&mut self, partition: &TopicPartition, position: ConsumerPosition) -> Result<()> {
+    fn set_position(&mut self, partition: &TopicPartition, position: ConsumerPosition) -> Result<()> {
         self.check_open()?;
         let mut assignment = self.assignment.lock();
         assignment.seek(partition, position);
-        let assigned = assignment.get_mut(partition).ok_or_else(|| not_assigned(partition))?;
-        assigned.read_from = Uuid::ZERO;
-        assigned.is_sought = true;
+        let assigned = assignment.get_mut(partition).ok_or_else(|| not_assigned_error(partition))?;
+        assigned.returned_topic_id = Uuid::ZERO;
+        assigned.has_seeked = true;
         drop(assignment);
-        self.fetcher.drive();
+        self.fetcher.start_requests();
         Ok(())
     }
 
@@ -98,14 +98,14 @@ impl Consumer {
     /// [`ClientError::Invalid`] for a partition that is not assigned.
     pub fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.set_paused(partitions, false)?;
-        self.fetcher.drive();
+        self.fetcher.start_requests();
         Ok(())
     }
 
     fn set_paused(&mut self, partitions: &[TopicPartition], paused: bool) -> Result<()> {
         let mut assignment = self.assignment.lock();
         for name in partitions {
-            assignment.get_mut(name).ok_or_else(|| not_assigned(name))?.paused = paused;
+            assignment.get_mut(name).ok_or_else(|| not_assigned_error(name))?.is_paused = paused;
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Consumer {
         let assignment = self.assignment.lock();
         assignment
             .iter()
-            .filter(|partition| partition.paused)
+            .filter(|partition| partition.is_paused)
             .map(|partition| TopicPartition::clone(&partition.name))
             .collect()
     }
@@ -144,20 +144,20 @@ impl Consumer {
                     if let Some(error) = assignment.take_error_of(partition) {
                         return Err(error);
                     }
-                    match assignment.get(partition).ok_or_else(|| not_assigned(partition))?.place {
+                    match assignment.get(partition).ok_or_else(|| not_assigned_error(partition))?.position {
                         ConsumerPosition::At(offset) => return Ok(offset),
                         ConsumerPosition::Unknown | ConsumerPosition::Reset(_) => {}
                     }
                 }
 
-                self.fetcher.drive();
+                self.fetcher.start_requests();
                 let remaining = deadline.saturating_sub(self.now());
                 if remaining.is_zero() {
                     let error = ClientError::timeout(format!("the position in {partition}"), timeout);
-                    return Err(error.because(self.network.trouble()));
+                    return Err(error.because(self.network.recent_error()));
                 }
                 tokio::select! {
-                    () = self.arrived.notified() => {}
+                    () = self.caller_wakeup.notified() => {}
                     () = self.network.connector().clock.sleep(remaining.min(Duration::from_millis(100))) => {}
                 }
                 self.check_open()?;
@@ -173,13 +173,13 @@ impl Consumer {
 
     /// Returns the partition's high watermark as of the last fetch, or `None` before the first fetch.
     pub fn high_watermark(&self, partition: &TopicPartition) -> Option<Offset> {
-        let offset = self.assignment.lock().get(partition)?.marks.high_watermark;
+        let offset = self.assignment.lock().get(partition)?.watermarks.high_watermark;
         (offset >= 0).then_some(offset)
     }
 
     /// Returns the partition's log start offset as of the last fetch, or `None` before the first fetch.
     pub fn log_start(&self, partition: &TopicPartition) -> Option<Offset> {
-        let offset = self.assignment.lock().get(partition)?.marks.log_start;
+        let offset = self.assignment.lock().get(partition)?.watermarks.log_start;
         (offset >= 0).then_some(offset)
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn write_subscription(assignor: PartitionAssignor, member: &AssignorM
 /// Encodes the member's previous assignment. An eager member revokes its partitions before joining, so they do not
 /// appear in `owned_partitions`.
 fn sticky_user_data(member: &AssignorMember) -> Bytes {
-    let (partitions, generation) = &member.previous;
+    let (partitions, generation) = &member.previous_assignment;
     let data = StickyUserData { previous_assignment: indexes(partitions), generation: *generation };
     let mut encoder = Encoder::new();
     // Encoding cannot fail: a list of topic names and partition indexes always fits in a frame.
@@ -58,7 +58,7 @@ pub(super) fn read_subscription(
     bytes: Bytes,
 ) -> Result<AssignorMember, DecodeError> {
     let (_, subscription): (_, Subscription) = read(bytes)?;
-    let previous = match (assignor, subscription.user_data) {
+    let previous_assignment = match (assignor, subscription.user_data) {
         (PartitionAssignor::Sticky, Some(data)) if !data.is_empty() => {
             let newest = StickyUserData::decode(&mut Decoder::new(data.clone()), 1);
             let data = newest.or_else(|_| StickyUserData::decode(&mut Decoder::new(data), 0))?;
@@ -73,7 +73,7 @@ pub(super) fn read_subscription(
         topics: subscription.topics.iter().map(ToString::to_string).collect(),
         owned: partitions(&subscription.owned_partitions),
         generation: subscription.generation_id,
-        previous,
+        previous_assignment,
     })
 }
 
@@ -96,13 +96,13 @@ mod tests {
             topics: ["t".to_owned(), "u".to_owned()].into(),
             owned: vec![TopicPartition::new("t", 0), TopicPartition::new("t", 3)],
             generation: 7,
-            previous: (Vec::new(), -1),
+            previous_assignment: (Vec::new(), -1),
         };
         for assignor in PartitionAssignor::ALL {
             let bytes = write_subscription(assignor, &member);
             assert_eq!(read_subscription(assignor, "m", None, bytes).unwrap(), member);
         }
-        let member = AssignorMember { previous: (vec![TopicPartition::new("u", 1)], 6), ..member };
+        let member = AssignorMember { previous_assignment: (vec![TopicPartition::new("u", 1)], 6), ..member };
         let bytes = write_subscription(PartitionAssignor::Sticky, &member);
         assert_eq!(read_subscription(PartitionAssignor::Sticky, "m", None, bytes).unwrap(), member);
     }

@@ -15,12 +15,12 @@ use crate::{ClientError, Result};
 
 impl Consumer {
     /// Advances the membership and applies any assignment changes.
-    pub(super) fn step(&mut self) -> Result<Vec<RebalanceEvent>> {
+    pub(super) fn advance_membership(&mut self) -> Result<Vec<RebalanceEvent>> {
         if !self.has_last_commit_ended() {
             return Ok(Vec::new());
         }
-        if !self.events.is_empty() {
-            return Ok(std::mem::take(&mut self.events));
+        if !self.deferred_events.is_empty() {
+            return Ok(std::mem::take(&mut self.deferred_events));
         }
 
         let view = self.network.view();
@@ -37,14 +37,14 @@ impl Consumer {
         // The topics that match a pattern are unknown until the first metadata response.
         let is_known = !view.brokers.is_empty() || !matches!(self.subscription, Subscription::Pattern(_));
         let effects = group.poll(is_known.then_some(&*topics), &view);
-        if effects.wants_metadata && self.network.age() >= self.config.retry.first {
+        if effects.wants_metadata && self.network.metadata_age() >= self.config.retry.initial {
             self.refresh_subscribed(&topics);
         }
 
         match effects.error {
             Some(error) => Err(error),
             None if effects.events.is_empty() => Ok(Vec::new()),
-            None => Ok(self.apply(effects.events)),
+            None => Ok(self.apply_rebalance_events(effects.events)),
         }
     }
 
@@ -84,7 +84,7 @@ impl Consumer {
     }
 
     /// Applies rebalance events to the assignment. Revoked partitions are not removed until the next poll.
-    fn apply(&mut self, events: Vec<RebalanceEvent>) -> Vec<RebalanceEvent> {
+    fn apply_rebalance_events(&mut self, events: Vec<RebalanceEvent>) -> Vec<RebalanceEvent> {
         {
             let mut assignment = self.assignment.lock();
             for event in &events {
@@ -101,7 +101,7 @@ impl Consumer {
             }
         }
 
-        self.fetcher.drive();
+        self.fetcher.start_requests();
         if self.revoked.is_empty() { events } else { self.after_last_commit(events) }
     }
 
@@ -112,14 +112,14 @@ impl Consumer {
         for topic in topics.iter().filter(|_| has_missing_topics) {
             let subject = format!("topic {topic}");
             match view.errors.get(topic.as_str()) {
-                Some(code) => self.network.note_trouble(&subject, &ClientError::kafka(*code, subject.as_str())),
-                None => self.network.troubles().passed(&subject),
+                Some(code) => self.network.record_error(&subject, &ClientError::kafka(*code, subject.as_str())),
+                None => self.network.connection_errors().record_recovery(&subject),
             }
         }
 
-        let age = self.network.age();
+        let age = self.network.metadata_age();
         let is_expired = age >= self.network.config().metadata_max_age;
-        let is_retry_due = has_missing_topics && age >= self.config.retry.longest;
+        let is_retry_due = has_missing_topics && age >= self.config.retry.max;
         if is_expired || is_retry_due || view.brokers.is_empty() {
             self.refresh_subscribed(topics);
         }
@@ -130,21 +130,21 @@ impl Consumer {
         let names = match self.subscription {
             Subscription::Pattern(_) => None,
             _ => {
-                let watched = self.group.iter().flat_map(|group| group.link.watched_topics());
+                let watched = self.group.iter().flat_map(|group| group.shared.watched_topics());
                 let names: BTreeSet<String> = topics.iter().cloned().chain(watched).collect();
                 Some(names.iter().map(|name| Arc::from(name.as_str())).collect())
             }
         };
-        self.fetcher.refresh(names);
+        self.fetcher.refresh_metadata(names);
     }
 
     pub(super) async fn leave(&mut self, reason: &'static str) {
-        self.last_commit = None;
+        self.pre_revoke_commit = None;
         if let Some(group) = &self.group {
             group.leave(reason).await;
         }
         self.revoked.clear();
-        self.events.clear();
+        self.deferred_events.clear();
     }
 }
 
@@ -162,13 +162,13 @@ pub(super) struct ConsumerPollGuard(Arc<SharedGroupState>);
 
 impl ConsumerPollGuard {
     pub(super) fn begin(link: &Arc<SharedGroupState>) -> ConsumerPollGuard {
-        link.poll_begins();
+        link.on_poll_start();
         ConsumerPollGuard(link.clone())
     }
 }
 
 impl Drop for ConsumerPollGuard {
     fn drop(&mut self) {
-        self.0.poll_ended();
+        self.0.on_poll_end();
     }
 }

@@ -1,8 +1,8 @@
 //! I/O-free state for a consumer's assignment and its position in each partition.
 //!
 //! A newly assigned partition has no position. Once the position is known (from a committed offset, a lookup or a
-//! seek), records are prefetched ahead of the caller. A partition's `stamp` changes on every seek, so that responses to
-//! older requests can be recognized and dropped.
+//! seek), records are prefetched ahead of the caller. A partition's `seek_generation` changes on every seek, so that
+//! responses to older requests can be recognized and dropped.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -35,32 +35,32 @@ pub(super) enum ConsumerPosition {
 #[derive(Debug)]
 pub(super) struct AssignedPartition {
     pub(super) name: Arc<TopicPartition>,
-    pub(super) place: ConsumerPosition,
+    pub(super) position: ConsumerPosition,
     /// The leader epoch of the record before the position; -1 if it is not known.
     pub(super) leader_epoch: LeaderEpoch,
     /// Changes on every seek, which invalidates in-flight requests.
-    pub(super) stamp: u64,
-    pub(super) paused: bool,
+    pub(super) seek_generation: u64,
+    pub(super) is_paused: bool,
     /// Whether the partition is skipped like a paused one, because the caller has read far enough ahead in it.
     pub(super) is_throttled: bool,
     /// The `auto.offset.reset` strategy that set the position, if the committed offset was missing or out of range.
-    pub(super) reset_by: Option<OffsetResetStrategy>,
+    pub(super) reset_strategy: Option<OffsetResetStrategy>,
     /// The next offset to fetch: the position, or ahead of it.
-    pub(super) fetch_from: Offset,
-    pub(super) fetching: bool,
+    pub(super) fetch_offset: Offset,
+    pub(super) is_fetching: bool,
     /// Whether a position lookup is in progress.
-    pub(super) locating: bool,
-    /// The leader epoch of the record before `fetch_from`; -1 if it is not known.
+    pub(super) is_looking_up_position: bool,
+    /// The leader epoch of the record before `fetch_offset`; -1 if it is not known.
     pub(super) fetched_epoch: LeaderEpoch,
-    /// The leader epoch in which the leader's log was validated up to `fetch_from`.
-    pub(super) compared_epoch: LeaderEpoch,
-    fetched: VecDeque<FetchedPartition>,
+    /// The leader epoch in which the leader's log was validated up to `fetch_offset`.
+    pub(super) validated_epoch: LeaderEpoch,
+    buffered: VecDeque<FetchedPartition>,
     /// Whether the next offset is out of range or corrupt, so fetching pauses until the buffered records are consumed.
     is_draining: bool,
     /// The watermarks from the last fetch response; -1 before the first response.
-    pub(super) marks: Watermarks,
+    pub(super) watermarks: Watermarks,
     /// The replica to read from instead of the leader, and until when (on the monotonic clock).
-    pub(super) preferred: Option<(NodeId, Duration)>,
+    pub(super) preferred_replica: Option<(NodeId, Duration)>,
     /// The monotonic time before which no request is sent for this partition.
     pub(super) not_before: Duration,
     pub(super) failures: u32,
@@ -69,10 +69,10 @@ pub(super) struct AssignedPartition {
     /// The id of the topic that the position refers to; zero if not yet known.
     pub(super) topic_id: Uuid,
     /// The topic id of the last records returned to the caller; zero if none were returned since the last seek.
-    pub(super) read_from: Uuid,
+    pub(super) returned_topic_id: Uuid,
     /// Whether the caller has seeked since the last fetch response, in which case `topic_id` may come from stale
     /// metadata.
-    pub(super) is_sought: bool,
+    pub(super) has_seeked: bool,
 }
 
 /// Whether a leader's log diverges from the records that were read.
@@ -88,16 +88,16 @@ pub(super) enum LogDivergence {
 #[derive(Debug, Default)]
 pub(super) struct Assignment {
     partitions: BTreeMap<TopicPartition, AssignedPartition>,
-    stamps: u64,
+    last_seek_generation: u64,
     /// Per-partition errors not yet returned to the caller. A seek clears the partition's error.
     errors: BTreeMap<TopicPartition, ClientError>,
     /// A pending error that applies to all partitions.
     error: Option<ClientError>,
     /// The index of the partition whose records are returned first. It rotates for fairness.
-    turn: usize,
+    rotation_index: usize,
     /// The index of the first partition that the last poll skipped for lack of decompression budget. It has the next
     /// turn.
-    postponed: Option<usize>,
+    postponed_index: Option<usize>,
     /// The ids of all topics from which records were returned.
     pub(super) read_topics: BTreeSet<Uuid>,
 }
@@ -119,29 +119,29 @@ impl Assignment {
 
     /// Adds a partition with an unknown position.
     pub(super) fn add(&mut self, name: TopicPartition) {
-        self.stamps += 1;
-        let stamp = self.stamps;
+        self.last_seek_generation += 1;
+        let seek_generation = self.last_seek_generation;
         self.partitions.entry(name.clone()).or_insert_with(|| AssignedPartition {
             name: Arc::new(name),
-            place: ConsumerPosition::Unknown,
+            position: ConsumerPosition::Unknown,
             leader_epoch: -1,
-            stamp,
-            paused: false,
+            seek_generation,
+            is_paused: false,
             is_throttled: false,
-            reset_by: None,
-            fetch_from: -1,
-            fetching: false,
-            locating: false,
+            reset_strategy: None,
+            fetch_offset: -1,
+            is_fetching: false,
+            is_looking_up_position: false,
             fetched_epoch: -1,
-            compared_epoch: -1,
-            fetched: VecDeque::new(),
+            validated_epoch: -1,
+            buffered: VecDeque::new(),
             is_draining: false,
-            marks: Watermarks { high_watermark: -1, last_stable: -1, log_start: -1 },
-            preferred: None,
+            watermarks: Watermarks { high_watermark: -1, last_stable: -1, log_start: -1 },
+            preferred_replica: None,
             not_before: Duration::ZERO,
             topic_id: Uuid::ZERO,
-            read_from: Uuid::ZERO,
-            is_sought: false,
+            returned_topic_id: Uuid::ZERO,
+            has_seeked: false,
             failures: 0,
             decompression_failures: 0,
         });
@@ -215,43 +215,43 @@ impl Assignment {
         self.partitions.values()
     }
 
-    /// Returns the partition if it is still assigned and no seek has changed its `stamp`.
-    pub(super) fn unchanged(&mut self, name: &TopicPartition, stamp: u64) -> Option<&mut AssignedPartition> {
-        self.partitions.get_mut(name).filter(|partition| partition.stamp == stamp)
+    /// Returns the partition if it is still assigned and no seek has changed its `seek_generation`.
+    pub(super) fn get_if_unchanged(&mut self, name: &TopicPartition, stamp: u64) -> Option<&mut AssignedPartition> {
+        self.partitions.get_mut(name).filter(|partition| partition.seek_generation == stamp)
     }
 
     /// Sets a partition's position and drops its fetched records. Returns `false` if it is not assigned.
     pub(super) fn seek(&mut self, name: &TopicPartition, position: ConsumerPosition) -> bool {
         let Some(partition) = self.partitions.get_mut(name) else { return false };
-        self.stamps += 1;
+        self.last_seek_generation += 1;
         self.errors.remove(name);
 
-        partition.stamp = self.stamps;
-        partition.fetched.clear();
-        partition.fetching = false;
-        partition.locating = false;
+        partition.seek_generation = self.last_seek_generation;
+        partition.buffered.clear();
+        partition.is_fetching = false;
+        partition.is_looking_up_position = false;
         partition.fetched_epoch = -1;
-        partition.compared_epoch = -1;
+        partition.validated_epoch = -1;
         partition.leader_epoch = -1;
         partition.topic_id = Uuid::ZERO;
 
-        partition.preferred = None;
-        partition.reset_by = None;
+        partition.preferred_replica = None;
+        partition.reset_strategy = None;
         partition.failures = 0;
         partition.not_before = Duration::ZERO;
         partition.decompression_failures = 0;
 
-        partition.fetch_from = if let ConsumerPosition::At(offset) = position { offset } else { -1 };
-        partition.place = position;
+        partition.fetch_offset = if let ConsumerPosition::At(offset) = position { offset } else { -1 };
+        partition.position = position;
         true
     }
 
     /// Returns the offsets to commit now: the next offset to return, for each partition with a position.
     pub(super) fn positions(&self) -> impl Iterator<Item = (TopicPartition, CommittedOffset)> + '_ {
         self.partitions.iter().filter_map(|(name, partition)| {
-            let ConsumerPosition::At(offset) = partition.place else { return None };
+            let ConsumerPosition::At(offset) = partition.position else { return None };
             let leader_epoch = partition.leader_epoch;
-            let topic_id = if partition.is_sought { Uuid::ZERO } else { partition.topic_id };
+            let topic_id = if partition.has_seeked { Uuid::ZERO } else { partition.topic_id };
             let committed = CommittedOffset { offset, leader_epoch, metadata: String::new(), topic_id };
             Some((name.clone(), committed))
         })
@@ -270,14 +270,14 @@ impl Assignment {
 
         // Paused partitions are excluded, because their batches could occupy the budget indefinitely.
         let unpaused = self.partitions.values().filter(|partition| !partition.is_skipped());
-        let next_fetches = unpaused.filter_map(|partition| partition.fetched.front());
+        let next_fetches = unpaused.filter_map(|partition| partition.buffered.front());
         let decompressed_bytes = next_fetches.map(FetchedPartition::decompressed_bytes).sum();
         let mut taken =
             TakenRecords { batches: Vec::new(), remaining: max_records, decompressed_bytes, uncompressed_bytes: 0 };
 
-        self.turn = self.postponed.take().unwrap_or(self.turn + 1) % count;
+        self.rotation_index = self.postponed_index.take().unwrap_or(self.rotation_index + 1) % count;
         let (before, after): (Vec<_>, Vec<_>) =
-            self.partitions.values_mut().enumerate().partition(|(index, _)| *index < self.turn);
+            self.partitions.values_mut().enumerate().partition(|(index, _)| *index < self.rotation_index);
         for (index, partition) in after.into_iter().chain(before) {
             if partition.is_skipped() {
                 continue;
@@ -285,8 +285,8 @@ impl Assignment {
 
             let remaining_before = taken.remaining;
             if let Err(error) = partition.take(&mut taken) {
-                self.stamps += 1;
-                partition.discard_fetched(self.stamps);
+                self.last_seek_generation += 1;
+                partition.discard_fetched(self.last_seek_generation);
                 partition.decompression_failures += 1;
                 partition.not_before = retry_at(partition.decompression_failures);
                 self.errors.entry(TopicPartition::clone(&partition.name)).or_insert(error);
@@ -294,8 +294,8 @@ impl Assignment {
 
             if taken.remaining < remaining_before {
                 self.read_topics.insert(partition.topic_id);
-            } else if !partition.fetched.is_empty() {
-                self.postponed.get_or_insert(index);
+            } else if !partition.buffered.is_empty() {
+                self.postponed_index.get_or_insert(index);
             }
             if taken.is_full() {
                 break;
@@ -334,7 +334,7 @@ impl AssignedPartition {
     /// Moves buffered records to `taken`, and advances the position.
     fn take(&mut self, taken: &mut TakenRecords) -> Result<(), ClientError> {
         while !taken.is_full()
-            && let Some(fetched) = self.fetched.front_mut()
+            && let Some(fetched) = self.buffered.front_mut()
         {
             if fetched.needs_decompression() {
                 if taken.decompressed_bytes >= DECOMPRESSED_BUDGET {
@@ -346,92 +346,93 @@ impl AssignedPartition {
             }
 
             if let Some(mut batch) = fetched.take(taken.remaining) {
-                self.place = ConsumerPosition::At(batch.next_offset());
+                self.position = ConsumerPosition::At(batch.next_offset());
                 self.leader_epoch = batch.leader_epoch();
-                self.read_from = self.topic_id;
+                self.returned_topic_id = self.topic_id;
                 batch.topic_id = self.topic_id;
                 taken.push(batch);
             }
 
             if fetched.is_empty() {
                 // Advance the position past any trailing control batches and aborted batches.
-                self.place = ConsumerPosition::At(fetched.next_offset());
+                self.position = ConsumerPosition::At(fetched.next_offset());
                 self.leader_epoch = fetched.leader_epoch().unwrap_or(self.leader_epoch);
-                self.fetched.pop_front();
+                self.buffered.pop_front();
             }
         }
         Ok(())
     }
 
-    /// Drops the buffered records, so that fetching resumes at the position. The new `stamp` invalidates the requests
-    /// in flight.
+    /// Drops the buffered records, so that fetching resumes at the position. The new `seek_generation` invalidates the
+    /// requests in flight.
     fn discard_fetched(&mut self, stamp: u64) {
-        self.fetched.clear();
-        self.stamp = stamp;
-        self.fetching = false;
-        self.locating = false;
-        if let ConsumerPosition::At(position) = self.place {
-            self.fetch_from = position;
+        self.buffered.clear();
+        self.seek_generation = stamp;
+        self.is_fetching = false;
+        self.is_looking_up_position = false;
+        if let ConsumerPosition::At(position) = self.position {
+            self.fetch_offset = position;
             self.fetched_epoch = self.leader_epoch;
         }
     }
 
     /// Returns whether polls and fetches omit the partition.
     pub(super) fn is_skipped(&self) -> bool {
-        self.paused || self.is_throttled
+        self.is_paused || self.is_throttled
     }
 
     /// Returns whether the partition is ready for another fetch, regardless of whether its broker is busy.
     pub(super) fn wants_more(&self, now: Duration) -> bool {
-        let waits = self.is_draining && !self.fetched.is_empty();
-        matches!(self.place, ConsumerPosition::At(_))
+        let waits = self.is_draining && !self.buffered.is_empty();
+        matches!(self.position, ConsumerPosition::At(_))
             && !self.is_skipped()
-            && !self.fetching
+            && !self.is_fetching
             && !waits
             && now >= self.not_before
     }
 
     /// Returns the size of the prefetch buffer, without decompressed batches.
     pub(super) fn fetched_bytes(&self) -> usize {
-        self.fetched.iter().map(FetchedPartition::fetched_bytes).sum()
+        self.buffered.iter().map(FetchedPartition::fetched_bytes).sum()
     }
 
     /// Returns whether the prefetch buffer is full.
     pub(super) fn is_full(&self) -> bool {
-        self.fetched.len() >= MAX_BUFFERED_FETCHES
+        self.buffered.len() >= MAX_BUFFERED_FETCHES
     }
 
     /// Handles `OFFSET_OUT_OF_RANGE`, and returns whether the position must be reset. If records are still buffered,
     /// the caller receives them first, and the offset is then fetched again.
-    pub(super) fn out_of_range(&mut self) -> bool {
+    pub(super) fn on_offset_out_of_range(&mut self) -> bool {
         !self.drain_first()
     }
 
     /// Pauses fetching until the caller has consumed the buffered records. Returns whether there are any.
     pub(super) fn drain_first(&mut self) -> bool {
-        self.is_draining = !self.fetched.is_empty();
+        self.is_draining = !self.buffered.is_empty();
         self.is_draining
     }
 
     /// Handles the response to the last fetch.
-    pub(super) fn arrived(&mut self, fetched: FetchedPartition) {
-        self.fetch_from = fetched.next_offset();
+    pub(super) fn on_fetch_response(&mut self, fetched: FetchedPartition) {
+        self.fetch_offset = fetched.next_offset();
         self.is_draining = false;
-        self.is_sought = false;
+        self.has_seeked = false;
         self.fetched_epoch = fetched.leader_epoch().unwrap_or(self.fetched_epoch);
         self.failures = 0;
         self.not_before = Duration::ZERO;
 
-        let advances_position = matches!(self.place, ConsumerPosition::At(offset) if offset != fetched.next_offset());
+        let advances_position =
+            matches!(self.position, ConsumerPosition::At(offset) if offset != fetched.next_offset());
         if !fetched.is_empty() || advances_position {
-            self.fetched.push_back(fetched);
+            self.buffered.push_back(fetched);
         }
     }
 
     /// Returns the distance between the position and the end of the partition, as of the last response.
     pub(super) fn lag(&self, read_committed: bool) -> Option<Offset> {
-        let end = if read_committed { self.marks.last_stable } else { self.marks.high_watermark };
-        match self.place {
+        let end = if read_committed { self.watermarks.last_stable } else { self.watermarks.high_watermark };
+        match self.position {
             ConsumerPosition::At(offset) if end >= 0 => Some((end - offset).max(0)),
             _ => None,
         }
@@ -441,9 +442,9 @@ impl AssignedPartition {
     pub(super) fn reset(&mut self, policy: OffsetResetStrategy, now: Timestamp) -> Result<(), ClientError> {
         let timestamp =
             policy.timestamp(now).ok_or_else(|| ClientError::NoOffset(TopicPartition::clone(&self.name)))?;
-        self.place = ConsumerPosition::Reset(timestamp);
-        self.reset_by = Some(policy);
-        self.fetched.clear();
+        self.position = ConsumerPosition::Reset(timestamp);
+        self.reset_strategy = Some(policy);
+        self.buffered.clear();
         Ok(())
     }
 
@@ -457,37 +458,42 @@ impl AssignedPartition {
 
     /// Returns whether a leader in `leader_epoch` may be missing records that were read from an earlier leader.
     pub(super) fn needs_validation(&self, leader_epoch: LeaderEpoch) -> bool {
-        self.fetched_epoch >= 0 && leader_epoch > self.fetched_epoch.max(self.compared_epoch)
+        self.fetched_epoch >= 0 && leader_epoch > self.fetched_epoch.max(self.validated_epoch)
     }
 
     /// Handles an OffsetForLeaderEpoch response from the leader in `leader_epoch`. `end` is the end offset of the epoch
     /// of the record before `from`, or -1 if unknown. Drops the buffered records if `end` is unknown or less than
     /// `from`.
-    pub(super) fn compared(&mut self, from: Offset, leader_epoch: LeaderEpoch, end: Offset) -> LogDivergence {
-        let ConsumerPosition::At(position) = self.place else { return LogDivergence::Nowhere };
-        if from != self.fetch_from {
-            // An in-flight fetch has advanced `fetch_from`, so the validation must be repeated.
+    pub(super) fn on_epoch_end_offset(
+        &mut self,
+        from: Offset,
+        leader_epoch: LeaderEpoch,
+        end: Offset,
+    ) -> LogDivergence {
+        let ConsumerPosition::At(position) = self.position else { return LogDivergence::Nowhere };
+        if from != self.fetch_offset {
+            // An in-flight fetch has advanced `fetch_offset`, so the validation must be repeated.
             return LogDivergence::Nowhere;
         }
         if end >= from {
-            self.compared_epoch = leader_epoch;
+            self.validated_epoch = leader_epoch;
             return LogDivergence::Nowhere;
         }
 
-        self.fetched.clear();
-        self.fetch_from = position;
+        self.buffered.clear();
+        self.fetch_offset = position;
         self.fetched_epoch = self.leader_epoch;
         if position <= end { LogDivergence::Nowhere } else { LogDivergence::At { position } }
     }
 
     /// Sets the position found by a lookup, and the leader epoch of the preceding record. A negative `offset` means
     /// that the timestamp is after the last record, so the end offset is looked up instead.
-    pub(super) fn found(&mut self, offset: Offset, epoch: LeaderEpoch) {
+    pub(super) fn on_position_found(&mut self, offset: Offset, epoch: LeaderEpoch) {
         if offset < 0 {
-            self.place = ConsumerPosition::Reset(LATEST);
+            self.position = ConsumerPosition::Reset(LATEST);
         } else {
-            self.place = ConsumerPosition::At(offset);
-            self.fetch_from = offset;
+            self.position = ConsumerPosition::At(offset);
+            self.fetch_offset = offset;
             self.fetched_epoch = epoch;
             self.failures = 0;
             self.not_before = Duration::ZERO;

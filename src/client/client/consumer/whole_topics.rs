@@ -26,35 +26,35 @@ impl Consumer {
             let mut whole = Vec::new();
             for topic in topics {
                 let name: Arc<str> = topic.as_str().into();
-                match self.network.topic_soon(&name, allow_auto_create, timeout, MISSING).await {
+                match self.network.topic_with_missing_timeout(&name, allow_auto_create, timeout, MISSING).await {
                     Ok(view) => whole.push((name, view.partitions.len())),
                     Err(error) if error.is_missing_topic() && timeout > MISSING => whole.push((name, 0)),
                     Err(error) => return Err(error),
                 }
             }
 
-            self.assign(whole.iter().flat_map(|(topic, count)| all_of(topic, *count)))?;
-            self.whole = whole;
-            for topic in self.missing() {
+            self.assign(whole.iter().flat_map(|(topic, count)| all_partitions(topic, *count)))?;
+            self.whole_topics = whole;
+            for topic in self.missing_topics() {
                 tracing::warn!("topic {topic} does not exist: the consumer will start reading once it is created");
             }
-            Ok(self.missing().cloned().collect())
+            Ok(self.missing_topics().cloned().collect())
         })
     }
 
     /// Returns the topics passed to `assign_topics` that do not exist yet.
-    pub(super) fn missing(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.whole.iter().filter(|(_, assigned)| *assigned == 0).map(|(topic, _)| topic)
+    pub(super) fn missing_topics(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.whole_topics.iter().filter(|(_, assigned)| *assigned == 0).map(|(topic, _)| topic)
     }
 
     /// Assigns any partitions that were added to the `assign_topics` topics since the last poll.
     pub(super) fn assign_new_partitions(&mut self) {
-        if self.whole.is_empty() {
+        if self.whole_topics.is_empty() {
             return;
         }
 
         let view = self.network.view();
-        for (topic, assigned) in &mut self.whole {
+        for (topic, assigned) in &mut self.whole_topics {
             while view.topics.get(topic).is_some_and(|topic| *assigned < topic.partitions.len()) {
                 let name = TopicPartition::new(&**topic, *assigned as i32);
                 let mut assignment = self.assignment.lock();
@@ -65,14 +65,14 @@ impl Consumer {
             }
         }
 
-        let is_old = self.network.age() >= self.network.config().metadata_max_age;
-        if (is_old || self.missing().next().is_some()) && self.now() >= self.next_topic_refresh {
-            self.next_topic_refresh = self.now() + self.config.retry.longest;
-            self.fetcher.refresh(Some(self.whole.iter().map(|(topic, _)| topic.clone()).collect()));
+        let is_old = self.network.metadata_age() >= self.network.config().metadata_max_age;
+        if (is_old || self.missing_topics().next().is_some()) && self.now() >= self.next_topic_refresh {
+            self.next_topic_refresh = self.now() + self.config.retry.max;
+            self.fetcher.refresh_metadata(Some(self.whole_topics.iter().map(|(topic, _)| topic.clone()).collect()));
         }
     }
 }
 
-fn all_of(topic: &str, count: usize) -> impl Iterator<Item = TopicPartition> {
+fn all_partitions(topic: &str, count: usize) -> impl Iterator<Item = TopicPartition> {
     (0..count as i32).map(move |index| TopicPartition::new(topic, index))
 }

@@ -13,7 +13,7 @@ pub struct HandlerCounters {
     pub received: ConsumedRecords,
     totals: HandlerTotals,
     /// The start time of each call in progress, by call number.
-    running: BTreeMap<u64, Duration>,
+    running_calls: BTreeMap<u64, Duration>,
     next_call: u64,
     /// When the workers paused for an outage, if they have not resumed.
     paused_at: Option<Duration>,
@@ -44,13 +44,13 @@ impl HandlerCounters {
     pub fn begin(&mut self, now: Duration, is_retry: bool) -> u64 {
         self.totals.retries += u64::from(is_retry);
         self.next_call += 1;
-        self.running.insert(self.next_call, now);
+        self.running_calls.insert(self.next_call, now);
         self.next_call
     }
 
     /// Records the end of a call, unless it has already ended.
     pub fn end(&mut self, now: Duration, call: u64, has_failed: bool) {
-        let Some(started_at) = self.running.remove(&call) else { return };
+        let Some(started_at) = self.running_calls.remove(&call) else { return };
         self.totals.calls += 1;
         self.totals.errors += u64::from(has_failed);
         self.totals.duration += now.saturating_sub(started_at);
@@ -69,11 +69,11 @@ impl HandlerCounters {
 
     /// Returns a snapshot for reading the [handler metrics](super::HANDLER).
     pub fn snapshot(&self, now: Duration) -> HandlerSnapshot {
-        let oldest_start = self.running.values().next().copied().unwrap_or(now);
+        let oldest_start = self.running_calls.values().next().copied().unwrap_or(now);
         HandlerSnapshot {
             now,
             totals: self.totals,
-            running: self.running.len() as u64,
+            running: self.running_calls.len() as u64,
             longest_running: now.saturating_sub(oldest_start),
             paused_for: now.saturating_sub(self.paused_at.unwrap_or(now)),
         }

@@ -9,7 +9,7 @@ const SAMPLE_DURATION: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MeasurementWindow {
     /// The number of the current sample on the monotonic clock.
-    number: u64,
+    sample_number: u64,
     current: Sample,
     previous: Sample,
 }
@@ -24,7 +24,7 @@ struct Sample {
 impl MeasurementWindow {
     /// Adds a measurement, which must not be negative.
     pub(crate) fn record(&mut self, now: Duration, value: f64) {
-        *self = self.at(now);
+        *self = self.without_expired(now);
         self.current.count += 1;
         self.current.sum += value;
         self.current.max = self.current.max.max(value);
@@ -37,23 +37,23 @@ impl MeasurementWindow {
 
     /// Returns the average, or NaN if there is no recent measurement.
     pub(super) fn average(&self, now: Duration) -> f64 {
-        let MeasurementWindow { current, previous, .. } = self.at(now);
+        let MeasurementWindow { current, previous, .. } = self.without_expired(now);
         (current.sum + previous.sum) / (current.count + previous.count) as f64
     }
 
     /// Returns the maximum, or NaN if there is no recent measurement.
     pub(super) fn max(&self, now: Duration) -> f64 {
-        let MeasurementWindow { current, previous, .. } = self.at(now);
+        let MeasurementWindow { current, previous, .. } = self.without_expired(now);
         if current.count + previous.count == 0 { f64::NAN } else { current.max.max(previous.max) }
     }
 
     /// Returns the window without the samples that have expired by `now`.
-    fn at(&self, now: Duration) -> MeasurementWindow {
-        let number = now.as_secs() / SAMPLE_DURATION.as_secs();
-        match number.saturating_sub(self.number) {
+    fn without_expired(&self, now: Duration) -> MeasurementWindow {
+        let sample_number = now.as_secs() / SAMPLE_DURATION.as_secs();
+        match sample_number.saturating_sub(self.sample_number) {
             0 => *self,
-            1 => MeasurementWindow { number, current: Sample::default(), previous: self.current },
-            _ => MeasurementWindow { number, ..MeasurementWindow::default() },
+            1 => MeasurementWindow { sample_number, current: Sample::default(), previous: self.current },
+            _ => MeasurementWindow { sample_number, ..MeasurementWindow::default() },
         }
     }
 }

@@ -24,7 +24,7 @@ use super::coordinator::TransactionManager;
 use super::delivery::{BatchDeliveryHandle, RecordDeliveryFuture};
 use super::failures::UnreportedSendFailures;
 use super::partition_queue::{CompressionRatio, UnsentBatch, UnsentBatchQueue};
-use super::partitioner::{StickyPartitioner, draw, partition_of_key};
+use super::partitioner::{StickyPartitioner, partition_of_key, random_partition};
 use super::size_limits::describe_oversized_record;
 use super::wakeup::SenderWakeup;
 use crate::ClientError;
@@ -50,22 +50,22 @@ pub struct RecordAccumulator {
     topics: RwLock<BTreeMap<Arc<str>, Arc<TopicBatchQueues>>>,
     memory: BufferMemory,
     /// The largest batch size requested so far: `batch.size`, or more for a table's batches.
-    largest_batch: AtomicUsize,
+    max_batch_size: AtomicUsize,
     /// Partitions with unsent batches that the sender has not seen yet.
-    listed: Mutex<Vec<Arc<UnsentBatchQueue>>>,
+    ready_queues: Mutex<Vec<Arc<UnsentBatchQueue>>>,
     /// Wakes the sender.
-    pub(crate) wake: Arc<SenderWakeup>,
+    pub(crate) sender_wakeup: Arc<SenderWakeup>,
     /// While nonzero, batches are sent without waiting for `linger.ms`.
-    hurry: AtomicUsize,
+    flushes_in_progress: AtomicUsize,
     /// While nonzero, time spent throttled by a quota does not count toward `delivery.timeout.ms`.
-    patient: AtomicUsize,
-    pub(crate) closed: AtomicBool,
+    bulk_sends_in_progress: AtomicUsize,
+    pub(crate) is_closed: AtomicBool,
     /// The reason for closing, if the producer was closed because its cluster failed.
     pub(crate) close_cause: OnceLock<Arc<str>>,
     /// Triggered when the producer has shut down, to cancel sends that are waiting for metadata.
-    pub(crate) stopped: Shutdown,
+    pub(crate) shutdown: Shutdown,
     /// All incomplete batches, which a flush waits for.
-    incomplete: Mutex<HashMap<usize, Arc<BatchDeliveryHandle>>>,
+    incomplete_batches: Mutex<HashMap<usize, Arc<BatchDeliveryHandle>>>,
     pub(super) failures: Mutex<UnreportedSendFailures>,
     pub(super) counters: Mutex<ProducerCounters>,
     /// Set if the producer has a transactional id.
@@ -77,12 +77,12 @@ pub struct RecordAccumulator {
 pub(crate) struct TopicBatchQueues {
     id: Uuid,
     /// The topic's partition count in the latest metadata.
-    count: usize,
+    partition_count: usize,
     /// Queues are never removed. A replacement queue would reuse the old queue's sequence numbers, and the broker would
     /// acknowledge its batches as duplicates without writing them.
     partitions: Vec<Arc<UnsentBatchQueue>>,
-    sticky: StickyPartitioner,
-    ratio: Arc<CompressionRatio>,
+    sticky_partitioner: StickyPartitioner,
+    compression_ratio: Arc<CompressionRatio>,
 }
 
 #[derive(Debug)]
@@ -100,19 +100,19 @@ impl RecordAccumulator {
             transactional.map(|(id, timeout_ms)| Arc::new(TransactionManager::new(id, *timeout_ms, &config, seed)));
         let memory = BufferMemory { limit: config.buffer_memory, used: AtomicUsize::new(0), freed: Notify::new() };
         RecordAccumulator {
-            largest_batch: AtomicUsize::new(config.batch_size),
+            max_batch_size: AtomicUsize::new(config.batch_size),
             config,
             clock,
             topics: RwLock::default(),
             memory,
-            listed: Mutex::default(),
-            wake: Arc::default(),
-            hurry: AtomicUsize::new(0),
-            patient: AtomicUsize::new(0),
-            closed: AtomicBool::new(false),
+            ready_queues: Mutex::default(),
+            sender_wakeup: Arc::default(),
+            flushes_in_progress: AtomicUsize::new(0),
+            bulk_sends_in_progress: AtomicUsize::new(0),
+            is_closed: AtomicBool::new(false),
             close_cause: OnceLock::new(),
-            stopped: Shutdown::new(),
-            incomplete: Mutex::default(),
+            shutdown: Shutdown::new(),
+            incomplete_batches: Mutex::default(),
             failures: Mutex::default(),
             counters: Mutex::default(),
             transactions,
@@ -127,7 +127,7 @@ impl RecordAccumulator {
         view: impl Fn() -> Option<Arc<CachedTopicMetadata>>,
     ) -> Result<RecordDeliveryFuture, RecordAppendRejection> {
         let topics = self.topics.read();
-        let topic = topics.get(record.topic).ok_or_else(|| self.unknown())?;
+        let topic = topics.get(record.topic).ok_or_else(|| self.unknown_topic())?;
         let batch_size = self.config.batch_size;
         self.append_to_topic(topic, record, batch_size, view, |batch, index, timestamp| {
             batch.delivery(index, timestamp)
@@ -145,8 +145,8 @@ impl RecordAccumulator {
         self.close_cause.get().cloned().map_or(ClientError::Closed("producer"), ClientError::ClusterFailed)
     }
 
-    fn unknown(&self) -> RecordAppendRejection {
-        if self.closed.load(Ordering::Acquire) {
+    fn unknown_topic(&self) -> RecordAppendRejection {
+        if self.is_closed.load(Ordering::Acquire) {
             RecordAppendRejection::Never(self.closed_error())
         } else {
             RecordAppendRejection::Topic
@@ -164,24 +164,27 @@ impl RecordAccumulator {
         view: impl Fn() -> Option<Arc<CachedTopicMetadata>>,
         on_appended: impl FnOnce(&Arc<BatchDeliveryHandle>, u32, Timestamp) -> T,
     ) -> Result<T, RecordAppendRejection> {
-        if self.closed.load(Ordering::Acquire) {
+        if self.is_closed.load(Ordering::Acquire) {
             return Err(RecordAppendRejection::Never(self.closed_error()));
         }
         if let Some(transactions) = &self.transactions {
-            transactions.check_accepts().map_err(RecordAppendRejection::Never)?;
+            transactions.check_accepts_records().map_err(RecordAppendRejection::Never)?;
         }
 
         let bound = record_size_bound(record);
         if bound > self.config.max_request_size || bound > self.memory.limit {
-            return Err(RecordAppendRejection::Never(self.too_large(bound)));
+            return Err(RecordAppendRejection::Never(self.too_large_error(bound)));
         }
 
-        let count = topic.count;
+        let count = topic.partition_count;
         let partition = match record.partition {
             Some(partition) => partition,
             None if count == 1 => 0,
-            None => partition_of_key(self.config.partitioner, record.key, count)
-                .unwrap_or_else(|| topic.sticky.next(bound, self.config.batch_size, || draw(view().as_deref(), count))),
+            None => partition_of_key(self.config.partitioner, record.key, count).unwrap_or_else(|| {
+                topic
+                    .sticky_partitioner
+                    .next_partition(bound, self.config.batch_size, || random_partition(view().as_deref(), count))
+            }),
         };
         let queue = usize::try_from(partition)
             .ok()
@@ -199,43 +202,43 @@ impl RecordAccumulator {
 
         let mut inner = queue.inner.lock();
         // The transaction may have been closed since the first check.
-        if let Some(transactions) = self.transactions.as_ref().filter(|transactions| !transactions.accepts()) {
+        if let Some(transactions) = self.transactions.as_ref().filter(|transactions| !transactions.accepts_records()) {
             // Release the queue lock to avoid a deadlock: the sender locks the transaction before the queue.
             drop(inner);
-            return Err(RecordAppendRejection::Never(transactions.refusal()));
+            return Err(RecordAppendRejection::Never(transactions.rejection_error()));
         }
 
-        if !matches!(&inner.open, Some(open) if open.builder.has_room(bound, open.batch_size)) {
+        if !matches!(&inner.open_batch, Some(open) if open.builder.has_room(bound, open.batch_size)) {
             let mut batch_size = batch_size;
-            if let Some(full) = inner.open.take() {
+            if let Some(full) = inner.open_batch.take() {
                 batch_size = batch_size.max(queue.busy_batch_size.load(Ordering::Relaxed));
-                inner.full.push_back(full);
-                self.wake.notify_one();
+                inner.full_batches.push_back(full);
+                self.sender_wakeup.notify_one();
             }
-            inner.open = Some(self.open_batch(topic, queue, bound, batch_size)?);
-            if !std::mem::replace(&mut inner.listed, true) {
-                self.listed.lock().push(queue.clone());
-                self.wake.notify_one();
+            inner.open_batch = Some(self.open_batch(topic, queue, bound, batch_size)?);
+            if !std::mem::replace(&mut inner.is_listed, true) {
+                self.ready_queues.lock().push(queue.clone());
+                self.sender_wakeup.notify_one();
             }
         }
 
-        let Some(open) = &mut inner.open else { return Err(RecordAppendRejection::Memory) };
+        let Some(open) = &mut inner.open_batch else { return Err(RecordAppendRejection::Memory) };
         let index = open.builder.append(timestamp, record.key, record.value, record.headers.iter().copied());
 
         // A compressed batch can outgrow its reservation. Account for the excess, but never wait for it.
-        let excess = open.builder.uncompressed_size().saturating_sub(open.reserved);
+        let excess = open.builder.uncompressed_size().saturating_sub(open.reserved_bytes);
         if excess > 0 {
-            open.reserved += excess;
+            open.reserved_bytes += excess;
             self.memory.used.fetch_add(excess, Ordering::AcqRel);
         }
 
         open.delivery.set_records(index as u32 + 1);
         let result = on_appended(&open.delivery, index as u32, timestamp);
         if open.builder.is_full(open.batch_size)
-            && let Some(full) = inner.open.take()
+            && let Some(full) = inner.open_batch.take()
         {
-            inner.full.push_back(full);
-            self.wake.notify_one();
+            inner.full_batches.push_back(full);
+            self.sender_wakeup.notify_one();
         }
         Ok(result)
     }
@@ -248,12 +251,12 @@ impl RecordAccumulator {
         bound: usize,
         batch_size: usize,
     ) -> Result<UnsentBatch, RecordAppendRejection> {
-        self.largest_batch.fetch_max(batch_size, Ordering::AcqRel);
+        self.max_batch_size.fetch_max(batch_size, Ordering::AcqRel);
 
         let size = batch_size.max(bound + strandline_record::HEADER_LEN);
         if !self.memory.reserve(size) {
             // Wake the sender so that open batches stop lingering: no records can be added until memory is freed.
-            self.wake.notify_one();
+            self.sender_wakeup.notify_one();
             return Err(RecordAppendRejection::Memory);
         }
 
@@ -264,43 +267,52 @@ impl RecordAccumulator {
         // The ratio is only an estimate, so do not rely on it for an enlarged batch, which must stay within the size
         // limit, or with `acks=0`, where an oversized batch is silently lost.
         if compression.codec() != Codec::None && batch_size == self.config.batch_size && self.config.acks != 0 {
-            builder.set_expected_ratio(topic.ratio.get());
+            builder.set_expected_ratio(topic.compression_ratio.get());
         }
 
         let delivery = BatchDeliveryHandle::new(queue.topic.clone(), queue.partition);
         if !self.config.is_linger_explicit {
-            delivery.skip_linger_when_awaited(self.wake.clone());
+            delivery.skip_linger_when_awaited(self.sender_wakeup.clone());
         }
-        self.track(&delivery);
-        Ok(UnsentBatch { builder, delivery, created: self.clock.monotonic(), reserved: size, batch_size })
+        self.track_batch(&delivery);
+        Ok(UnsentBatch { builder, delivery, created_at: self.clock.monotonic(), reserved_bytes: size, batch_size })
     }
 
-    fn too_large(&self, bound: usize) -> ClientError {
+    fn too_large_error(&self, bound: usize) -> ClientError {
         let message = describe_oversized_record(bound, self.config.max_request_size, self.memory.limit);
         ClientError::with_message(ErrorCode::MESSAGE_TOO_LARGE, "send", Some(&message))
     }
 
     /// Creates the queues of a topic's partitions, or adds queues for new partitions.
-    pub fn set_partitions(&self, name: &Arc<str>, id: Uuid, count: usize) {
+    pub fn set_partitions(&self, name: &Arc<str>, id: Uuid, partition_count: usize) {
         let mut topics = self.topics.write();
         let known = topics.get(name);
-        if known.is_some_and(|known| (known.id, known.count) == (id, count)) {
+        if known.is_some_and(|known| (known.id, known.partition_count) == (id, partition_count)) {
             return;
         }
 
         let mut partitions = known.map(|known| known.partitions.clone()).unwrap_or_default();
-        let ratio = known.map_or_else(|| Arc::new(CompressionRatio::new()), |known| known.ratio.clone());
+        let compression_ratio =
+            known.map_or_else(|| Arc::new(CompressionRatio::new()), |known| known.compression_ratio.clone());
         // If the topic id is unchanged, a smaller count comes from stale metadata and does not mean that partitions
         // were deleted.
         let is_recreated = known.is_some_and(|known| known.id != id);
-        for (index, queue) in partitions.iter().enumerate().filter(|(index, _)| is_recreated || *index < count) {
-            queue.is_deleted.store(index >= count, Ordering::Release);
+        for (index, queue) in
+            partitions.iter().enumerate().filter(|(index, _)| is_recreated || *index < partition_count)
+        {
+            queue.is_deleted.store(index >= partition_count, Ordering::Release);
         }
-        for partition in partitions.len()..count {
-            partitions.push(Arc::new(UnsentBatchQueue::new(name.clone(), partition as i32, ratio.clone())));
+        for partition in partitions.len()..partition_count {
+            partitions.push(Arc::new(UnsentBatchQueue::new(name.clone(), partition as i32, compression_ratio.clone())));
         }
 
-        let queues = TopicBatchQueues { id, count, partitions, sticky: StickyPartitioner::default(), ratio };
+        let queues = TopicBatchQueues {
+            id,
+            partition_count,
+            partitions,
+            sticky_partitioner: StickyPartitioner::default(),
+            compression_ratio,
+        };
         topics.insert(name.clone(), Arc::new(queues));
     }
 
@@ -322,27 +334,27 @@ impl RecordAccumulator {
     pub(crate) fn shut_down(&self) {
         // Fail the transaction first, so that it cannot commit without these batches.
         if let Some(transactions) = &self.transactions {
-            transactions.pass(|transaction| transaction.shut_down(self.closed_error()));
+            transactions.handle_event(|transaction| transaction.shut_down(self.closed_error()));
         }
 
-        self.stopped.begin();
+        self.shutdown.begin();
         self.memory.freed.notify_waiters();
 
         let error = self.closed_error();
-        let incomplete = std::mem::take(&mut *self.incomplete.lock());
+        let incomplete = std::mem::take(&mut *self.incomplete_batches.lock());
         for batch in incomplete.into_values() {
-            self.note_failed(batch.clone());
+            self.record_failure(batch.clone());
             batch.complete(super::delivery::BatchDeliveryOutcome::failed(error.clone()));
         }
     }
 
     /// Queues a failed batch for the next failure report.
-    pub(crate) fn note_failed(&self, batch: Arc<BatchDeliveryHandle>) {
-        self.counters.lock().records_failed += u64::from(batch.records());
+    pub(crate) fn record_failure(&self, batch: Arc<BatchDeliveryHandle>) {
+        self.counters.lock().records_failed += u64::from(batch.record_count());
         let mut failures = self.failures.lock();
         if failures.is_empty() {
             // The sender has to schedule the report.
-            self.wake.notify_one();
+            self.sender_wakeup.notify_one();
         }
         failures.push(self.clock.monotonic(), batch);
     }
@@ -360,8 +372,8 @@ impl RecordAccumulator {
     /// Returns the number of incomplete records in each topic.
     pub(super) fn pending_records(&self) -> BTreeMap<String, usize> {
         let mut pending = BTreeMap::new();
-        for batch in self.incomplete.lock().values() {
-            *pending.entry(batch.topic().to_owned()).or_default() += batch.records() as usize;
+        for batch in self.incomplete_batches.lock().values() {
+            *pending.entry(batch.topic().to_owned()).or_default() += batch.record_count() as usize;
         }
         pending
     }
@@ -372,58 +384,59 @@ impl RecordAccumulator {
     }
 
     /// Takes the partitions that have received unsent batches since the last call.
-    pub(crate) fn take_listed(&self) -> Vec<Arc<UnsentBatchQueue>> {
-        std::mem::take(&mut *self.listed.lock())
+    pub(crate) fn take_ready_queues(&self) -> Vec<Arc<UnsentBatchQueue>> {
+        std::mem::take(&mut *self.ready_queues.lock())
     }
 
-    /// Returns whether [`RecordAccumulator::take_listed`] would return any partitions.
-    pub(crate) fn has_listed(&self) -> bool {
-        !self.listed.lock().is_empty()
+    /// Returns whether [`RecordAccumulator::take_ready_queues`] would return any partitions.
+    pub(crate) fn has_ready_queues(&self) -> bool {
+        !self.ready_queues.lock().is_empty()
     }
 
     /// Returns whether open batches must be sent without waiting for `linger.ms`.
-    pub(crate) fn in_a_hurry(&self) -> bool {
-        self.hurry.load(Ordering::Acquire) > 0
-            || self.closed.load(Ordering::Acquire)
-            || self.memory.used.load(Ordering::Acquire) + self.largest_batch.load(Ordering::Acquire) > self.memory.limit
+    pub(crate) fn is_flush_in_progress(&self) -> bool {
+        self.flushes_in_progress.load(Ordering::Acquire) > 0
+            || self.is_closed.load(Ordering::Acquire)
+            || self.memory.used.load(Ordering::Acquire) + self.max_batch_size.load(Ordering::Acquire)
+                > self.memory.limit
     }
 
     /// Disables `linger.ms` until the guard is dropped.
-    pub(crate) fn hurry(&self) -> FlushInProgressGuard<'_> {
-        self.hurry.fetch_add(1, Ordering::AcqRel);
-        self.wake.notify_one();
+    pub(crate) fn begin_flush(&self) -> FlushInProgressGuard<'_> {
+        self.flushes_in_progress.fetch_add(1, Ordering::AcqRel);
+        self.sender_wakeup.notify_one();
         FlushInProgressGuard(self)
     }
 
     /// Lets batches outlive `delivery.timeout.ms` while a quota or a slow link delays them, until the guard is dropped.
-    pub(super) fn patience(&self) -> LingerGuard<'_> {
-        self.patient.fetch_add(1, Ordering::AcqRel);
+    pub(super) fn begin_bulk_send(&self) -> LingerGuard<'_> {
+        self.bulk_sends_in_progress.fetch_add(1, Ordering::AcqRel);
         LingerGuard(self)
     }
 
     /// Returns whether batches outlive `delivery.timeout.ms` while a quota or a slow link delays them.
-    pub(super) fn is_patient(&self) -> bool {
-        self.patient.load(Ordering::Acquire) > 0
+    pub(super) fn is_bulk_send_in_progress(&self) -> bool {
+        self.bulk_sends_in_progress.load(Ordering::Acquire) > 0
     }
 
     /// Returns a future for each incomplete batch.
-    pub fn incomplete(&self) -> Vec<RecordDeliveryFuture> {
-        self.incomplete.lock().values().map(|batch| batch.delivery(0, -1)).collect()
+    pub fn incomplete_batches(&self) -> Vec<RecordDeliveryFuture> {
+        self.incomplete_batches.lock().values().map(|batch| batch.delivery(0, -1)).collect()
     }
 
-    pub(crate) fn track(&self, batch: &Arc<BatchDeliveryHandle>) {
-        self.incomplete.lock().insert(Arc::as_ptr(batch) as usize, batch.clone());
+    pub(crate) fn track_batch(&self, batch: &Arc<BatchDeliveryHandle>) {
+        self.incomplete_batches.lock().insert(Arc::as_ptr(batch) as usize, batch.clone());
     }
 
     /// Stops tracking a completed batch and releases its memory.
-    pub(crate) fn release(&self, batch: &Arc<BatchDeliveryHandle>, reserved: usize) {
-        self.incomplete.lock().remove(&(Arc::as_ptr(batch) as usize));
+    pub(crate) fn release_batch(&self, batch: &Arc<BatchDeliveryHandle>, reserved: usize) {
+        self.incomplete_batches.lock().remove(&(Arc::as_ptr(batch) as usize));
         self.memory.used.fetch_sub(reserved, Ordering::AcqRel);
         self.memory.freed.notify_waiters();
     }
 
     /// Returns a future that completes when memory is released after this call (even if it is first polled later).
-    pub(crate) fn freed(&self) -> impl Future<Output = ()> + '_ {
+    pub(crate) fn memory_freed(&self) -> impl Future<Output = ()> + '_ {
         let mut freed = Box::pin(self.memory.freed.notified());
         freed.as_mut().enable();
         freed
@@ -439,28 +452,28 @@ fn record_size_bound(record: &ProducerRecord<'_>) -> usize {
     BatchBuilder::record_size_bound(key_len, value_len, header_lens.sum())
 }
 
-/// The guard returned by [`RecordAccumulator::hurry`].
+/// The guard returned by [`RecordAccumulator::begin_flush`].
 pub(crate) struct FlushInProgressGuard<'a>(&'a RecordAccumulator);
 
 impl Drop for FlushInProgressGuard<'_> {
     fn drop(&mut self) {
-        self.0.hurry.fetch_sub(1, Ordering::AcqRel);
+        self.0.flushes_in_progress.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-/// The guard returned by [`RecordAccumulator::patience`].
+/// The guard returned by [`RecordAccumulator::begin_bulk_send`].
 pub(super) struct LingerGuard<'a>(&'a RecordAccumulator);
 
 impl Drop for LingerGuard<'_> {
     fn drop(&mut self) {
-        self.0.patient.fetch_sub(1, Ordering::AcqRel);
+        self.0.bulk_sends_in_progress.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
 impl TopicBatchQueues {
     /// Returns the number of known partitions.
     pub(crate) fn partition_count(&self) -> usize {
-        self.count
+        self.partition_count
     }
 }
 

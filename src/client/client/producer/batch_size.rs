@@ -80,7 +80,11 @@ impl AdaptiveBatchSize {
     pub(super) fn new(config: &ProducerConfig) -> AdaptiveBatchSize {
         AdaptiveBatchSize {
             bytes: config.batch_size,
-            state: if config.may_grow { AdaptiveBatchSizeState::Small } else { AdaptiveBatchSizeState::Settled },
+            state: if config.may_grow_batches {
+                AdaptiveBatchSizeState::Small
+            } else {
+                AdaptiveBatchSizeState::Settled
+            },
         }
     }
 
@@ -91,9 +95,9 @@ impl AdaptiveBatchSize {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
                 // Assume no batch limit here: unlike the coalescing limit, this size does not shrink after a rejection.
                 let assumed = AssumedLimits { batch: None, ..AssumedLimits::new(&producer.config) };
-                self.state = match brokers(&producer.network.view(), topic) {
+                self.state = match replica_brokers(&producer.network.view(), topic) {
                     Some(brokers) => {
-                        let request = producer.network.spawn(limits(admin, topic.clone(), brokers, assumed));
+                        let request = producer.network.spawn(fetch_size_limits(admin, topic.clone(), brokers, assumed));
                         AdaptiveBatchSizeState::Asking(request)
                     }
                     None => AdaptiveBatchSizeState::Settled,
@@ -102,7 +106,7 @@ impl AdaptiveBatchSize {
             AdaptiveBatchSizeState::Asking(request) => {
                 let Some(answer) = request.now_or_never() else { return };
                 if let Ok(Some(limits)) = answer {
-                    self.bytes = grown(&producer.config, &limits, partitions);
+                    self.bytes = grown_batch_size(&producer.config, &limits, partitions);
                 }
                 self.state = AdaptiveBatchSizeState::Settled;
             }
@@ -120,10 +124,15 @@ impl Drop for AdaptiveBatchSize {
 }
 
 /// Returns the maximum uncompressed size of a topic's coalesced batches, or 0 if the limits are unknown.
-pub(super) async fn largest_joined(network: Arc<NetworkClient>, config: ProducerConfig, topic: Arc<str>) -> usize {
-    let Some(brokers) = brokers(&network.view(), &topic) else { return 0 };
-    match limits(Admin::with_network(network, config.request_timeout), topic, brokers, AssumedLimits::new(&config))
-        .await
+pub(super) async fn max_coalesced_size(network: Arc<NetworkClient>, config: ProducerConfig, topic: Arc<str>) -> usize {
+    let Some(brokers) = replica_brokers(&network.view(), &topic) else { return 0 };
+    match fetch_size_limits(
+        Admin::with_network(network, config.request_timeout),
+        topic,
+        brokers,
+        AssumedLimits::new(&config),
+    )
+    .await
     {
         // Leave headroom: compression can add a little, and the last batch of a request can exceed `max.request.size`.
         Some(ProduceSizeLimits { batch, request }) if request / 2 >= config.max_request_size => {
@@ -134,13 +143,13 @@ pub(super) async fn largest_joined(network: Arc<NetworkClient>, config: Producer
 }
 
 /// Returns the brokers that host a replica of the topic, or `None` if any of them is down and cannot be queried.
-fn brokers(view: &MetadataSnapshot, topic: &str) -> Option<BTreeSet<NodeId>> {
+fn replica_brokers(view: &MetadataSnapshot, topic: &str) -> Option<BTreeSet<NodeId>> {
     let replicas = view.topics.get(topic)?.partitions.iter().flat_map(|partition| &partition.replicas);
     replicas.map(|id| view.brokers.contains_key(id).then_some(*id)).collect()
 }
 
 /// Fetches the size limits of a topic and its brokers. Returns `None` if a limit can be neither read nor assumed.
-async fn limits(
+async fn fetch_size_limits(
     admin: Admin,
     topic: Arc<str>,
     brokers: BTreeSet<NodeId>,
@@ -174,7 +183,7 @@ async fn min_config_value(
 
 /// Returns the grown uncompressed batch size that fits within `limits`. Open batches use at most a quarter of
 /// `buffer.memory`.
-fn grown(config: &ProducerConfig, limits: &ProduceSizeLimits, partitions: usize) -> usize {
+fn grown_batch_size(config: &ProducerConfig, limits: &ProduceSizeLimits, partitions: usize) -> usize {
     // A request takes one batch from each partition until it reaches `max.request.size`.
     let any_request_fits = limits.request / 2 >= config.max_request_size;
     let request_share = limits.request / if any_request_fits { 1 } else { partitions.max(1) };
@@ -198,7 +207,7 @@ mod tests {
             partitions in 1..40usize,
         ) {
             let config = ProducerConfig { max_request_size, ..ProducerConfig::new(&values(ConfigScope::Producer, &[])).unwrap() };
-            let size = grown(&config, &ProduceSizeLimits { batch: 1 << 20, request }, partitions);
+            let size = grown_batch_size(&config, &ProduceSizeLimits { batch: 1 << 20, request }, partitions);
             let fullest = size * partitions.min(max_request_size.div_ceil(size));
             prop_assert!(size == config.batch_size || fullest < request, "{size}");
         }

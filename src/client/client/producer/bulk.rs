@@ -2,8 +2,8 @@
 //! tracks the results by batch.
 //!
 //! Each in-flight record costs only eight bytes: its index in the batch, and its caller-assigned number. As long as the
-//! caller calls `harvest` regularly, memory use therefore depends on `buffer.memory` rather than on the number of
-//! records. Only failed records accumulate, in the report.
+//! caller calls `collect_completed` regularly, memory use therefore depends on `buffer.memory` rather than on the
+//! number of records. Only failed records accumulate, in the report.
 //!
 //! All work runs on the caller's thread. Each call that may block takes a deadline, and resumes when called again. The
 //! caller can therefore check for Ctrl-C between calls and stop at any point, in which case only the records already
@@ -30,12 +30,12 @@ pub struct BulkProducer<'a> {
     /// Whether the partition count has been refreshed since the last harvest.
     has_fetched_metadata: bool,
     /// The monotonic time at which `buffer.memory` became exhausted.
-    full_since: Option<Duration>,
+    buffer_full_since: Option<Duration>,
     /// Disables `linger.ms` from the first call to [`BulkProducer::finish`] onward, including between calls.
     flush_guard: Option<FlushInProgressGuard<'a>>,
     /// Makes quota throttling slow the send down instead of failing records.
     _linger_guard: LingerGuard<'a>,
-    runs: BulkDeliveryTracker,
+    tracker: BulkDeliveryTracker,
     batch_size: AdaptiveBatchSize,
 }
 
@@ -108,12 +108,12 @@ pub struct PartitionWriteSummary {
 #[derive(Default)]
 struct BulkDeliveryTracker {
     /// The newest batch of each partition.
-    open: Vec<Option<BulkProducerBatchRecords>>,
-    closed: Vec<BulkProducerBatchRecords>,
+    open_batches: Vec<Option<BulkProducerBatchRecords>>,
+    closed_batches: Vec<BulkProducerBatchRecords>,
     /// The number of batches started so far.
-    begun: usize,
+    started_batch_count: usize,
     /// Empty lists for reuse.
-    spare: Vec<Vec<(u32, u32)>>,
+    spare_lists: Vec<Vec<(u32, u32)>>,
     report: BulkSendReport,
 }
 
@@ -121,8 +121,8 @@ struct BulkDeliveryTracker {
 struct BulkProducerBatchRecords {
     batch: Arc<BatchDeliveryHandle>,
     /// The caller-assigned number of the first record.
-    first: u64,
-    /// Each record's index in the batch, and its number relative to `first`.
+    first_number: u64,
+    /// Each record's index in the batch, and its number relative to `first_number`.
     records: Vec<(u32, u32)>,
 }
 
@@ -135,7 +135,7 @@ impl<'a> BulkProducer<'a> {
         let queues = producer.accumulator.queues(topic);
         let queues = queues.ok_or_else(|| ClientError::invalid(format!("topic {topic} is not known yet")))?;
         if let Some(transactions) = &producer.accumulator.transactions {
-            transactions.check_accepts()?;
+            transactions.check_accepts_records()?;
         }
 
         Ok(BulkProducer {
@@ -143,10 +143,10 @@ impl<'a> BulkProducer<'a> {
             topic: topic.clone(),
             queues,
             has_fetched_metadata: false,
-            full_since: None,
+            buffer_full_since: None,
             flush_guard: None,
-            _linger_guard: producer.accumulator.patience(),
-            runs: BulkDeliveryTracker::default(),
+            _linger_guard: producer.accumulator.begin_bulk_send(),
+            tracker: BulkDeliveryTracker::default(),
             batch_size: AdaptiveBatchSize::new(&producer.config),
         })
     }
@@ -176,7 +176,7 @@ impl<'a> BulkProducer<'a> {
     pub fn send(&mut self, number: u64, record: &ProducerRecord<'_>, deadline: Duration) -> Result<bool> {
         match self.append(number, record) {
             Ok(()) => {
-                self.full_since = None;
+                self.buffer_full_since = None;
                 Ok(true)
             }
             Err(refused) => self.send_waiting(number, record, refused, deadline),
@@ -184,16 +184,16 @@ impl<'a> BulkProducer<'a> {
     }
 
     /// Marks record `number` as failed without sending it.
-    pub fn refuse(&mut self, number: u64, error: ClientError) {
-        self.runs.report.deliveries.push(self.producer.failed(&self.topic, None, error.clone()));
-        self.runs.report.failed.push((number, error));
+    pub fn reject_record(&mut self, number: u64, error: ClientError) {
+        self.tracker.report.deliveries.push(self.producer.failed_delivery(&self.topic, None, error.clone()));
+        self.tracker.report.failed.push((number, error));
     }
 
     #[inline]
     fn append(&mut self, number: u64, record: &ProducerRecord<'_>) -> std::result::Result<(), RecordAppendRejection> {
-        let BulkProducer { producer, topic, queues, runs, batch_size, .. } = self;
+        let BulkProducer { producer, topic, queues, tracker, batch_size, .. } = self;
         let view = || producer.network.view().topics.get(&**topic).cloned();
-        let taken = |batch: &Arc<BatchDeliveryHandle>, index, _| runs.track_record(batch, index, number);
+        let taken = |batch: &Arc<BatchDeliveryHandle>, index, _| tracker.track_record(batch, index, number);
         producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, taken)
     }
 
@@ -211,12 +211,12 @@ impl<'a> BulkProducer<'a> {
         loop {
             let now = connector.clock.monotonic();
             // Registered before the attempt, so that memory freed in between is not missed.
-            let freed = producer.accumulator.freed();
+            let freed = producer.accumulator.memory_freed();
             match rejection {
                 RecordAppendRejection::Memory => {
                     rejection = match self.append(number, record) {
                         Ok(()) => {
-                            self.full_since = None;
+                            self.buffer_full_since = None;
                             return Ok(true);
                         }
                         Err(rejection) => rejection,
@@ -226,7 +226,7 @@ impl<'a> BulkProducer<'a> {
                         continue;
                     }
 
-                    let full_since = *self.full_since.get_or_insert(now);
+                    let full_since = *self.buffer_full_since.get_or_insert(now);
                     let full_until = producer.network.deadline(full_since, max_block);
                     if now >= full_until {
                         let limit = producer.config.buffer_memory;
@@ -257,12 +257,14 @@ impl<'a> BulkProducer<'a> {
                             Some(Ok(()) | Err(ClientError::Invalid(_))) => self.has_fetched_metadata = true,
                             Some(Err(error)) => return Err(error),
                         }
-                        self.look_up();
+                        self.fetch_metadata();
                     }
 
                     rejection = match self.append(number, record) {
                         Ok(()) => return Ok(true),
-                        Err(RecordAppendRejection::Topic) => RecordAppendRejection::Never(self.no_partition(record)),
+                        Err(RecordAppendRejection::Topic) => {
+                            RecordAppendRejection::Never(self.missing_partition_error(record))
+                        }
                         Err(rejection) => rejection,
                     };
                 }
@@ -270,14 +272,14 @@ impl<'a> BulkProducer<'a> {
                     return Err(error);
                 }
                 RecordAppendRejection::Never(error) => {
-                    self.refuse(number, error);
+                    self.reject_record(number, error);
                     return Ok(true);
                 }
             }
         }
     }
 
-    fn no_partition(&self, record: &ProducerRecord<'_>) -> ClientError {
+    fn missing_partition_error(&self, record: &ProducerRecord<'_>) -> ClientError {
         let topic = &self.topic;
         let known = self.partition_count();
         ClientError::invalid(match record.partition {
@@ -287,7 +289,7 @@ impl<'a> BulkProducer<'a> {
         })
     }
 
-    fn look_up(&mut self) {
+    fn fetch_metadata(&mut self) {
         if let Some(queues) = self.producer.accumulator.queues(&self.topic) {
             self.queues = queues;
         }
@@ -295,19 +297,24 @@ impl<'a> BulkProducer<'a> {
 
     /// Grows the batch size if the table is large. Never blocks.
     pub fn adjust_batch_size(&mut self) {
-        self.batch_size.adjust(self.producer, &self.topic, self.queues.partition_count(), self.runs.begun);
+        self.batch_size.adjust(
+            self.producer,
+            &self.topic,
+            self.queues.partition_count(),
+            self.tracker.started_batch_count,
+        );
     }
 
     /// Collects the results of completed batches. Never blocks.
-    pub fn harvest(&mut self) {
+    pub fn collect_completed(&mut self) {
         self.has_fetched_metadata = false;
-        self.look_up();
-        self.runs.harvest();
+        self.fetch_metadata();
+        self.tracker.collect_completed();
     }
 
     /// Counts the records by state. Never waits.
     pub fn counts(&mut self) -> BulkSendCounts {
-        self.runs.counts()
+        self.tracker.counts()
     }
 
     /// Sends the accepted records without waiting for `linger.ms`, and waits up to `deadline` for all results. Returns
@@ -315,14 +322,14 @@ impl<'a> BulkProducer<'a> {
     pub fn finish(&mut self, deadline: Duration) -> bool {
         let connector = self.producer.network.connector();
         let producer = self.producer;
-        self.flush_guard.get_or_insert_with(|| producer.accumulator.hurry());
-        self.runs.close_all();
+        self.flush_guard.get_or_insert_with(|| producer.accumulator.begin_flush());
+        self.tracker.close_all();
 
         loop {
-            self.runs.harvest();
+            self.tracker.collect_completed();
             // Wait on the newest batch, which usually completes last.
-            let Some(run) = self.runs.closed.last() else {
-                self.runs.report.failed.sort_by_key(|(number, _)| *number);
+            let Some(run) = self.tracker.closed_batches.last() else {
+                self.tracker.report.failed.sort_by_key(|(number, _)| *number);
                 return true;
             };
 
@@ -346,7 +353,7 @@ impl<'a> BulkProducer<'a> {
 
     /// Returns the report, which is complete only if [`BulkProducer::finish`] has returned `true`.
     pub fn into_report(self) -> BulkSendReport {
-        self.runs.report
+        self.tracker.report
     }
 }
 
@@ -362,32 +369,38 @@ impl BulkDeliveryTracker {
     fn track_record(&mut self, batch: &Arc<BatchDeliveryHandle>, index: u32, number: u64) {
         // An accepted record always has a valid partition, so the cast is safe.
         let at = batch.partition() as usize;
-        if let Some(Some(run)) = self.open.get_mut(at)
+        if let Some(Some(run)) = self.open_batches.get_mut(at)
             && Arc::ptr_eq(&run.batch, batch)
-            && let Some(distance) = number.checked_sub(run.first).and_then(|distance| u32::try_from(distance).ok())
+            && let Some(distance) =
+                number.checked_sub(run.first_number).and_then(|distance| u32::try_from(distance).ok())
         {
             return run.records.push((index, distance));
         }
-        self.begin(at, batch, index, number);
+        self.begin_batch(at, batch, index, number);
     }
 
     #[cold]
-    fn begin(&mut self, at: usize, batch: &Arc<BatchDeliveryHandle>, index: u32, number: u64) {
-        if self.open.len() <= at {
-            self.open.resize_with(at + 1, || None);
+    fn begin_batch(&mut self, at: usize, batch: &Arc<BatchDeliveryHandle>, index: u32, number: u64) {
+        if self.open_batches.len() <= at {
+            self.open_batches.resize_with(at + 1, || None);
         }
-        self.begun += 1;
-        let mut records = self.spare.pop().unwrap_or_default();
+        self.started_batch_count += 1;
+        let mut records = self.spare_lists.pop().unwrap_or_default();
         records.push((index, 0));
-        let before = self.open[at].replace(BulkProducerBatchRecords { batch: batch.clone(), first: number, records });
-        self.closed.extend(before);
+        let before = self.open_batches[at].replace(BulkProducerBatchRecords {
+            batch: batch.clone(),
+            first_number: number,
+            records,
+        });
+        self.closed_batches.extend(before);
     }
 
     fn counts(&mut self) -> BulkSendCounts {
-        self.closed.extend(self.open.iter_mut().filter_map(|run| run.take_if(|run| run.batch.is_done())));
-        self.harvest();
+        self.closed_batches
+            .extend(self.open_batches.iter_mut().filter_map(|run| run.take_if(|run| run.batch.is_done())));
+        self.collect_completed();
 
-        let unfinished = self.open.iter().flatten().chain(&self.closed);
+        let unfinished = self.open_batches.iter().flatten().chain(&self.closed_batches);
         BulkSendCounts {
             acknowledged: self.report.written.values().map(|written| written.count).sum(),
             failed: self.report.failed.len() as u64,
@@ -396,25 +409,25 @@ impl BulkDeliveryTracker {
     }
 
     fn close_all(&mut self) {
-        self.closed.extend(self.open.iter_mut().filter_map(Option::take));
+        self.closed_batches.extend(self.open_batches.iter_mut().filter_map(Option::take));
     }
 
-    fn harvest(&mut self) {
-        let mut waiting = Vec::with_capacity(self.closed.len());
-        for run in std::mem::take(&mut self.closed) {
+    fn collect_completed(&mut self) {
+        let mut waiting = Vec::with_capacity(self.closed_batches.len());
+        for run in std::mem::take(&mut self.closed_batches) {
             if run.batch.is_done() {
-                self.settle(run);
+                self.report_batch(run);
             } else {
                 waiting.push(run);
             }
         }
-        self.closed = waiting;
+        self.closed_batches = waiting;
     }
 
     /// Adds a completed batch's results to the report.
-    fn settle(&mut self, mut run: BulkProducerBatchRecords) {
+    fn report_batch(&mut self, mut run: BulkProducerBatchRecords) {
         let written = self.report.written.entry(run.batch.partition());
-        match (run.batch.written(), &run.records[..]) {
+        match (run.batch.written_base_offset(), &run.records[..]) {
             (Some(base), [(first, _), ..]) => {
                 let last = run.records.last().map_or(*first, |(last, _)| *last);
                 let offset_of = |index: u32| base.map(|base| base + i64::from(index));
@@ -427,7 +440,7 @@ impl BulkDeliveryTracker {
                     match delivery.peek() {
                         Some(Ok(delivered)) => summary.add(1, delivered.offset, delivered.offset),
                         Some(Err(error)) => {
-                            self.report.failed.push((run.first + u64::from(*distance), error));
+                            self.report.failed.push((run.first_number + u64::from(*distance), error));
                             self.report.deliveries.push(delivery);
                         }
                         // Unreachable, because the batch is complete.
@@ -441,7 +454,7 @@ impl BulkDeliveryTracker {
         }
 
         run.records.clear();
-        self.spare.push(run.records);
+        self.spare_lists.push(run.records);
     }
 }
 

@@ -20,8 +20,8 @@ use crate::{ClientError, Result};
 #[derive(Debug)]
 pub struct TransactionManager {
     id: Str,
-    /// A copy of [`TxnStateMachine::accepts`], so that accepting a record needs no lock.
-    accepts: AtomicBool,
+    /// A copy of [`TxnStateMachine::accepts_records`], so that accepting a record needs no lock.
+    accepts_records: AtomicBool,
     state: Mutex<TransactionManagerState>,
     coordinator: Mutex<Option<NodeId>>,
 }
@@ -29,7 +29,7 @@ pub struct TransactionManager {
 #[derive(Debug)]
 struct TransactionManagerState {
     machine: TxnStateMachine,
-    waiting: HashMap<TxnOperationId, oneshot::Sender<Result<()>>>,
+    pending_calls: HashMap<TxnOperationId, oneshot::Sender<Result<()>>>,
 }
 
 impl TransactionManager {
@@ -37,35 +37,35 @@ impl TransactionManager {
         let machine = TxnStateMachine::new(id, timeout_ms, config, seed);
         TransactionManager {
             id: id.into(),
-            accepts: AtomicBool::new(false),
-            state: Mutex::new(TransactionManagerState { machine, waiting: HashMap::new() }),
+            accepts_records: AtomicBool::new(false),
+            state: Mutex::new(TransactionManagerState { machine, pending_calls: HashMap::new() }),
             coordinator: Mutex::default(),
         }
     }
 
     /// Returns whether a record can be accepted now.
     #[inline]
-    pub(crate) fn accepts(&self) -> bool {
-        self.accepts.load(Ordering::Acquire)
+    pub(crate) fn accepts_records(&self) -> bool {
+        self.accepts_records.load(Ordering::Acquire)
     }
 
     /// Returns an error if no record can be accepted now.
     #[inline]
-    pub(crate) fn check_accepts(&self) -> Result<()> {
-        if self.accepts() { Ok(()) } else { Err(self.refusal()) }
+    pub(crate) fn check_accepts_records(&self) -> Result<()> {
+        if self.accepts_records() { Ok(()) } else { Err(self.rejection_error()) }
     }
 
     /// Returns the error that explains why records are currently rejected.
     #[cold]
-    pub(crate) fn refusal(&self) -> ClientError {
-        self.state.lock().machine.refusal()
+    pub(crate) fn rejection_error(&self) -> ClientError {
+        self.state.lock().machine.rejection_error()
     }
 
     /// Passes an event to the state machine.
-    pub fn pass<T>(&self, event: impl FnOnce(&mut TxnStateMachine) -> T) -> T {
+    pub fn handle_event<T>(&self, event: impl FnOnce(&mut TxnStateMachine) -> T) -> T {
         let mut state = self.state.lock();
         let result = event(&mut state.machine);
-        self.settle(&mut state);
+        self.publish_results(&mut state);
         result
     }
 
@@ -75,15 +75,15 @@ impl TransactionManager {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
         let ticket = call(&mut state.machine);
-        state.waiting.insert(ticket, sender);
-        self.settle(&mut state);
+        state.pending_calls.insert(ticket, sender);
+        self.publish_results(&mut state);
         receiver
     }
 
-    fn settle(&self, state: &mut TransactionManagerState) {
-        self.accepts.store(state.machine.accepts(), Ordering::Release);
+    fn publish_results(&self, state: &mut TransactionManagerState) {
+        self.accepts_records.store(state.machine.accepts_records(), Ordering::Release);
         for (ticket, result) in state.machine.take_results() {
-            if let Some(waiting) = state.waiting.remove(&ticket) {
+            if let Some(waiting) = state.pending_calls.remove(&ticket) {
                 // The application may have stopped waiting.
                 let _ = waiting.send(result);
             }
@@ -92,7 +92,7 @@ impl TransactionManager {
 
     /// Returns whether any application call is waiting for its result.
     pub(crate) fn is_busy(&self) -> bool {
-        !self.state.lock().waiting.is_empty()
+        !self.state.lock().pending_calls.is_empty()
     }
 
     /// Sends one of the state machine's requests and returns the response.
@@ -104,8 +104,8 @@ impl TransactionManager {
         }
 
         let connection = self.connection(network, request).await?;
-        let version = connection.version_up_to(request.key(), call.most)?;
-        request.fit(version);
+        let version = connection.version_up_to(request.key(), call.max_version)?;
+        request.downgrade_to(version);
 
         let response = match &*request {
             TxnRequest::Features(request) => {
@@ -126,14 +126,14 @@ impl TransactionManager {
 
         let code = response.as_ref().map_or(ErrorCode::NOT_COORDINATOR, TxnResponse::error);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
-            self.forget(network, request);
+            self.forget_coordinator(network, request);
         }
 
         let subject = format!("transactional.id {}", self.id);
         match &response {
-            Ok(_) if code.is_none() => network.troubles().passed(&subject),
+            Ok(_) if code.is_none() => network.connection_errors().record_recovery(&subject),
             Ok(_) if code.retriable() => {
-                network.note_trouble(&subject, &ClientError::kafka(code, format!("{} of {subject}", request.key())));
+                network.record_error(&subject, &ClientError::kafka(code, format!("{} of {subject}", request.key())));
             }
             _ => {}
         }
@@ -147,7 +147,7 @@ impl TransactionManager {
             return network
                 .connection_for(node, BrokerConnectionPurpose::Group)
                 .await
-                .inspect_err(|_| self.forget(network, request));
+                .inspect_err(|_| self.forget_coordinator(network, request));
         }
 
         let known = *self.coordinator.lock();
@@ -163,10 +163,10 @@ impl TransactionManager {
         if !network.view().brokers.contains_key(&node) {
             network.refresh(MetadataRequestScope::Topics(&[]), false).await?;
         }
-        network.connection(node).await.inspect_err(|_| self.forget(network, request))
+        network.connection(node).await.inspect_err(|_| self.forget_coordinator(network, request))
     }
 
-    fn forget(&self, network: &NetworkClient, request: &TxnRequest) {
+    fn forget_coordinator(&self, network: &NetworkClient, request: &TxnRequest) {
         match request {
             TxnRequest::CommitOffsets(commit) => network.forget_coordinator(&commit.group_id),
             _ => *self.coordinator.lock() = None,

@@ -75,7 +75,7 @@ pub(crate) struct BatchDeliveryHandle {
     topic: Arc<str>,
     partition: i32,
     /// The number of records in the batch.
-    records: AtomicU32,
+    record_count: AtomicU32,
     state: Mutex<BatchDeliveryState>,
     /// The sender that the first wait for one of the records asks to skip `linger.ms`.
     lingering_sender: Mutex<Option<Arc<SenderWakeup>>>,
@@ -129,7 +129,7 @@ impl BatchDeliveryHandle {
         Arc::new(BatchDeliveryHandle {
             topic,
             partition,
-            records: AtomicU32::new(0),
+            record_count: AtomicU32::new(0),
             state: Mutex::new(state),
             lingering_sender: Mutex::default(),
         })
@@ -143,7 +143,7 @@ impl BatchDeliveryHandle {
     /// Sets the current number of records in the batch. Called under the partition's lock.
     #[inline]
     pub(crate) fn set_records(&self, records: u32) {
-        self.records.store(records, Ordering::Relaxed);
+        self.record_count.store(records, Ordering::Relaxed);
     }
 
     /// Calls `visit` with the topic and error of each failed record that the application has not observed.
@@ -152,9 +152,9 @@ impl BatchDeliveryHandle {
         let BatchDeliveryState::Done(BatchDeliveryOutcome::Failed { error, culprits }, observed) = &*state else {
             return;
         };
-        for index in 0..self.records.load(Ordering::Relaxed) {
+        for index in 0..self.record_count.load(Ordering::Relaxed) {
             if !observed.contains(&index) {
-                visit(&self.topic, own_error(culprits, index).unwrap_or(error));
+                visit(&self.topic, record_error(culprits, index).unwrap_or(error));
             }
         }
     }
@@ -169,8 +169,8 @@ impl BatchDeliveryHandle {
         &self.topic
     }
 
-    pub(crate) fn records(&self) -> u32 {
-        self.records.load(Ordering::Relaxed)
+    pub(crate) fn record_count(&self) -> u32 {
+        self.record_count.load(Ordering::Relaxed)
     }
 
     /// Returns the batch's partition.
@@ -191,42 +191,44 @@ impl BatchDeliveryHandle {
 
     /// Returns `Some(base_offset)` if the batch was written as a whole; the base offset is `None` if the broker did not
     /// return it. Returns `None` if the records' results must be checked individually.
-    pub(crate) fn written(&self) -> Option<Option<Offset>> {
+    pub(crate) fn written_base_offset(&self) -> Option<Option<Offset>> {
         match &*self.state.lock() {
             BatchDeliveryState::Done(BatchDeliveryOutcome::Written { base_offset, .. }, _) => Some(*base_offset),
-            BatchDeliveryState::Joined(whole, start) => Some(whole.written()?.map(|base| base + i64::from(*start))),
+            BatchDeliveryState::Joined(whole, start) => {
+                Some(whole.written_base_offset()?.map(|base| base + i64::from(*start)))
+            }
             _ => None,
         }
     }
 
     /// Sets the result of the batch; only the first call counts.
     pub(crate) fn complete(&self, outcome: BatchDeliveryOutcome) {
-        self.settle(BatchDeliveryState::Done(outcome, BTreeSet::new()));
+        self.set_state(BatchDeliveryState::Done(outcome, BTreeSet::new()));
     }
 
     /// Splits the batch in two, and returns the states of the parts.
     pub(crate) fn split(&self, cut: BatchSplitPoint) -> [Arc<BatchDeliveryHandle>; 2] {
-        let rest = self.records.load(Ordering::Relaxed).saturating_sub(cut.count());
+        let rest = self.record_count.load(Ordering::Relaxed).saturating_sub(cut.count());
         let parts = [cut.count(), rest].map(|records| {
             let part = BatchDeliveryHandle::new(self.topic.clone(), self.partition);
             part.set_records(records);
             part
         });
         // Callbacks for the whole batch run when both parts are done.
-        for callback in self.settle(BatchDeliveryState::Split(cut, parts.clone())) {
+        for callback in self.set_state(BatchDeliveryState::Split(cut, parts.clone())) {
             self.on_done(callback);
         }
         parts
     }
 
     /// Records that this batch was merged into `whole`, starting at index `start`.
-    pub(crate) fn join(&self, whole: &Arc<BatchDeliveryHandle>, start: u32) {
-        let callbacks = self.settle(BatchDeliveryState::Joined(whole.clone(), start));
+    pub(crate) fn merge_into(&self, whole: &Arc<BatchDeliveryHandle>, start: u32) {
+        let callbacks = self.set_state(BatchDeliveryState::Joined(whole.clone(), start));
         callbacks.into_iter().for_each(|callback| whole.on_done(callback));
     }
 
     /// Changes the state, and wakes waiting tasks. Runs the callbacks if the batch is done, and otherwise returns them.
-    fn settle(&self, settled: BatchDeliveryState) -> Vec<DeliveryCallback> {
+    fn set_state(&self, settled: BatchDeliveryState) -> Vec<DeliveryCallback> {
         let is_done = matches!(settled, BatchDeliveryState::Done(..));
         let mut state = self.state.lock();
         if !matches!(*state, BatchDeliveryState::Waiting { .. }) {
@@ -267,7 +269,7 @@ impl BatchDeliveryHandle {
     }
 }
 
-fn own_error(culprits: &BatchRecordErrors, index: u32) -> Option<&ClientError> {
+fn record_error(culprits: &BatchRecordErrors, index: u32) -> Option<&ClientError> {
     let position = culprits.binary_search_by_key(&index, |(culprit, _)| *culprit).ok()?;
     Some(&culprits[position].1)
 }
@@ -367,7 +369,7 @@ impl RecordDeliveryFuture {
                 timestamp: append_time.unwrap_or(self.timestamp),
             }),
             BatchDeliveryOutcome::Failed { error, culprits } => {
-                Err(own_error(culprits, index).unwrap_or(error).clone())
+                Err(record_error(culprits, index).unwrap_or(error).clone())
             }
         }
     }
@@ -443,8 +445,8 @@ mod tests {
         assert!(!deliveries[2].is_done() && !batch.is_done());
         assert_eq!(ran.load(Ordering::SeqCst), 0);
         parts[1].complete(written(50));
-        assert!(batch.is_done() && parts[0].written() == Some(Some(10)));
-        assert_eq!(batch.written(), None, "not as one");
+        assert!(batch.is_done() && parts[0].written_base_offset() == Some(Some(10)));
+        assert_eq!(batch.written_base_offset(), None, "not as one");
         assert_eq!(deliveries[4].result().unwrap().unwrap().offset, Some(52));
         assert_eq!(ran.load(Ordering::SeqCst), 2);
     }

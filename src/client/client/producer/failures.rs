@@ -50,7 +50,7 @@ pub struct UnreportedSendFailures {
     batches: Vec<(Duration, Arc<BatchDeliveryHandle>)>,
     not_before: Duration,
     /// When recent summaries were logged.
-    summaries: Vec<Duration>,
+    summary_times: Vec<Duration>,
 }
 
 impl UnreportedSendFailures {
@@ -80,10 +80,10 @@ impl UnreportedSendFailures {
 
     /// Returns whether a bulk send may log a summary. Otherwise it must leave its failures to the periodic report.
     pub fn allow_summary(&mut self, now: Duration) -> bool {
-        self.summaries.retain(|logged_at| now < *logged_at + SUMMARY_WINDOW);
-        let is_allowed = self.summaries.len() < MAX_SUMMARIES;
+        self.summary_times.retain(|logged_at| now < *logged_at + SUMMARY_WINDOW);
+        let is_allowed = self.summary_times.len() < MAX_SUMMARIES;
         if is_allowed {
-            self.summaries.push(now);
+            self.summary_times.push(now);
         }
         is_allowed
     }

@@ -3,15 +3,16 @@
 //! with simulated ones.
 //!
 //! ```text
-//! turn ──> requests, until there are none ──> identity_request, transaction_call ──> wake_at
-//!                │                                     │
-//!             answered                    identified, transaction_answered
+//! begin_turn ──> next_requests, until there are none ──> producer_id_request, next_transaction_request ──> end_turn
+//!                      │                                                    │
+//!             on_produce_response                       on_producer_id_response, on_transaction_response
 //! ```
-//! Call `turn` after each event, whenever the accumulator wakes the sender, and at the time returned by `wake_at`.
+//! Call `begin_turn` after each event, whenever the accumulator wakes the sender, and at the time returned by
+//! `end_turn`.
 //!
 //! Invariants:
-//! - Every batch that the scheduler completes goes through `finish`, so the transaction sees the failure before the
-//!   application does.
+//! - Every batch that the scheduler completes goes through `complete_batch`, so the transaction sees the failure before
+//!   the application does.
 //! - Once a transaction can only be aborted, its waiting batches fail and it accepts no new batches.
 
 use std::sync::Arc;
@@ -39,18 +40,18 @@ pub struct OutgoingProduceRequest {
     pub node: NodeId,
     pub request: ProduceRequest,
     /// The highest Produce version that may be used for this request.
-    pub most: i16,
+    pub max_version: i16,
     /// The request's batches, to be passed back with the response.
-    pub sent: Vec<InFlightBatch>,
+    pub batches: Vec<InFlightBatch>,
 }
 
 /// Events and requests for the sender to act on.
 #[derive(Default)]
 pub struct ProducerStateMachineOutput {
     /// Partition status changes: the error if a partition cannot be written, or `None` if it has recovered.
-    pub(crate) troubles: Vec<(String, Option<ClientError>)>,
-    /// The topics whose size limit the sender should fetch and pass to [`ProducerStateMachine::set_largest_batch`].
-    pub wants_limits: Vec<Arc<str>>,
+    pub(crate) status_changes: Vec<(String, Option<ClientError>)>,
+    /// The topics whose size limit the sender should fetch and pass to [`ProducerStateMachine::set_max_batch_size`].
+    pub topics_needing_limits: Vec<Arc<str>>,
     /// Whether the cluster metadata appears to be stale.
     pub wants_metadata: bool,
 }
@@ -58,7 +59,7 @@ pub struct ProducerStateMachineOutput {
 /// The producer's state machine, which performs no I/O.
 pub struct ProducerStateMachine {
     accumulator: Arc<RecordAccumulator>,
-    partitions: ProduceBatchScheduler,
+    scheduler: ProduceBatchScheduler,
     output: ProducerStateMachineOutput,
     /// Whether a batch has failed in this turn.
     has_failed: bool,
@@ -70,10 +71,10 @@ pub struct ProducerStateMachine {
 impl ProducerStateMachine {
     /// Creates a state machine that sends the records in `accumulator`. `seed` makes the backoff deterministic.
     pub fn new(accumulator: Arc<RecordAccumulator>, config: ProducerConfig, seed: u64) -> ProducerStateMachine {
-        let partitions = ProduceBatchScheduler::new(config, seed);
+        let scheduler = ProduceBatchScheduler::new(config, seed);
         ProducerStateMachine {
             accumulator,
-            partitions,
+            scheduler,
             output: ProducerStateMachineOutput::default(),
             has_failed: false,
             #[cfg(any(test, feature = "test-util"))]
@@ -83,7 +84,7 @@ impl ProducerStateMachine {
 
     /// Returns whether no partition has batches.
     pub(crate) fn is_idle(&self) -> bool {
-        self.partitions.is_idle()
+        self.scheduler.is_idle()
     }
 
     /// Takes the output accumulated since the last call.
@@ -94,137 +95,139 @@ impl ProducerStateMachine {
     /// Extends `delivery.timeout.ms` while a table is being sent. With `Some`, the timeout runs from the end of quota
     /// throttling or from the partition's last successful write, so that neither a quota nor a slow link fails rows.
     pub(crate) fn set_bulk_mode(&mut self, muted_until: Option<Duration>) {
-        self.partitions.set_bulk_mode(muted_until);
+        self.scheduler.set_bulk_mode(muted_until);
     }
 
     /// Sets the maximum size of a topic's coalesced batches.
-    pub fn set_largest_batch(&mut self, topic: &str, size: usize) {
-        self.partitions.set_largest_batch(topic, size);
+    pub fn set_max_batch_size(&mut self, topic: &str, size: usize) {
+        self.scheduler.set_max_batch_size(topic, size);
     }
 
     /// Starts a turn by collecting new batches and failing expired ones. Given a partition and its last error, `cause`
     /// returns why the partition could not be written.
-    pub fn turn(
+    pub fn begin_turn(
         &mut self,
         now: Duration,
         cause: impl Fn(&UnsentBatchQueue, Option<&ClientError>) -> Option<ClientError>,
     ) {
-        self.partitions.collect(self.accumulator.take_listed());
-        self.partitions.expire(now, cause);
-        self.deliver(now);
+        self.scheduler.activate_ready_queues(self.accumulator.take_ready_queues());
+        self.scheduler.expire_batches(now, cause);
+        self.deliver_results(now);
 
         let Some(transactions) = &self.accumulator.transactions else { return };
-        let partitions = &mut self.partitions;
+        let partitions = &mut self.scheduler;
         // The lock keeps the transaction from ending here, so no batch of the next transaction can be failed by
         // mistake.
-        transactions.pass(|transaction| {
+        transactions.handle_event(|transaction| {
             if let Some(error) = transaction.failure() {
-                partitions.fail_waiting(&error, transaction.keeps_sent());
+                partitions.fail_waiting(&error, transaction.keeps_sent_batches());
             }
             partitions.set_identity(transaction.identity());
         });
 
-        self.deliver(now);
+        self.deliver_results(now);
         self.has_failed = false;
     }
 
     /// Returns the next request for each broker that `may_send` allows. Call repeatedly until the result is empty.
-    pub fn requests(
+    pub fn next_requests(
         &mut self,
         now: Duration,
         view: &MetadataSnapshot,
         may_send: impl FnMut(NodeId) -> bool,
     ) -> Vec<OutgoingProduceRequest> {
-        let skips_linger = self.accumulator.wake.take_linger_skip() || self.accumulator.in_a_hurry();
+        let skips_linger = self.accumulator.sender_wakeup.take_linger_skip() || self.accumulator.is_flush_in_progress();
         let context = ProducerSendContext { now, view, skips_linger };
         let Some(transactions) = &self.accumulator.transactions else {
-            let requests = self.partitions.requests(&context, may_send, |_, _| true);
-            return requests.into_iter().map(|(node, sent)| self.outgoing(node, sent)).collect();
+            let requests = self.scheduler.next_requests(&context, may_send, |_, _| true);
+            return requests.into_iter().map(|(node, sent)| self.build_request(node, sent)).collect();
         };
 
-        let raises_epoch = transactions.pass(|transaction| transaction.raises_epoch());
+        let raises_epoch = transactions.handle_event(|transaction| transaction.raises_epoch());
         let may_write = |topic: &str, partition| {
             // With transaction version 2, producing to a partition adds it to the transaction implicitly.
             raises_epoch || {
                 let partition = TopicPartition::new(topic, partition);
-                transactions.pass(|transaction| transaction.may_write(&partition))
+                transactions.handle_event(|transaction| transaction.may_write(&partition))
             }
         };
 
-        let requests = self.partitions.requests(&context, may_send, may_write);
+        let requests = self.scheduler.next_requests(&context, may_send, may_write);
         if !requests.is_empty() {
-            transactions.pass(|transaction| transaction.batch_sent(now));
+            transactions.handle_event(|transaction| transaction.on_batch_sent(now));
         }
 
         let max_version = if raises_epoch { i16::MAX } else { LAST_TXN_V1_PRODUCE_VERSION };
-        let requests = requests.into_iter().map(|(node, sent)| self.outgoing(node, sent));
-        requests.map(|request| OutgoingProduceRequest { most: request.most.min(max_version), ..request }).collect()
+        let requests = requests.into_iter().map(|(node, sent)| self.build_request(node, sent));
+        requests
+            .map(|request| OutgoingProduceRequest { max_version: request.max_version.min(max_version), ..request })
+            .collect()
     }
 
-    fn outgoing(&self, node: NodeId, sent: Vec<InFlightBatch>) -> OutgoingProduceRequest {
-        let (request, max_version) = self.partitions.message(&sent);
-        OutgoingProduceRequest { node, request, most: max_version, sent }
+    fn build_request(&self, node: NodeId, batches: Vec<InFlightBatch>) -> OutgoingProduceRequest {
+        let (request, max_version) = self.scheduler.build_request(&batches);
+        OutgoingProduceRequest { node, request, max_version, batches }
     }
 
     /// Handles the response to a request, or the request's failure. With `acks=0`, the response is empty.
-    pub fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, result: Result<ProduceResponse>) {
-        self.partitions.answered(now, sent, result);
-        self.deliver(now);
+    pub fn on_produce_response(&mut self, now: Duration, sent: Vec<InFlightBatch>, result: Result<ProduceResponse>) {
+        self.scheduler.on_produce_response(now, sent, result);
+        self.deliver_results(now);
     }
 
     /// Fails all batches that are not in flight.
     pub(crate) fn fail_waiting(&mut self, now: Duration, error: &ClientError) {
-        self.partitions.fail_waiting(error, false);
-        self.deliver(now);
+        self.scheduler.fail_waiting(error, false);
+        self.deliver_results(now);
     }
 
     /// Returns the InitProducerId request of an idempotent producer, if one is needed and due.
-    pub fn identity_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
-        self.partitions.identity_request(now)
+    pub fn producer_id_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
+        self.scheduler.producer_id_request(now)
     }
 
-    /// Handles the response to [`ProducerStateMachine::identity_request`].
-    pub fn identified(&mut self, now: Duration, result: Result<InitProducerIdResponse>) {
-        self.partitions.identified(now, result);
-        self.deliver(now);
+    /// Handles the response to [`ProducerStateMachine::producer_id_request`].
+    pub fn on_producer_id_response(&mut self, now: Duration, result: Result<InitProducerIdResponse>) {
+        self.scheduler.on_producer_id_response(now, result);
+        self.deliver_results(now);
     }
 
     /// Returns the next transactional request, if one is due.
-    pub fn transaction_call(&mut self, now: Duration) -> Option<VersionedTxnRequest> {
-        self.accumulator.transactions.as_ref()?.pass(|transaction| transaction.next_call(now))
+    pub fn next_transaction_request(&mut self, now: Duration) -> Option<VersionedTxnRequest> {
+        self.accumulator.transactions.as_ref()?.handle_event(|transaction| transaction.next_request(now))
     }
 
-    /// Handles the response to [`ProducerStateMachine::transaction_call`].
-    pub fn transaction_answered(&mut self, now: Duration, result: Result<TxnResponse>) {
+    /// Handles the response to [`ProducerStateMachine::next_transaction_request`].
+    pub fn on_transaction_response(&mut self, now: Duration, result: Result<TxnResponse>) {
         if let Some(transactions) = &self.accumulator.transactions {
-            transactions.pass(|transaction| transaction.answered(now, result));
+            transactions.handle_event(|transaction| transaction.on_response(now, result));
         }
     }
 
     /// Ends a turn and returns the deadline for the next one.
-    pub fn wake_at(&mut self, now: Duration) -> Option<Duration> {
-        self.deliver(now);
+    pub fn end_turn(&mut self, now: Duration) -> Option<Duration> {
+        self.deliver_results(now);
         let transactions = self.accumulator.transactions.as_ref();
         let transaction_deadline =
-            transactions.and_then(|transactions| transactions.pass(|transaction| transaction.wake_at()));
+            transactions.and_then(|transactions| transactions.handle_event(|transaction| transaction.wake_at()));
         // The other batches of a failed transaction fail in the next turn.
         let next_turn = (self.has_failed && transactions.is_some()).then_some(now);
-        let batch_deadline = self.partitions.wake_at(self.accumulator.in_a_hurry());
+        let batch_deadline = self.scheduler.end_turn(self.accumulator.is_flush_in_progress());
         [batch_deadline, transaction_deadline, next_turn].into_iter().flatten().min()
     }
 
-    fn deliver(&mut self, now: Duration) {
-        let results = self.partitions.take_results();
-        self.output.troubles.extend(results.troubles);
+    fn deliver_results(&mut self, now: Duration) {
+        let results = self.scheduler.take_results();
+        self.output.status_changes.extend(results.status_changes);
         self.output.wants_metadata |= results.wants_metadata;
-        self.output.wants_limits.extend(results.wants_limits);
-        results.joined.iter().for_each(|batch| self.accumulator.release(batch, 0));
+        self.output.topics_needing_limits.extend(results.topics_needing_limits);
+        results.coalesced.iter().for_each(|batch| self.accumulator.release_batch(batch, 0));
         for (whole, parts) in results.split {
-            parts.iter().for_each(|part| self.accumulator.track(part));
-            self.accumulator.release(&whole, 0);
+            parts.iter().for_each(|part| self.accumulator.track_batch(part));
+            self.accumulator.release_batch(&whole, 0);
         }
-        for done in results.done {
-            self.finish(done, now);
+        for done in results.completed {
+            self.complete_batch(done, now);
         }
     }
 
@@ -238,19 +241,20 @@ impl ProducerStateMachine {
     }
 
     /// Sets the result of a batch.
-    fn finish(&mut self, done: CompletedBatch, now: Duration) {
-        let CompletedBatch { delivery, reserved, mut outcome, was_sent } = done;
+    fn complete_batch(&mut self, done: CompletedBatch, now: Duration) {
+        let CompletedBatch { delivery, reserved_bytes, mut outcome, was_sent } = done;
         if let BatchDeliveryOutcome::Failed { error, .. } = &mut outcome {
             self.has_failed = true;
             if let Some(transactions) = self.transactions_to_notify() {
-                *error = transactions.pass(|transaction| transaction.record_failed(error.clone(), was_sent, now));
+                *error =
+                    transactions.handle_event(|transaction| transaction.on_record_failed(error.clone(), was_sent, now));
             }
         }
 
         // Release the memory first, because a task woken by the result may send immediately.
-        self.accumulator.release(&delivery, reserved);
+        self.accumulator.release_batch(&delivery, reserved_bytes);
         if matches!(outcome, BatchDeliveryOutcome::Failed { .. }) {
-            self.accumulator.note_failed(delivery.clone());
+            self.accumulator.record_failure(delivery.clone());
         }
         delivery.complete(outcome);
     }

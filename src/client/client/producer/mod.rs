@@ -101,7 +101,7 @@ pub struct Producer {
     config: ProducerConfig,
     sender: Mutex<Option<JoinHandle<()>>>,
     /// Aborts the sender task, even while another call to `close` holds its join handle.
-    stop: AbortHandle,
+    sender_abort: AbortHandle,
     /// The records of the open transaction that could not be encoded.
     encoding_failures: Mutex<Vec<Arc<BatchDeliveryHandle>>>,
 }
@@ -123,7 +123,7 @@ impl Producer {
         network.supervisor().on_failure(move |cause| {
             if let Some(accumulator) = weak.upgrade() {
                 accumulator.close_cause.get_or_init(|| cause.into());
-                accumulator.closed.store(true, Ordering::Release);
+                accumulator.is_closed.store(true, Ordering::Release);
                 accumulator.shut_down();
             }
         });
@@ -134,7 +134,7 @@ impl Producer {
             accumulator,
             network,
             config,
-            stop: sender.abort_handle(),
+            sender_abort: sender.abort_handle(),
             sender: Mutex::new(Some(sender)),
             encoding_failures: Mutex::default(),
         })
@@ -165,7 +165,7 @@ impl Producer {
         record: &ProducerRecord<'_>,
     ) -> std::result::Result<RecordDeliveryFuture, ProducerTrySendError> {
         self.append(record).map_err(|refused| match refused {
-            RecordAppendRejection::Never(error) => ProducerTrySendError::Failed(self.refused(error)),
+            RecordAppendRejection::Never(error) => ProducerTrySendError::Failed(self.report_rejection(error)),
             RecordAppendRejection::Topic | RecordAppendRejection::Memory => ProducerTrySendError::WouldBlock,
         })
     }
@@ -180,7 +180,7 @@ impl Producer {
     pub fn send(&self, record: &ProducerRecord<'_>) -> Result<RecordDeliveryFuture> {
         match self.append(record) {
             Ok(delivery) => Ok(delivery),
-            Err(RecordAppendRejection::Never(error)) => Err(self.refused(error)),
+            Err(RecordAppendRejection::Never(error)) => Err(self.report_rejection(error)),
             Err(_) if tokio::runtime::Handle::try_current().is_ok() => {
                 Err(ClientError::invalid("send would block this async task: use send_async"))
             }
@@ -195,16 +195,20 @@ impl Producer {
     pub fn send_async<'a>(&'a self, record: &'a ProducerRecord<'a>) -> BoxFuture<'a, Result<RecordDeliveryFuture>> {
         Box::pin(async move {
             let deadline = self.network.connector().clock.monotonic() + self.config.max_block;
-            self.send_by(record, deadline).await.map_err(|error| self.refused(error))
+            self.send_with_deadline(record, deadline).await.map_err(|error| self.report_rejection(error))
         })
     }
 
     /// Like [`Producer::send_async`], with a deadline on the monotonic clock instead of `max.block.ms`.
-    async fn send_by(&self, record: &ProducerRecord<'_>, deadline: Duration) -> Result<RecordDeliveryFuture> {
+    async fn send_with_deadline(
+        &self,
+        record: &ProducerRecord<'_>,
+        deadline: Duration,
+    ) -> Result<RecordDeliveryFuture> {
         let clock = &self.network.connector().clock;
         loop {
             // Registered before the attempt, so that memory freed in between is not missed.
-            let freed = self.accumulator.freed();
+            let freed = self.accumulator.memory_freed();
             let rejection = match self.append(record) {
                 Ok(delivery) => return Ok(delivery),
                 Err(rejection) => rejection,
@@ -264,7 +268,7 @@ impl Producer {
         let topic = tokio::select! {
             biased;
             topic = self.network.topic(&name, true, within) => topic?,
-            () = self.accumulator.stopped.begun() => return Err(self.accumulator.closed_error()),
+            () = self.accumulator.shutdown.begun() => return Err(self.accumulator.closed_error()),
         };
         self.accumulator.set_partitions(&topic.name, topic.id, topic.partitions.len());
         Ok(topic)
@@ -273,8 +277,8 @@ impl Producer {
     /// Sends all accepted records without waiting for `linger.ms`, and waits until every record has been written or has
     /// failed.
     pub async fn flush(&self) {
-        let _hurry = self.accumulator.hurry();
-        for batch in self.accumulator.incomplete() {
+        let _hurry = self.accumulator.begin_flush();
+        for batch in self.accumulator.incomplete_batches() {
             let (sender, done) = tokio::sync::oneshot::channel();
             batch.on_batch_done(move || {
                 let _ = sender.send(());
@@ -290,16 +294,19 @@ impl Producer {
     }
 
     /// Passes a call to the transaction, and returns its result.
-    async fn call(&self, call: impl FnOnce(&mut TxnStateMachine, Duration) -> TxnOperationId) -> Result<()> {
+    async fn call_transaction(
+        &self,
+        call: impl FnOnce(&mut TxnStateMachine, Duration) -> TxnOperationId,
+    ) -> Result<()> {
         let now = self.network.connector().clock.monotonic();
         let mut result = self.transactions()?.call(|transaction| call(transaction, now));
         if let Ok(result) = result.try_recv() {
             return result;
         }
-        self.accumulator.wake.notify_one();
+        self.accumulator.sender_wakeup.notify_one();
         // The sender completes every call, even when it shuts down.
         let result = result.await.unwrap_or_else(|_| Err(self.accumulator.closed_error()));
-        result.map_err(|error| error.because(self.network.trouble()))
+        result.map_err(|error| error.because(self.network.recent_error()))
     }
 
     /// Begins a transaction. The first call fences earlier producers with the same `transactional.id`, and aborts any
@@ -309,9 +316,9 @@ impl Producer {
     /// [`ClientError::Invalid`] without a `transactional.id` or while a transaction is open; the coordinator's error after
     /// `max.block.ms`.
     pub fn begin_transaction(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(
-            async move { self.call(TxnStateMachine::begin).await.inspect(|()| self.encoding_failures.lock().clear()) },
-        )
+        Box::pin(async move {
+            self.call_transaction(TxnStateMachine::begin).await.inspect(|()| self.encoding_failures.lock().clear())
+        })
     }
 
     /// Adds a group's offsets to the transaction, so that they are committed atomically with its records.
@@ -323,7 +330,9 @@ impl Producer {
         committer: &'a ConsumerGroupMetadata,
         offsets: &'a HashMap<TopicPartition, CommittedOffset>,
     ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move { self.call(|transaction, now| transaction.send_offsets(committer, offsets, now)).await })
+        Box::pin(async move {
+            self.call_transaction(|transaction, now| transaction.send_offsets(committer, offsets, now)).await
+        })
     }
 
     /// Flushes all accepted records and commits the transaction. After a timeout, the outcome is unknown: either retry
@@ -338,13 +347,13 @@ impl Producer {
             self.check_encoding_failures();
             self.refuse_records()?;
             self.flush().await;
-            self.call(|transaction, now| transaction.end(true, now)).await
+            self.call_transaction(|transaction, now| transaction.end(true, now)).await
         })
     }
 
     /// Returns whether the open transaction can only be aborted.
     pub fn must_abort(&self) -> bool {
-        self.transactions().is_ok_and(|transactions| transactions.pass(|transaction| transaction.must_abort()))
+        self.transactions().is_ok_and(|transactions| transactions.handle_event(|transaction| transaction.must_abort()))
     }
 
     /// Closes the transaction to new records, in preparation for a commit or abort.
@@ -352,7 +361,7 @@ impl Producer {
     /// # Errors
     /// [`ClientError::Invalid`] if no transaction is open.
     pub fn refuse_records(&self) -> Result<()> {
-        self.transactions()?.pass(TxnStateMachine::close)?;
+        self.transactions()?.handle_event(TxnStateMachine::close)?;
         self.accumulator.finish_appends();
         Ok(())
     }
@@ -365,41 +374,41 @@ impl Producer {
     pub fn abort_transaction(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.refuse_records()?;
-            self.transactions()?.pass(TxnStateMachine::abandon);
-            self.accumulator.wake.notify_one();
+            self.transactions()?.handle_event(TxnStateMachine::abandon);
+            self.accumulator.sender_wakeup.notify_one();
             self.flush().await;
             // The caller knows that these records were not written.
             self.failures().take_all();
-            self.call(|transaction, now| transaction.end(false, now)).await
+            self.call_transaction(|transaction, now| transaction.end(false, now)).await
         })
     }
 
     /// Fails the open transaction because a record was rejected, so that the remaining records are not committed
     /// without it.
-    fn note_refused(&self, error: &ClientError) {
+    fn note_rejected_record(&self, error: &ClientError) {
         if let Some(transactions) = &self.accumulator.transactions
-            && transactions.check_accepts().is_ok()
+            && transactions.check_accepts_records().is_ok()
         {
             let now = self.network.connector().clock.monotonic();
-            transactions.pass(|transaction| transaction.record_failed(error.clone(), false, now));
-            self.accumulator.wake.notify_one();
+            transactions.handle_event(|transaction| transaction.on_record_failed(error.clone(), false, now));
+            self.accumulator.sender_wakeup.notify_one();
         }
     }
 
     /// Reports a rejected record to the transaction and returns `error`. An invalid argument does not affect the
     /// transaction, because there was no record to send.
     #[cold]
-    fn refused(&self, error: ClientError) -> ClientError {
+    fn report_rejection(&self, error: ClientError) -> ClientError {
         if !matches!(error, ClientError::Invalid(_)) {
             self.accumulator.counters.lock().records_failed += 1;
-            self.note_refused(&error);
+            self.note_rejected_record(&error);
         }
         error
     }
 
     /// Returns an already failed delivery for a record that was never accepted.
-    fn failed(&self, topic: &str, partition: Option<i32>, error: ClientError) -> RecordDeliveryFuture {
-        self.note_refused(&error);
+    fn failed_delivery(&self, topic: &str, partition: Option<i32>, error: ClientError) -> RecordDeliveryFuture {
+        self.note_rejected_record(&error);
         self.failed_batch(topic, partition, error).delivery(0, -1)
     }
 
@@ -407,7 +416,7 @@ impl Producer {
     /// does not affect the transaction, provided that the application observes it before the commit.
     fn failed_to_encode(&self, topic: &str, partition: Option<i32>, error: ClientError) -> RecordDeliveryFuture {
         let batch = self.failed_batch(topic, partition, error);
-        if self.transactions().is_ok_and(|transactions| transactions.check_accepts().is_ok()) {
+        if self.transactions().is_ok_and(|transactions| transactions.check_accepts_records().is_ok()) {
             self.encoding_failures.lock().push(batch.clone());
         }
         batch.delivery(0, -1)
@@ -421,7 +430,7 @@ impl Producer {
             batch.for_each_unobserved(|_, error| unobserved = Some(error.clone()));
         }
         if let Some(error) = unobserved {
-            self.note_refused(&error);
+            self.note_rejected_record(&error);
         }
     }
 
@@ -429,7 +438,7 @@ impl Producer {
         let batch = BatchDeliveryHandle::new(topic.into(), partition.unwrap_or(-1));
         batch.set_records(1);
         batch.complete(BatchDeliveryOutcome::failed(error));
-        self.accumulator.note_failed(batch.clone());
+        self.accumulator.record_failure(batch.clone());
         batch
     }
 
@@ -446,8 +455,8 @@ impl Producer {
     /// Stops accepting records, flushes the accepted records for up to `timeout`, and fails the rest.
     pub fn close(&self, timeout: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.accumulator.closed.store(true, Ordering::Release);
-            self.accumulator.wake.notify_one();
+            self.accumulator.is_closed.store(true, Ordering::Release);
+            self.accumulator.sender_wakeup.notify_one();
 
             let sender = self.sender.lock().take();
             if let Some(sender) = sender {
@@ -457,7 +466,7 @@ impl Producer {
                 }
             }
 
-            self.stop.abort();
+            self.sender_abort.abort();
             self.accumulator.shut_down();
             self.network.close();
         })
@@ -466,8 +475,8 @@ impl Producer {
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        self.accumulator.closed.store(true, Ordering::Release);
-        self.stop.abort();
+        self.accumulator.is_closed.store(true, Ordering::Release);
+        self.sender_abort.abort();
         self.network.close();
     }
 }

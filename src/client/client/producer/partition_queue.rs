@@ -26,14 +26,14 @@ pub struct UnsentBatchQueue {
     pub(super) is_deleted: AtomicBool,
     /// The size for a batch that directly follows a full batch, or 0 for `batch.size`. The sender sets it.
     pub(super) busy_batch_size: AtomicUsize,
-    ratio: Arc<CompressionRatio>,
+    compression_ratio: Arc<CompressionRatio>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct UnsentBatchQueueState {
-    pub(super) open: Option<UnsentBatch>,
-    pub(super) full: VecDeque<UnsentBatch>,
-    pub(super) listed: bool,
+    pub(super) open_batch: Option<UnsentBatch>,
+    pub(super) full_batches: VecDeque<UnsentBatch>,
+    pub(super) is_listed: bool,
 }
 
 /// A batch that was not sent yet.
@@ -41,9 +41,9 @@ pub(crate) struct UnsentBatch {
     pub(crate) builder: BatchBuilder,
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
     /// The monotonic time at which the batch was created.
-    pub(crate) created: Duration,
+    pub(crate) created_at: Duration,
     /// The bytes of buffer memory reserved for the batch.
-    pub(crate) reserved: usize,
+    pub(crate) reserved_bytes: usize,
     /// The size at which the batch is full.
     pub(super) batch_size: usize,
 }
@@ -63,7 +63,7 @@ impl CompressionRatio {
         f32::from_bits(self.0.load(Ordering::Relaxed))
     }
 
-    fn note(&self, uncompressed: usize, compressed: usize) {
+    fn record(&self, uncompressed: usize, compressed: usize) {
         let seen = compressed as f32 / uncompressed.max(1) as f32;
         let known = self.get();
         // The estimate falls slowly but rises immediately, because an oversized batch costs more than an underfilled
@@ -74,83 +74,83 @@ impl CompressionRatio {
 }
 
 impl UnsentBatchQueue {
-    pub(super) fn new(topic: Arc<str>, partition: i32, ratio: Arc<CompressionRatio>) -> UnsentBatchQueue {
+    pub(super) fn new(topic: Arc<str>, partition: i32, compression_ratio: Arc<CompressionRatio>) -> UnsentBatchQueue {
         let (inner, slot, is_deleted, busy_batch_size) = Default::default();
-        UnsentBatchQueue { topic, partition, inner, slot, is_deleted, busy_batch_size, ratio }
+        UnsentBatchQueue { topic, partition, inner, slot, is_deleted, busy_batch_size, compression_ratio }
     }
 
     /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or
     /// `skips_linger` is set.
     pub(crate) fn take(&self, now: Duration, linger: Duration, skips_linger: bool) -> Option<UnsentBatch> {
         let mut inner = self.inner.lock();
-        if let Some(full) = inner.full.pop_front() {
+        if let Some(full) = inner.full_batches.pop_front() {
             return Some(full);
         }
-        inner.open.take_if(|open| skips_linger || now >= open.created + linger)
+        inner.open_batch.take_if(|open| skips_linger || now >= open.created_at + linger)
     }
 
     /// Merges the following full batches into `first` for as long as it stays within `size` bytes. Returns the merged
     /// batches' delivery handles, which then point to the handle of `first`.
-    pub(crate) fn join(&self, first: &mut UnsentBatch, size: usize) -> Vec<Arc<BatchDeliveryHandle>> {
+    pub(crate) fn coalesce(&self, first: &mut UnsentBatch, size: usize) -> Vec<Arc<BatchDeliveryHandle>> {
         let mut joined = Vec::new();
         loop {
             // Copying outside the lock is safe, because only the sender removes batches.
-            let Some(next) = self.inner.lock().full.pop_front() else { return joined };
+            let Some(next) = self.inner.lock().full_batches.pop_front() else { return joined };
             let start = first.builder.record_count().unsigned_abs();
             if !first.builder.append_all(&next.builder, size) {
-                self.inner.lock().full.push_front(next);
+                self.inner.lock().full_batches.push_front(next);
                 return joined;
             }
 
-            first.reserved += next.reserved;
+            first.reserved_bytes += next.reserved_bytes;
             first.delivery.set_records(first.builder.record_count().unsigned_abs());
-            next.delivery.join(&first.delivery, start);
+            next.delivery.merge_into(&first.delivery, start);
             joined.push(next.delivery);
         }
     }
 
     /// Returns whether more than one full batch is waiting.
     pub(crate) fn has_backlog(&self) -> bool {
-        self.inner.lock().full.len() > 1
+        self.inner.lock().full_batches.len() > 1
     }
 
     /// Returns the time at which [`UnsentBatchQueue::take`] will return a batch. If the queue is empty, marks it as off
     /// the sender's list and returns `None`.
-    pub(crate) fn due(&self, linger: Duration, skips_linger: bool) -> Option<Duration> {
+    pub(crate) fn next_batch_at(&self, linger: Duration, skips_linger: bool) -> Option<Duration> {
         let mut inner = self.inner.lock();
-        if !inner.full.is_empty() || (skips_linger && inner.open.is_some()) {
+        if !inner.full_batches.is_empty() || (skips_linger && inner.open_batch.is_some()) {
             return Some(Duration::ZERO);
         }
-        match &inner.open {
-            Some(open) => Some(open.created + linger),
+        match &inner.open_batch {
+            Some(open) => Some(open.created_at + linger),
             None => {
-                inner.listed = false;
+                inner.is_listed = false;
                 None
             }
         }
     }
 
     /// Updates the topic's compression ratio after a batch.
-    pub(crate) fn note_ratio(&self, uncompressed: usize, compressed: usize) {
-        self.ratio.note(uncompressed, compressed);
+    pub(crate) fn record_compression_ratio(&self, uncompressed: usize, compressed: usize) {
+        self.compression_ratio.record(uncompressed, compressed);
     }
 
     /// Takes the batches that were created before `oldest`.
     pub(crate) fn take_older(&self, oldest: Duration) -> Vec<UnsentBatch> {
         let mut inner = self.inner.lock();
         let mut old = Vec::new();
-        while inner.full.front().is_some_and(|batch| batch.created < oldest) {
-            old.extend(inner.full.pop_front());
+        while inner.full_batches.front().is_some_and(|batch| batch.created_at < oldest) {
+            old.extend(inner.full_batches.pop_front());
         }
-        if inner.full.is_empty() {
-            old.extend(inner.open.take_if(|open| open.created < oldest));
+        if inner.full_batches.is_empty() {
+            old.extend(inner.open_batch.take_if(|open| open.created_at < oldest));
         }
         old
     }
 
     /// Returns when the oldest batch was created.
-    pub(crate) fn oldest(&self) -> Option<Duration> {
+    pub(crate) fn oldest_created_at(&self) -> Option<Duration> {
         let inner = self.inner.lock();
-        inner.full.front().or(inner.open.as_ref()).map(|batch| batch.created)
+        inner.full_batches.front().or(inner.open_batch.as_ref()).map(|batch| batch.created_at)
     }
 }

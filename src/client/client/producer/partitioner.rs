@@ -63,7 +63,7 @@ struct StickyPartition {
 
 impl StickyPartitioner {
     /// Returns the partition for a record of `size` bytes. After `batch_size` bytes, `draw` chooses another one.
-    pub(super) fn next(&self, size: usize, batch_size: usize, draw: impl FnOnce() -> i32) -> i32 {
+    pub(super) fn next_partition(&self, size: usize, batch_size: usize, draw: impl FnOnce() -> i32) -> i32 {
         let mut sticky = self.0.lock();
         let mut current = match *sticky {
             Some(current) if current.bytes < batch_size => current,
@@ -76,7 +76,7 @@ impl StickyPartitioner {
 }
 
 /// Returns a random partition, if possible one with a leader.
-pub(super) fn draw(topic: Option<&CachedTopicMetadata>, count: usize) -> i32 {
+pub(super) fn random_partition(topic: Option<&CachedTopicMetadata>, count: usize) -> i32 {
     let with_leader: Vec<i32> = topic
         .map(|topic| {
             let partitions = topic.partitions.iter().take(count).enumerate();
@@ -113,7 +113,7 @@ mod tests {
         let mut drawn = 0;
         let partitions: Vec<i32> = (0..6)
             .map(|_| {
-                sticky.next(40, 100, || {
+                sticky.next_partition(40, 100, || {
                     drawn += 1;
                     drawn
                 })

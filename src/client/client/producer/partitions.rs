@@ -2,16 +2,17 @@
 //! result is handled. [`partition`] contains the rules for a single partition.
 //!
 //! ```text
-//! collect          activate the partitions that have new batches
-//! expire           fail the batches older than `delivery.timeout.ms`
-//! requests         take the next batches by broker, at most one per partition; repeat until there are none
-//! identity_request build the InitProducerId request if needed; `identified` handles its response
-//! answered         handle a produce response or failure
-//! wake_at          get the deadline for the next turn
-//! take_results     take the accumulated output
+//! activate_ready_queues    activate the partitions that have new batches
+//! expire_batches           fail the batches older than `delivery.timeout.ms`
+//! next_requests            take the next batches by broker, at most one per partition; repeat until there are none
+//! producer_id_request      build the InitProducerId request if needed
+//! on_producer_id_response  handle its response
+//! on_produce_response      handle a produce response or failure
+//! end_turn                 get the deadline for the next turn
+//! take_results             take the accumulated output
 //! ```
-//! The current monotonic time is an argument. A request must be sent before those from the next call to `requests`, on
-//! the same connection, so that a partition's batches arrive in order.
+//! The current monotonic time is an argument. A request must be sent before those from the next call to
+//! `next_requests`, on the same connection, so that a partition's batches arrive in order.
 //!
 //! Rules:
 //! - A leaderless partition waits and requests a metadata refresh. If its topic was recreated without it, its batches
@@ -52,7 +53,7 @@ pub struct InFlightBatch {
     /// The topic id, or [`Uuid::ZERO`] with brokers before Kafka 2.8.
     topic_id: Uuid,
     /// When the batch was sent.
-    pub(super) at: Duration,
+    pub(super) sent_at: Duration,
     pub(crate) sealed: SealedBatch,
 }
 
@@ -60,7 +61,7 @@ pub struct InFlightBatch {
 pub(crate) struct CompletedBatch {
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
     /// The bytes of buffer memory reserved for the batch.
-    pub(crate) reserved: usize,
+    pub(crate) reserved_bytes: usize,
     pub(crate) outcome: BatchDeliveryOutcome,
     /// Whether the batch was sent to a broker.
     pub(crate) was_sent: bool,
@@ -69,20 +70,20 @@ pub(crate) struct CompletedBatch {
 /// The output accumulated since the last call to [`ProduceBatchScheduler::take_results`].
 #[derive(Default)]
 pub(crate) struct BatchSchedulerOutput {
-    pub(crate) done: Vec<CompletedBatch>,
+    pub(crate) completed: Vec<CompletedBatch>,
     /// Batches that were split, and their parts.
     pub(crate) split: Vec<(Arc<BatchDeliveryHandle>, Vec<Arc<BatchDeliveryHandle>>)>,
     /// Batches whose records and memory reservation were merged into an earlier batch.
-    pub(crate) joined: Vec<Arc<BatchDeliveryHandle>>,
-    /// The topics whose size limit should be fetched and passed to [`ProduceBatchScheduler::set_largest_batch`].
-    pub(crate) wants_limits: Vec<Arc<str>>,
+    pub(crate) coalesced: Vec<Arc<BatchDeliveryHandle>>,
+    /// The topics whose size limit should be fetched and passed to [`ProduceBatchScheduler::set_max_batch_size`].
+    pub(crate) topics_needing_limits: Vec<Arc<str>>,
     /// Partition status changes: the error if a partition cannot be written, or `None` if it has recovered.
-    pub(crate) troubles: Vec<(String, Option<ClientError>)>,
+    pub(crate) status_changes: Vec<(String, Option<ClientError>)>,
     /// Whether the cluster metadata appears to be stale.
     pub(crate) wants_metadata: bool,
 }
 
-/// The inputs to [`ProduceBatchScheduler::requests`].
+/// The inputs to [`ProduceBatchScheduler::next_requests`].
 #[derive(Clone, Copy)]
 pub(crate) struct ProducerSendContext<'a> {
     /// The time on the monotonic clock.
@@ -97,13 +98,13 @@ pub(crate) struct ProducerSendContext<'a> {
 pub(crate) struct ProduceBatchScheduler {
     config: ProducerConfig,
     jitter: BackoffJitter,
-    all: Vec<PartitionProduceState>,
-    /// The indexes in `all` of the partitions that have batches.
-    active: Vec<usize>,
-    /// The position in `active` that is served first. It rotates for fairness.
-    first: usize,
+    partitions: Vec<PartitionProduceState>,
+    /// The indexes in `partitions` of the partitions that have batches.
+    active_slots: Vec<usize>,
+    /// The position in `active_slots` that is served first. It rotates for fairness.
+    rotation_index: usize,
     identity: Option<ProducerIdAndEpoch>,
-    identifying: ProducerIdRequest,
+    producer_id_request: ProducerIdRequest,
     /// Whether any partition may need a new epoch.
     has_gaps: bool,
     wake_at: Option<Duration>,
@@ -127,11 +128,11 @@ impl ProduceBatchScheduler {
         ProduceBatchScheduler {
             config,
             jitter: BackoffJitter::new(seed),
-            all: Vec::new(),
-            active: Vec::new(),
-            first: 0,
+            partitions: Vec::new(),
+            active_slots: Vec::new(),
+            rotation_index: 0,
             identity: None,
-            identifying: ProducerIdRequest::default(),
+            producer_id_request: ProducerIdRequest::default(),
             has_gaps: false,
             wake_at: None,
             bulk_muted_until: None,
@@ -152,39 +153,39 @@ impl ProduceBatchScheduler {
 
     /// Returns the expiry time of a batch in partition `slot` that was created at `created`.
     fn expires_at(&self, slot: usize, created: Duration) -> Duration {
-        let progress = self.bulk_muted_until.map(|muted_until| muted_until.max(self.all[slot].written_at));
+        let progress = self.bulk_muted_until.map(|muted_until| muted_until.max(self.partitions[slot].last_written_at));
         created.max(progress.unwrap_or_default()) + self.config.delivery_timeout
     }
 
     /// Returns whether no partition has batches.
     pub(crate) fn is_idle(&self) -> bool {
-        self.active.is_empty()
+        self.active_slots.is_empty()
     }
 
     /// Activates partitions that have received new batches.
-    pub(crate) fn collect(&mut self, queues: Vec<Arc<UnsentBatchQueue>>) {
+    pub(crate) fn activate_ready_queues(&mut self, queues: Vec<Arc<UnsentBatchQueue>>) {
         for queue in queues {
             let slot = *queue.slot.get_or_init(|| {
-                self.all.push(PartitionProduceState::new(queue.clone()));
-                self.all.len() - 1
+                self.partitions.push(PartitionProduceState::new(queue.clone()));
+                self.partitions.len() - 1
             });
             self.activate(slot);
         }
     }
 
     fn activate(&mut self, slot: usize) {
-        if !std::mem::replace(&mut self.all[slot].active, true) {
-            self.active.push(slot);
+        if !std::mem::replace(&mut self.partitions[slot].is_active, true) {
+            self.active_slots.push(slot);
         }
     }
 
-    fn wake(&mut self, at: Duration) {
+    fn wake_no_later_than(&mut self, at: Duration) {
         self.wake_at = Some(self.wake_at.map_or(at, |known| known.min(at)));
     }
 
     /// Fails batches that have waited for longer than `delivery.timeout.ms`. Given a partition and its last error,
     /// `cause` returns why the partition could not be written.
-    pub(crate) fn expire(
+    pub(crate) fn expire_batches(
         &mut self,
         now: Duration,
         cause: impl Fn(&UnsentBatchQueue, Option<&ClientError>) -> Option<ClientError>,
@@ -193,15 +194,15 @@ impl ProduceBatchScheduler {
             return;
         };
 
-        for index in 0..self.active.len() {
-            let slot = self.active[index];
-            let partition = &self.all[slot];
-            if partition.oldest().is_none_or(|created| now < self.expires_at(slot, created)) {
+        for index in 0..self.active_slots.len() {
+            let slot = self.active_slots[index];
+            let partition = &self.partitions[slot];
+            if partition.oldest_created_at().is_none_or(|created| now < self.expires_at(slot, created)) {
                 continue;
             }
 
             let what = format!("delivery to {}", partition.name());
-            let cause = cause(&partition.queue, partition.trouble.as_ref());
+            let cause = cause(&partition.queue, partition.last_error.as_ref());
             let error = ClientError::timeout(what, self.config.delivery_timeout).because(cause);
             self.fail_older(slot, oldest, &error, false);
         }
@@ -209,22 +210,22 @@ impl ProduceBatchScheduler {
 
     /// Fails all batches that are not in flight. With `keeps_sent`, fails only batches that were never sent.
     pub(crate) fn fail_waiting(&mut self, error: &ClientError, keeps_sent: bool) {
-        for slot in self.active.clone() {
+        for slot in self.active_slots.clone() {
             self.fail_older(slot, Duration::MAX, error, keeps_sent);
         }
     }
 
     /// Fails the batches of a partition that are not in flight and were created before `oldest`.
     fn fail_older(&mut self, slot: usize, oldest: Duration, error: &ClientError, keeps_sent: bool) {
-        let partition = &mut self.all[slot];
+        let partition = &mut self.partitions[slot];
         if !keeps_sent {
             for sealed in partition.take_older(oldest) {
                 self.has_gaps = true;
-                self.results.fail(sealed.delivery, sealed.reserved, error.clone(), true);
+                self.results.fail(sealed.delivery, sealed.reserved_bytes, error.clone(), true);
             }
         }
         for waiting in partition.queue.take_older(oldest) {
-            self.results.fail(waiting.delivery, waiting.reserved, error.clone(), false);
+            self.results.fail(waiting.delivery, waiting.reserved_bytes, error.clone(), false);
         }
     }
 
@@ -246,21 +247,22 @@ impl ProduceBatchScheduler {
             return;
         }
 
-        self.all.iter_mut().for_each(PartitionProduceState::set_aside_behind_hole);
-        let ended: Vec<usize> = (0..self.all.len()).filter(|slot| self.all[*slot].needs_epoch()).collect();
-        self.has_gaps = self.all.iter().any(PartitionProduceState::has_gap);
+        self.partitions.iter_mut().for_each(PartitionProduceState::set_aside_after_removal);
+        let ended: Vec<usize> =
+            (0..self.partitions.len()).filter(|slot| self.partitions[*slot].needs_epoch()).collect();
+        self.has_gaps = self.partitions.iter().any(PartitionProduceState::has_gap);
         let Some(mut identity) = self.identity else {
-            self.identifying.is_needed |= may_raise && !ended.is_empty();
+            self.producer_id_request.is_needed |= may_raise && !ended.is_empty();
             return;
         };
 
-        if ended.iter().any(|slot| self.all[*slot].identity() == Some(identity)) {
+        if ended.iter().any(|slot| self.partitions[*slot].identity() == Some(identity)) {
             if !may_raise {
                 return;
             }
             if identity.epoch == i16::MAX {
                 self.identity = None;
-                self.identifying.is_needed = true;
+                self.producer_id_request.is_needed = true;
                 return;
             }
             identity.epoch += 1;
@@ -269,8 +271,8 @@ impl ProduceBatchScheduler {
         }
 
         for slot in ended {
-            for (sealed, error) in self.all[slot].restart(identity) {
-                self.fail_refused(sealed, error);
+            for (sealed, error) in self.partitions[slot].reset_sequence(identity) {
+                self.fail_out_of_sequence(sealed, error);
             }
             self.activate(slot);
         }
@@ -278,7 +280,7 @@ impl ProduceBatchScheduler {
 
     /// Returns the next request for each broker that `may_send` allows. Call repeatedly until the result is empty.
     /// `may_write` holds a partition back until it has been added to the transaction.
-    pub(crate) fn requests(
+    pub(crate) fn next_requests(
         &mut self,
         context: &ProducerSendContext<'_>,
         mut may_send: impl FnMut(NodeId) -> bool,
@@ -289,13 +291,15 @@ impl ProduceBatchScheduler {
         }
 
         let mut requests: BTreeMap<NodeId, (usize, Vec<InFlightBatch>)> = BTreeMap::new();
-        let count = self.active.len();
+        let count = self.active_slots.len();
         for step in 0..count {
-            let slot = self.active[(self.first + step) % count];
-            let queue = &self.all[slot].queue;
+            let slot = self.active_slots[(self.rotation_index + step) % count];
+            let queue = &self.partitions[slot].queue;
             // A partition stays active until the end of the turn in which its last batch completes. Asking `may_send`
             // for it would reconnect, which restarts the broker of a shared directory.
-            if self.all[slot].is_idle() && queue.due(self.config.linger, context.skips_linger).is_none() {
+            if self.partitions[slot].is_idle()
+                && queue.next_batch_at(self.config.linger, context.skips_linger).is_none()
+            {
                 continue;
             }
 
@@ -316,23 +320,23 @@ impl ProduceBatchScheduler {
                 idempotent: self.config.idempotent,
                 identity: self.identity,
             };
-            let next = self.all[slot].next(&drain_context);
-            self.results.joined.append(&mut self.all[slot].joined);
+            let next = self.partitions[slot].next_action(&drain_context);
+            self.results.coalesced.append(&mut self.partitions[slot].coalesced);
 
             match next {
                 PartitionSendAction::Batch(sealed) => {
                     if !self.config.idempotent && self.config.acks != 0 {
-                        self.all[slot].hold_if_size_is_untested(&sealed);
+                        self.partitions[slot].hold_if_size_is_untested(&sealed);
                     }
                     let (size, sent) = requests.entry(leader).or_default();
                     *size += sealed.bytes.len();
-                    let topic_id = context.view.topic_id(&self.all[slot].queue.topic);
-                    sent.push(InFlightBatch { slot, topic_id, at: context.now, sealed });
+                    let topic_id = context.view.topic_id(&self.partitions[slot].queue.topic);
+                    sent.push(InFlightBatch { slot, topic_id, sent_at: context.now, sealed });
                 }
-                PartitionSendAction::Later(later) => later.into_iter().for_each(|at| self.wake(at)),
-                PartitionSendAction::NeedsIdentity => self.identifying.is_needed = true,
+                PartitionSendAction::Later(later) => later.into_iter().for_each(|at| self.wake_no_later_than(at)),
+                PartitionSendAction::NeedsIdentity => self.producer_id_request.is_needed = true,
                 PartitionSendAction::Failed(delivery, reserved, cause) => {
-                    let error = ClientError::invalid(format!("{}: {cause}", self.all[slot].name()));
+                    let error = ClientError::invalid(format!("{}: {cause}", self.partitions[slot].name()));
                     self.results.fail(delivery, reserved, error, false);
                 }
             }
@@ -342,14 +346,14 @@ impl ProduceBatchScheduler {
     }
 
     /// Sets the maximum size of a topic's coalesced batches.
-    pub(crate) fn set_largest_batch(&mut self, topic: &str, size: usize) {
-        let partitions = self.all.iter_mut().filter(|partition| *partition.queue.topic == *topic);
-        partitions.for_each(|partition| partition.joining.set_limit(size));
+    pub(crate) fn set_max_batch_size(&mut self, topic: &str, size: usize) {
+        let partitions = self.partitions.iter_mut().filter(|partition| *partition.queue.topic == *topic);
+        partitions.for_each(|partition| partition.coalescing.set_limit(size));
     }
 
     fn note_leaderless(&mut self, slot: usize, view: &MetadataSnapshot) {
-        let partition = &mut self.all[slot];
-        if partition.oldest().is_none() {
+        let partition = &mut self.partitions[slot];
+        if partition.oldest_created_at().is_none() {
             return;
         }
         self.results.wants_metadata = true;
@@ -363,33 +367,36 @@ impl ProduceBatchScheduler {
         let name = TopicPartition::new(&*partition.queue.topic, partition.queue.partition);
         if let Err(code) = view.leader_or_error(&name) {
             let error = ClientError::kafka(code, partition.name());
-            partition.trouble = Some(error.clone());
-            self.results.troubles.push((partition.name(), Some(error)));
+            partition.last_error = Some(error.clone());
+            self.results.status_changes.push((partition.name(), Some(error)));
         }
     }
 
     /// Ends a turn and returns the deadline for the next one. With `skips_linger`, batches do not wait for `linger.ms`.
-    pub(crate) fn wake_at(&mut self, skips_linger: bool) -> Option<Duration> {
-        self.first = self.first.wrapping_add(1);
+    pub(crate) fn end_turn(&mut self, skips_linger: bool) -> Option<Duration> {
+        self.rotation_index = self.rotation_index.wrapping_add(1);
         let linger = self.config.linger;
-        self.active.retain(|slot| {
-            let partition = &mut self.all[*slot];
-            partition.active = partition.queue.due(linger, skips_linger).is_some() || !partition.is_idle();
-            partition.active
+        self.active_slots.retain(|slot| {
+            let partition = &mut self.partitions[*slot];
+            partition.is_active = partition.queue.next_batch_at(linger, skips_linger).is_some() || !partition.is_idle();
+            partition.is_active
         });
-        let expiries = self.active.iter().filter_map(|slot| Some(self.expires_at(*slot, self.all[*slot].oldest()?)));
+        let expiries = self
+            .active_slots
+            .iter()
+            .filter_map(|slot| Some(self.expires_at(*slot, self.partitions[*slot].oldest_created_at()?)));
         if let Some(expiry) = expiries.min() {
-            self.wake(expiry + Duration::from_millis(1));
+            self.wake_no_later_than(expiry + Duration::from_millis(1));
         }
         self.wake_at.take()
     }
 
     /// Builds the produce request for one broker's batches, and returns it with the highest version that it may use.
-    pub(crate) fn message(&self, sent: &[InFlightBatch]) -> (ProduceRequest, i16) {
+    pub(crate) fn build_request(&self, sent: &[InFlightBatch]) -> (ProduceRequest, i16) {
         let mut topics = Vec::<TopicProduceData>::new();
         let mut max_version = i16::MAX;
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
-            let queue = &self.all[*slot].queue;
+            let queue = &self.partitions[*slot].queue;
             let data = PartitionProduceData {
                 index: queue.partition,
                 records: Some(sealed.bytes.clone().into()),
@@ -420,22 +427,22 @@ impl ProduceBatchScheduler {
     }
 
     /// Returns the InitProducerId request of an idempotent producer, if one is needed and due.
-    pub(crate) fn identity_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
-        let ProducerIdRequest { is_needed, is_sent, not_before, .. } = self.identifying;
+    pub(crate) fn producer_id_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
+        let ProducerIdRequest { is_needed, is_sent, not_before, .. } = self.producer_id_request;
         if !is_needed || is_sent || self.config.transactional.is_some() {
             return None;
         }
         if now < not_before {
-            self.wake(not_before);
+            self.wake_no_later_than(not_before);
             return None;
         }
-        self.identifying.is_sent = true;
+        self.producer_id_request.is_sent = true;
         Some(InitProducerIdRequest { transaction_timeout_ms: i32::MAX, ..InitProducerIdRequest::default() })
     }
 
-    /// Handles the response to [`ProduceBatchScheduler::identity_request`].
-    pub(crate) fn identified(&mut self, now: Duration, result: Result<InitProducerIdResponse>) {
-        self.identifying.is_sent = false;
+    /// Handles the response to [`ProduceBatchScheduler::producer_id_request`].
+    pub(crate) fn on_producer_id_response(&mut self, now: Duration, result: Result<InitProducerIdResponse>) {
+        self.producer_id_request.is_sent = false;
         let result = result.and_then(|response| match response.error_code {
             ErrorCode::NONE => Ok(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch }),
             code => Err(ClientError::kafka(code, "InitProducerId")),
@@ -444,16 +451,17 @@ impl ProduceBatchScheduler {
         match result {
             Ok(identity) => {
                 self.identity = Some(identity);
-                self.identifying = ProducerIdRequest::default();
+                self.producer_id_request = ProducerIdRequest::default();
             }
             Err(error) if error.retriable() => {
-                self.identifying.failures += 1;
-                let backoff = self.config.retry.spread(self.identifying.failures, self.jitter.draw());
-                self.identifying.not_before = now + backoff;
+                self.producer_id_request.failures += 1;
+                let backoff =
+                    self.config.retry.with_jitter(self.producer_id_request.failures, self.jitter.next_value());
+                self.producer_id_request.not_before = now + backoff;
             }
             // An idempotent producer without an id can send nothing.
             Err(error) => {
-                self.identifying.is_needed = false;
+                self.producer_id_request.is_needed = false;
                 self.fail_waiting(&error, false);
             }
         }
@@ -461,8 +469,13 @@ impl ProduceBatchScheduler {
 }
 
 impl BatchSchedulerOutput {
-    fn fail(&mut self, delivery: Arc<BatchDeliveryHandle>, reserved: usize, error: ClientError, was_sent: bool) {
-        self.done.push(CompletedBatch { delivery, reserved, outcome: BatchDeliveryOutcome::failed(error), was_sent });
+    fn fail(&mut self, delivery: Arc<BatchDeliveryHandle>, reserved_bytes: usize, error: ClientError, was_sent: bool) {
+        self.completed.push(CompletedBatch {
+            delivery,
+            reserved_bytes,
+            outcome: BatchDeliveryOutcome::failed(error),
+            was_sent,
+        });
     }
 }
 

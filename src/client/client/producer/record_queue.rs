@@ -46,10 +46,10 @@ pub type SerializedKeyValueFuture = BoxFuture<'static, Result<SerializedKeyValue
 /// A producer, plus the queues of records that are waiting for memory or metadata.
 pub struct ProducerBacklog {
     producer: Producer,
-    lines: Mutex<ProducerBacklogState>,
+    state: Mutex<ProducerBacklogState>,
     emptied: Notify,
     /// Set at the end of `close`, to fail the records that are still queued.
-    ended: watch::Sender<bool>,
+    is_closed: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -67,17 +67,18 @@ struct BackloggedProducerRecord {
     value: Option<Vec<u8>>,
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// Provides `key` and `value`, if the record is not encoded yet.
-    deferred: Option<SerializedKeyValueFuture>,
+    deferred_payload: Option<SerializedKeyValueFuture>,
     /// The monotonic time at which `max.block.ms` expires for this record.
     deadline: Duration,
-    taken: RecordAcceptedCallback,
+    on_accepted: RecordAcceptedCallback,
 }
 
 impl BackloggedProducerRecord {
     fn size(&self) -> usize {
         let byte_len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
         let headers: usize = self.headers.iter().map(|(key, value)| key.len() + byte_len(value)).sum();
-        let payload = if self.deferred.is_some() { DEFERRED_SIZE } else { byte_len(&self.key) + byte_len(&self.value) };
+        let payload =
+            if self.deferred_payload.is_some() { DEFERRED_SIZE } else { byte_len(&self.key) + byte_len(&self.value) };
         size_of::<BackloggedProducerRecord>() + payload + headers
     }
 }
@@ -87,9 +88,9 @@ impl ProducerBacklog {
     pub fn new(producer: Producer) -> Arc<ProducerBacklog> {
         Arc::new(ProducerBacklog {
             producer,
-            lines: Mutex::default(),
+            state: Mutex::default(),
             emptied: Notify::new(),
-            ended: watch::Sender::new(false),
+            is_closed: watch::Sender::new(false),
         })
     }
 
@@ -112,7 +113,7 @@ impl ProducerBacklog {
         taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<Option<RecordDeliveryFuture>> {
         let has_backlog = {
-            let backlog = self.lines.lock();
+            let backlog = self.state.lock();
             !backlog.by_topic.is_empty() && backlog.by_topic.contains_key(record.topic)
         };
 
@@ -143,7 +144,7 @@ impl ProducerBacklog {
     fn enqueue(
         self: &Arc<Self>,
         record: &ProducerRecord<'_>,
-        deferred: Option<SerializedKeyValueFuture>,
+        deferred_payload: Option<SerializedKeyValueFuture>,
         taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<()> {
         let Producer { config, network, .. } = &self.producer;
@@ -157,19 +158,19 @@ impl ProducerBacklog {
                 .iter()
                 .map(|header| (header.key.to_vec(), header.value.map(<[u8]>::to_vec)))
                 .collect(),
-            deferred,
+            deferred_payload,
             deadline: network.connector().clock.monotonic() + config.max_block,
             // Call this outside the lock: it may run user code, such as Python's garbage collector, which may also
             // send.
-            taken: taken(),
+            on_accepted: taken(),
         };
 
         let size = queued.size();
         let limit = config.buffer_memory;
-        let mut backlog = self.lines.lock();
+        let mut backlog = self.state.lock();
         if backlog.bytes > 0 && backlog.bytes + size > limit {
             drop(backlog);
-            return Err(self.producer.refused(ClientError::BufferFull { limit, after: None }));
+            return Err(self.producer.report_rejection(ClientError::BufferFull { limit, after: None }));
         }
 
         backlog.bytes += size;
@@ -186,10 +187,10 @@ impl ProducerBacklog {
 
     /// Sends the queued records of one topic, until there are none.
     async fn drain(self: Arc<Self>, topic: String) {
-        let mut ended = self.ended.subscribe();
+        let mut ended = self.is_closed.subscribe();
         loop {
             let mut queued = {
-                let mut backlog = self.lines.lock();
+                let mut backlog = self.state.lock();
                 let Some(queued) = backlog.by_topic.get_mut(&topic).and_then(VecDeque::pop_front) else {
                     backlog.by_topic.remove(&topic);
                     break;
@@ -208,16 +209,17 @@ impl ProducerBacklog {
                 _ = ended.wait_for(|ended| *ended) => Err(self.producer.accumulator.closed_error()),
             };
 
-            self.lines.lock().bytes -= size;
-            let delivery = result.unwrap_or_else(|error| self.producer.failed(&topic, queued.partition, error));
-            supervisor.isolate_call(|| (queued.taken)(delivery));
+            self.state.lock().bytes -= size;
+            let delivery =
+                result.unwrap_or_else(|error| self.producer.failed_delivery(&topic, queued.partition, error));
+            supervisor.isolate_call(|| (queued.on_accepted)(delivery));
         }
         self.emptied.notify_waiters();
     }
 
     /// Encodes a queued record if necessary, and waits until the producer accepts it.
     async fn send_queued(&self, topic: &str, queued: &mut BackloggedProducerRecord) -> Result<RecordDeliveryFuture> {
-        if let Some(deferred) = queued.deferred.take() {
+        if let Some(deferred) = queued.deferred_payload.take() {
             let Producer { config, network, .. } = &self.producer;
             let clock = &network.connector().clock;
             let queued_at = queued.deadline.saturating_sub(config.max_block);
@@ -247,13 +249,13 @@ impl ProducerBacklog {
             value: queued.value.as_deref(),
             headers: &headers,
         };
-        self.producer.send_by(&record, queued.deadline).await
+        self.producer.send_with_deadline(&record, queued.deadline).await
     }
 
     /// Returns the number of incomplete records in each topic, including queued records.
     pub fn pending_records(&self) -> BTreeMap<String, usize> {
         let mut pending = self.producer.accumulator.pending_records();
-        for (topic, queue) in &self.lines.lock().by_topic {
+        for (topic, queue) in &self.state.lock().by_topic {
             // Add one for the record that the drain task has already popped.
             *pending.entry(topic.clone()).or_default() += queue.len() + 1;
         }
@@ -261,10 +263,10 @@ impl ProducerBacklog {
     }
 
     /// Waits until no record is queued.
-    pub async fn empty(&self) {
+    pub async fn wait_until_empty(&self) {
         loop {
             let emptied = self.emptied.notified();
-            if self.lines.lock().by_topic.is_empty() {
+            if self.state.lock().by_topic.is_empty() {
                 return;
             }
             emptied.await;
@@ -273,7 +275,7 @@ impl ProducerBacklog {
 
     /// Like [`Producer::flush`], including the queued records.
     pub async fn flush(&self) {
-        self.empty().await;
+        self.wait_until_empty().await;
         self.producer.flush().await;
     }
 
@@ -282,12 +284,12 @@ impl ProducerBacklog {
         let clock = &self.producer.network.connector().clock;
         let deadline = clock.monotonic() + timeout;
         tokio::select! {
-            () = self.empty() => {}
+            () = self.wait_until_empty() => {}
             () = clock.sleep(timeout) => {}
         }
         self.producer.close(deadline.saturating_sub(clock.monotonic())).await;
-        self.ended.send_replace(true);
+        self.is_closed.send_replace(true);
         // The queued records must have failed before the caller reports the failures.
-        self.empty().await;
+        self.wait_until_empty().await;
     }
 }

@@ -64,7 +64,7 @@ pub(super) struct ProducerSender {
     config: ProducerConfig,
     machine: ProducerStateMachine,
     brokers: ProducerConnectionStates,
-    refreshing: MetadataRefresh,
+    metadata_refresh: MetadataRefresh,
     tasks: FuturesUnordered<SenderEventFuture>,
 }
 
@@ -79,7 +79,7 @@ impl ProducerSender {
             accumulator,
             network,
             brokers: ProducerConnectionStates::new(&config),
-            refreshing: MetadataRefresh::default(),
+            metadata_refresh: MetadataRefresh::default(),
             tasks: FuturesUnordered::new(),
             config,
         }
@@ -89,7 +89,7 @@ impl ProducerSender {
     pub(super) async fn run(mut self) {
         loop {
             let now = self.now();
-            let wake_at = self.turn(now);
+            let wake_at = self.send_ready(now);
             if self.is_finished() {
                 return;
             }
@@ -104,8 +104,8 @@ impl ProducerSender {
             };
             tokio::select! {
                 biased;
-                Some(event) = self.tasks.next(), if !self.tasks.is_empty() => self.handle(event),
-                () = accumulator.wake.notified() => {}
+                Some(event) = self.tasks.next(), if !self.tasks.is_empty() => self.handle_event(event),
+                () = accumulator.sender_wakeup.notified() => {}
                 () = timer => {}
             }
         }
@@ -118,23 +118,23 @@ impl ProducerSender {
     /// Returns whether the producer is closed, and all its batches and calls are done.
     pub(super) fn is_finished(&self) -> bool {
         // Check `closed` first: any record accepted before the close is then already listed.
-        self.accumulator.closed.load(std::sync::atomic::Ordering::Acquire)
-            && !self.accumulator.has_listed()
+        self.accumulator.is_closed.load(std::sync::atomic::Ordering::Acquire)
+            && !self.accumulator.has_ready_queues()
             && self.machine.is_idle()
             && self.brokers.are_idle()
             && self.accumulator.transactions.as_ref().is_none_or(|transactions| !transactions.is_busy())
     }
 
     /// Sends everything that is ready, and returns the deadline for the next turn.
-    fn turn(&mut self, now: Duration) -> Option<Duration> {
+    fn send_ready(&mut self, now: Duration) -> Option<Duration> {
         let view = self.network.view();
-        self.machine.set_bulk_mode(self.accumulator.is_patient().then(|| self.network.muted_until()));
-        self.machine.turn(now, |queue, last_error| {
+        self.machine.set_bulk_mode(self.accumulator.is_bulk_send_in_progress().then(|| self.network.muted_until()));
+        self.machine.begin_turn(now, |queue, last_error| {
             let cause = match view.leader_or_error(&TopicPartition::new(&*queue.topic, queue.partition)) {
-                Ok((leader, _)) => self.brokers.trouble(leader),
+                Ok((leader, _)) => self.brokers.connect_error(leader),
                 Err(code) => Some(ClientError::kafka(code, format!("{}-{}", queue.topic, queue.partition))),
             };
-            cause.or_else(|| last_error.cloned()).or_else(|| self.network.trouble())
+            cause.or_else(|| last_error.cloned()).or_else(|| self.network.recent_error())
         });
 
         self.brokers.begin_turn();
@@ -142,7 +142,7 @@ impl ProducerSender {
         loop {
             let brokers = &mut self.brokers;
             let network = &self.network;
-            let requests = self.machine.requests(now, &view, |node| brokers.may_send(network, node, now));
+            let requests = self.machine.next_requests(now, &view, |node| brokers.may_send(network, node, now));
             if requests.is_empty() {
                 break;
             }
@@ -155,11 +155,11 @@ impl ProducerSender {
         self.request_producer_id(now);
         self.send_transaction_request(now);
 
-        let wake_at = self.machine.wake_at(now);
+        let wake_at = self.machine.end_turn(now);
         self.handle_machine_output();
         let next_report = self.log_failures(now);
         let next_warning = self.brokers.warn_if_silent(now);
-        let deadlines = [wake_at, self.brokers.take_wake_at(), self.refresh(now), next_report, next_warning];
+        let deadlines = [wake_at, self.brokers.take_wake_at(), self.refresh_metadata(now), next_report, next_warning];
         deadlines.into_iter().flatten().min()
     }
 
@@ -174,14 +174,16 @@ impl ProducerSender {
     }
 
     fn request_producer_id(&mut self, now: Duration) {
-        let Some(request) = self.machine.identity_request(now) else { return };
+        let Some(request) = self.machine.producer_id_request(now) else { return };
         let network = self.network.clone();
         let topics = self.accumulator.topics();
-        self.tasks.push(Box::pin(async move { SenderEvent::Identified(identify(&network, &request, &topics).await) }));
+        self.tasks.push(Box::pin(async move {
+            SenderEvent::Identified(init_producer_id(&network, &request, &topics).await)
+        }));
     }
 
     fn send_transaction_request(&mut self, now: Duration) {
-        let Some(call) = self.machine.transaction_call(now) else { return };
+        let Some(call) = self.machine.next_transaction_request(now) else { return };
         let Some(transactions) = self.accumulator.transactions.clone() else { return };
         let network = self.network.clone();
         self.tasks.push(Box::pin(async move { SenderEvent::Coordinated(transactions.send(&network, call).await) }));
@@ -199,11 +201,11 @@ impl ProducerSender {
 
     fn send(&mut self, now: Duration, outgoing: OutgoingProduceRequest) {
         let node = outgoing.node;
-        self.brokers.sent(node, now);
-        self.count_request(now, &outgoing.sent);
+        self.brokers.on_request_sent(node, now);
+        self.count_request(now, &outgoing.batches);
 
-        let posted = self.post(&outgoing);
-        let sent = outgoing.sent;
+        let posted = self.queue_request(&outgoing);
+        let sent = outgoing.batches;
         match posted {
             Ok(reply) => {
                 let timeout = self.config.request_timeout;
@@ -212,14 +214,14 @@ impl ProducerSender {
                     SenderEvent::Produced { node, sent, answer }
                 }));
             }
-            Err(error) => self.produced(now, node, sent, Err(error)),
+            Err(error) => self.on_produce_response(now, node, sent, Err(error)),
         }
     }
 
     fn count_request(&self, now: Duration, batches: &[InFlightBatch]) {
         let mut counters = self.accumulator.counters.lock();
         for InFlightBatch { sealed, .. } in batches {
-            let records = u64::from(sealed.count.unsigned_abs());
+            let records = u64::from(sealed.record_count.unsigned_abs());
             counters.records_sent += records;
             if sealed.attempts > 1 {
                 counters.records_retried += records;
@@ -234,69 +236,75 @@ impl ProducerSender {
             && self.config.acks != 0
         {
             let mut counters = self.accumulator.counters.lock();
-            counters.latency.record_latency(now, batch.at);
+            counters.latency.record_latency(now, batch.sent_at);
             counters.throttle_time.record(now, f64::from(response.throttle_time_ms.max(0)));
         }
     }
 
     /// Queues a request to a broker's connection.
-    fn post(&self, outgoing: &OutgoingProduceRequest) -> Result<PendingResponse<ProduceRequest>> {
-        let OutgoingProduceRequest { node, request, most: max_version, .. } = outgoing;
-        let connection = self.network.ready(*node);
+    fn queue_request(&self, outgoing: &OutgoingProduceRequest) -> Result<PendingResponse<ProduceRequest>> {
+        let OutgoingProduceRequest { node, request, max_version, .. } = outgoing;
+        let connection = self.network.ready_connection(*node);
         let connection = connection
             .ok_or_else(|| ClientError::disconnected(&format!("broker {node}").into(), "the connection just ended"))?;
         let version = connection.version_up_to(ApiKey::Produce, *max_version)?;
         if self.config.acks == 0 { connection.send(request, version) } else { connection.start(request, version) }
     }
 
-    fn handle(&mut self, event: SenderEvent) {
+    fn handle_event(&mut self, event: SenderEvent) {
         let now = self.now();
         match event {
-            SenderEvent::Produced { node, sent, answer } => self.produced(now, node, sent, answer),
+            SenderEvent::Produced { node, sent, answer } => self.on_produce_response(now, node, sent, answer),
             SenderEvent::Connected { node, result } => {
-                self.brokers.connected(node, result.as_ref().err(), now, self.config.retry);
+                self.brokers.on_connect_result(node, result.as_ref().err(), now, self.config.retry);
                 if let Err(error) = result {
                     tracing::debug!(node, %error, "could not connect to a broker");
-                    self.fail_if_refused(now, &error);
-                    self.refreshing.is_needed = true;
+                    self.fail_if_rejected(now, &error);
+                    self.metadata_refresh.is_needed = true;
                 }
             }
             SenderEvent::Refreshed(result) => {
-                self.refreshing.is_sent = false;
+                self.metadata_refresh.is_sent = false;
                 match result {
                     Ok(view) => {
-                        self.refreshing.failures = 0;
+                        self.metadata_refresh.failures = 0;
                         for topic in view.topics.values() {
                             self.accumulator.set_partitions_if_known(&topic.name, topic.id, topic.partitions.len());
                         }
                     }
                     Err(error) => {
                         tracing::debug!(%error, "could not refresh the metadata");
-                        self.fail_if_refused(now, &error);
-                        self.refreshing.failures += 1;
-                        self.refreshing.is_needed = true;
+                        self.fail_if_rejected(now, &error);
+                        self.metadata_refresh.failures += 1;
+                        self.metadata_refresh.is_needed = true;
                     }
                 }
                 // Back off even after a success, because the response may still report a partition without a leader.
-                self.refreshing.not_before = now + self.config.retry.after(self.refreshing.failures.max(1));
+                self.metadata_refresh.not_before = now + self.config.retry.after(self.metadata_refresh.failures.max(1));
             }
-            SenderEvent::Identified(answer) => self.machine.identified(now, answer),
-            SenderEvent::Limited(topic, size) => self.machine.set_largest_batch(&topic, size),
-            SenderEvent::Coordinated(answer) => self.machine.transaction_answered(now, answer),
+            SenderEvent::Identified(answer) => self.machine.on_producer_id_response(now, answer),
+            SenderEvent::Limited(topic, size) => self.machine.set_max_batch_size(&topic, size),
+            SenderEvent::Coordinated(answer) => self.machine.on_transaction_response(now, answer),
         }
     }
 
     /// Fails the waiting batches if authentication or TLS setup has failed.
-    fn fail_if_refused(&mut self, now: Duration, error: &ClientError) {
+    fn fail_if_rejected(&mut self, now: Duration, error: &ClientError) {
         if error.is_refusal() {
             self.machine.fail_waiting(now, error);
         }
     }
 
-    fn produced(&mut self, now: Duration, node: NodeId, sent: Vec<InFlightBatch>, result: Result<ProduceResponse>) {
+    fn on_produce_response(
+        &mut self,
+        now: Duration,
+        node: NodeId,
+        sent: Vec<InFlightBatch>,
+        result: Result<ProduceResponse>,
+    ) {
         self.count_response(now, &sent, &result);
-        self.brokers.answered(&self.network, node, now, result.as_ref().err());
-        let should_doubt_broker = match &result {
+        self.brokers.on_request_completed(&self.network, node, now, result.as_ref().err());
+        let should_deprioritize = match &result {
             Err(error) => error.wants_metadata(),
             Ok(response) => {
                 self.note_leaders(response);
@@ -307,10 +315,10 @@ impl ProducerSender {
             }
         };
 
-        if should_doubt_broker {
-            self.network.doubt(node);
+        if should_deprioritize {
+            self.network.deprioritize(node);
         }
-        self.machine.answered(now, sent, result);
+        self.machine.on_produce_response(now, sent, result);
     }
 
     fn note_leaders(&self, response: &ProduceResponse) {
@@ -334,23 +342,23 @@ impl ProducerSender {
 
     fn handle_machine_output(&mut self) {
         let output = self.machine.take_output();
-        self.refreshing.is_needed |= output.wants_metadata;
-        for topic in output.wants_limits {
-            let size = batch_size::largest_joined(self.network.clone(), self.config.clone(), topic.clone());
+        self.metadata_refresh.is_needed |= output.wants_metadata;
+        for topic in output.topics_needing_limits {
+            let size = batch_size::max_coalesced_size(self.network.clone(), self.config.clone(), topic.clone());
             self.tasks.push(Box::pin(async move { SenderEvent::Limited(topic, size.await) }));
         }
-        for (name, error) in output.troubles {
+        for (name, error) in output.status_changes {
             match error {
-                Some(error) => self.network.note_trouble(&name, &error),
-                None => self.network.troubles().passed(&name),
+                Some(error) => self.network.record_error(&name, &error),
+                None => self.network.connection_errors().record_recovery(&name),
             }
         }
     }
 
     /// Refreshes the metadata if needed. If the refresh is still backing off, returns the time to try again.
-    fn refresh(&mut self, now: Duration) -> Option<Duration> {
-        let is_expired = self.network.age() >= self.network.config().metadata_max_age;
-        if !(self.refreshing.is_needed || is_expired) || self.refreshing.is_sent {
+    fn refresh_metadata(&mut self, now: Duration) -> Option<Duration> {
+        let is_expired = self.network.metadata_age() >= self.network.config().metadata_max_age;
+        if !(self.metadata_refresh.is_needed || is_expired) || self.metadata_refresh.is_sent {
             return None;
         }
 
@@ -358,12 +366,12 @@ impl ProducerSender {
         if topics.is_empty() {
             return None;
         }
-        if now < self.refreshing.not_before {
-            return Some(self.refreshing.not_before);
+        if now < self.metadata_refresh.not_before {
+            return Some(self.metadata_refresh.not_before);
         }
 
-        self.refreshing.is_needed = false;
-        self.refreshing.is_sent = true;
+        self.metadata_refresh.is_needed = false;
+        self.metadata_refresh.is_sent = true;
         let network = self.network.clone();
         let refreshing =
             async move { SenderEvent::Refreshed(network.refresh(MetadataRequestScope::Topics(&topics), true).await) };
@@ -380,13 +388,13 @@ impl Drop for ProducerSender {
             return;
         }
 
-        self.accumulator.closed.store(true, std::sync::atomic::Ordering::Release);
+        self.accumulator.is_closed.store(true, std::sync::atomic::Ordering::Release);
         self.accumulator.shut_down();
     }
 }
 
 /// Requests the id of an idempotent producer that writes to `topics`.
-async fn identify(
+async fn init_producer_id(
     network: &NetworkClient,
     request: &InitProducerIdRequest,
     topics: &[Arc<str>],
@@ -394,8 +402,8 @@ async fn identify(
     const SUBJECT: &str = "InitProducerId";
     let response = network.call_any(request).await?;
     match response.error_code {
-        code if code.retriable() => network.note_trouble(SUBJECT, &ClientError::kafka(code, SUBJECT)),
-        _ => network.troubles().passed(SUBJECT),
+        code if code.retriable() => network.record_error(SUBJECT, &ClientError::kafka(code, SUBJECT)),
+        _ => network.connection_errors().record_recovery(SUBJECT),
     }
 
     match response.error_code {

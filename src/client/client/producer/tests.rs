@@ -157,7 +157,7 @@ async fn sender_does_not_finish_before_record_sent_just_before_close() {
     producer
         .try_send(&ProducerRecord { topic: "t", partition: Some(0), value: Some(b"last"), ..ProducerRecord::default() })
         .unwrap();
-    producer.accumulator.closed.store(true, Ordering::Release);
+    producer.accumulator.is_closed.store(true, Ordering::Release);
     assert!(!sender.is_finished());
     while_time_passes(&clock, producer.close(Duration::from_secs(1))).await;
     assert!(sender.is_finished());

@@ -9,9 +9,9 @@
 //! | event | method |
 //! |---|---|
 //! | an application call, whose result comes from `take_results` | `begin`, `send_offsets`, `abandon`, `end` |
-//! | a batch is ready, is sent, or has failed | `may_write`, `batch_sent`, `record_failed` |
-//! | the `wake_at` deadline, or any other event | `next_call`, which returns the request to send, if any |
-//! | a response arrives, or the request fails | `answered` |
+//! | a batch is ready, is sent, or has failed | `may_write`, `on_batch_sent`, `on_record_failed` |
+//! | the `wake_at` deadline, or any other event | `next_request`, which returns the request to send, if any |
+//! | a response arrives, or the request fails | `on_response` |
 //!
 //! Rules:
 //! - Only one request is in flight at a time, so EndTxn is sent after all other requests of its transaction have
@@ -101,34 +101,35 @@ enum InFlightTxnRequest {
 #[derive(Debug, Default)]
 struct CurrentTransaction {
     /// The monotonic time since which the coordinator may know about the transaction.
-    since: Option<Duration>,
-    /// With the older protocol, the partitions that still have to be added. `added` holds the confirmed partitions.
-    to_add: BTreeSet<TopicPartition>,
-    added: HashSet<TopicPartition>,
+    started_at: Option<Duration>,
+    /// With the older protocol, the partitions that still have to be added. `added_partitions` holds the confirmed
+    /// partitions.
+    partitions_to_add: BTreeSet<TopicPartition>,
+    added_partitions: HashSet<TopicPartition>,
     offsets: VecDeque<PendingTxnOffsetCommit>,
     /// Whether one of the transaction's requests or batches may arrive after it has ended.
-    has_strays: bool,
+    may_have_late_requests: bool,
     /// Whether an EndTxn got no conclusive response.
-    is_unclear: bool,
+    is_outcome_unknown: bool,
     /// Whether new records and offsets are rejected because the transaction is about to end.
     is_closed: bool,
     /// Whether EndTxn aborts instead of committing, to distinguish a timeout from being fenced.
-    is_examined: bool,
+    is_probing_timeout: bool,
     /// The error that has made the transaction abort-only.
     failure: Option<ClientError>,
     /// Whether `failure` came from a record.
     is_failed_by_record: bool,
     /// Whether the coordinator has aborted the transaction because it timed out.
-    is_late: bool,
+    has_timed_out: bool,
 }
 
 #[derive(Debug)]
 struct PendingTxnOffsetCommit {
-    waiting: PendingTxnOperation,
+    operation: PendingTxnOperation,
     committer: ConsumerGroupMetadata,
     offsets: TxnOffsets,
     /// Whether the group has been added to the transaction.
-    is_added: bool,
+    is_group_added: bool,
 }
 
 /// The transaction state machine of one producer.
@@ -148,18 +149,18 @@ pub struct TxnStateMachine {
     knows_protocol: bool,
     /// If the coordinator may still have an open transaction, the `committed` flag of an EndTxn to send before the next
     /// transaction. It is `true` only to repeat a commit that has already happened.
-    to_settle: Option<bool>,
+    unresolved_commit_flag: Option<bool>,
     /// Whether the next transaction needs a new epoch from InitProducerId.
-    is_stale: bool,
+    needs_new_epoch: bool,
     /// The error that has made the producer permanently unusable.
-    fatal: Option<ClientError>,
+    fatal_error: Option<ClientError>,
     /// The request in flight, and when it was sent.
-    sent: Option<(InFlightTxnRequest, Duration)>,
+    in_flight: Option<(InFlightTxnRequest, Duration)>,
     failures: u32,
     last_error: Option<ClientError>,
     /// When the next request may be sent.
     not_before: Duration,
-    tickets: u64,
+    last_ticket: u64,
     results: Vec<(TxnOperationId, Result<()>)>,
 }
 
@@ -177,14 +178,14 @@ impl TxnStateMachine {
             identity: None,
             raises_epoch: false,
             knows_protocol: false,
-            to_settle: None,
-            is_stale: false,
-            fatal: None,
-            sent: None,
+            unresolved_commit_flag: None,
+            needs_new_epoch: false,
+            fatal_error: None,
+            in_flight: None,
             failures: 0,
             last_error: None,
             not_before: Duration::ZERO,
-            tickets: 0,
+            last_ticket: 0,
             results: Vec::new(),
         }
     }
@@ -195,7 +196,7 @@ impl TxnStateMachine {
     }
 
     /// Returns whether records and offsets are accepted.
-    pub(crate) fn accepts(&self) -> bool {
+    pub(crate) fn accepts_records(&self) -> bool {
         self.is_committable() && !self.current.is_closed
     }
 
@@ -222,17 +223,20 @@ impl TxnStateMachine {
     /// Returns the error with which the transaction's waiting batches must fail, if any.
     pub(crate) fn failure(&self) -> Option<ClientError> {
         let record_error = self.current.failure.clone().filter(|_| self.current.is_failed_by_record);
-        self.fatal.clone().or(record_error.map(responses::for_other_records)).or_else(|| self.current.failure.clone())
+        self.fatal_error
+            .clone()
+            .or(record_error.map(responses::for_other_records))
+            .or_else(|| self.current.failure.clone())
     }
 
     /// Returns whether batches that were already sent are still retried after a failure, until their outcome is known.
     /// With `transaction.version` 2 this is unnecessary, because the next epoch fences them.
-    pub(crate) fn keeps_sent(&self) -> bool {
-        !self.raises_epoch && self.fatal.is_none()
+    pub(crate) fn keeps_sent_batches(&self) -> bool {
+        !self.raises_epoch && self.fatal_error.is_none()
     }
 
     /// Returns the error that explains why records are currently rejected.
-    pub(crate) fn refusal(&self) -> ClientError {
+    pub(crate) fn rejection_error(&self) -> ClientError {
         self.failure().unwrap_or_else(|| {
             ClientError::invalid("no transaction is open: with a transactional.id, records are sent in a transaction")
         })
@@ -242,11 +246,11 @@ impl TxnStateMachine {
     pub fn begin(&mut self, now: Duration) -> TxnOperationId {
         let waiting = self.waiting_call(now);
         let rejection = match &self.phase {
-            _ if self.fatal.is_some() => self.fatal.clone(),
+            _ if self.fatal_error.is_some() => self.fatal_error.clone(),
             TransactionPhase::Idle | TransactionPhase::Ended { .. } => None,
             TransactionPhase::Ending { waiting: None, .. } => {
-                self.to_settle = Some(false);
-                self.is_stale = !self.raises_epoch;
+                self.unresolved_commit_flag = Some(false);
+                self.needs_new_epoch = !self.raises_epoch;
                 None
             }
             TransactionPhase::Beginning(_) | TransactionPhase::Open | TransactionPhase::Ending { .. } => {
@@ -255,7 +259,7 @@ impl TxnStateMachine {
         };
 
         match rejection {
-            Some(error) => self.done(waiting, Err(error)),
+            Some(error) => self.complete_operation(waiting, Err(error)),
             None => {
                 self.phase = TransactionPhase::Beginning(waiting);
                 self.advance();
@@ -271,18 +275,23 @@ impl TxnStateMachine {
         offsets: &TxnOffsets,
         now: Duration,
     ) -> TxnOperationId {
-        let waiting = self.waiting_call(now);
-        if !self.accepts() {
-            let refusal = self.refusal();
-            self.done(waiting, Err(refusal));
+        let operation = self.waiting_call(now);
+        if !self.accepts_records() {
+            let refusal = self.rejection_error();
+            self.complete_operation(operation, Err(refusal));
         } else if offsets.is_empty() {
-            self.done(waiting, Ok(()));
+            self.complete_operation(operation, Ok(()));
         } else {
             let committer = committer.clone();
             let offsets = offsets.clone();
-            self.current.offsets.push_back(PendingTxnOffsetCommit { waiting, committer, offsets, is_added: false });
+            self.current.offsets.push_back(PendingTxnOffsetCommit {
+                operation,
+                committer,
+                offsets,
+                is_group_added: false,
+            });
         }
-        waiting.ticket
+        operation.ticket
     }
 
     /// Closes the transaction to new records and offsets.
@@ -291,7 +300,9 @@ impl TxnStateMachine {
     /// [`ClientError::Invalid`] if no transaction is open.
     pub fn close(&mut self) -> Result<()> {
         match self.phase {
-            TransactionPhase::Idle | TransactionPhase::Beginning(_) => Err(self.fatal.clone().unwrap_or_else(not_open)),
+            TransactionPhase::Idle | TransactionPhase::Beginning(_) => {
+                Err(self.fatal_error.clone().unwrap_or_else(not_open_error))
+            }
             _ => {
                 self.current.is_closed = true;
                 Ok(())
@@ -313,13 +324,13 @@ impl TxnStateMachine {
             self.abandon();
         }
 
-        let cannot_commit = committed && self.must_abort() && !self.examine();
+        let cannot_commit = committed && self.must_abort() && !self.probe_for_timeout();
         let result = match self.phase {
-            _ if self.fatal.is_some() => Err(self.refusal()),
-            TransactionPhase::Idle | TransactionPhase::Beginning(_) => Err(not_open()),
-            TransactionPhase::Open if cannot_commit => Err(self.abortable()),
+            _ if self.fatal_error.is_some() => Err(self.rejection_error()),
+            TransactionPhase::Idle | TransactionPhase::Beginning(_) => Err(not_open_error()),
+            TransactionPhase::Open if cannot_commit => Err(self.abortable_error()),
             TransactionPhase::Ending { committed: true, .. } | TransactionPhase::Ended { committed: true }
-                if !committed && !self.current.is_examined =>
+                if !committed && !self.current.is_probing_timeout =>
             {
                 let message = "the commit was sent, so the transaction cannot be aborted: commit it again";
                 Err(ClientError::invalid(message))
@@ -337,52 +348,52 @@ impl TxnStateMachine {
                 Ok(())
             }
             TransactionPhase::Open | TransactionPhase::Ending { .. } => {
-                self.current.is_examined &= committed;
+                self.current.is_probing_timeout &= committed;
                 self.phase = TransactionPhase::Ending { committed, waiting: Some(waiting) };
                 self.advance();
                 return waiting.ticket;
             }
         };
 
-        self.done(waiting, result);
+        self.complete_operation(waiting, result);
         waiting.ticket
     }
 
     fn waiting_call(&mut self, now: Duration) -> PendingTxnOperation {
-        self.tickets += 1;
-        PendingTxnOperation { ticket: TxnOperationId(self.tickets), deadline: now + self.max_block }
+        self.last_ticket += 1;
+        PendingTxnOperation { ticket: TxnOperationId(self.last_ticket), deadline: now + self.max_block }
     }
 
-    fn done(&mut self, waiting: PendingTxnOperation, result: Result<()>) {
+    fn complete_operation(&mut self, waiting: PendingTxnOperation, result: Result<()>) {
         self.results.push((waiting.ticket, result));
     }
 
     /// Returns whether batches may be sent to a partition. If the partition must first be added to the transaction,
     /// schedules that request.
     pub(crate) fn may_write(&mut self, partition: &TopicPartition) -> bool {
-        let may_write = self.raises_epoch || self.current.added.contains(partition);
-        if !may_write && self.is_committable() && !self.current.to_add.contains(partition) {
-            self.current.to_add.insert(partition.clone());
+        let may_write = self.raises_epoch || self.current.added_partitions.contains(partition);
+        if !may_write && self.is_committable() && !self.current.partitions_to_add.contains(partition) {
+            self.current.partitions_to_add.insert(partition.clone());
         }
         may_write
     }
 
     /// Records that a batch was sent, after which the coordinator may know about the transaction.
-    pub(crate) fn batch_sent(&mut self, now: Duration) {
-        self.current.since.get_or_insert(now);
+    pub(crate) fn on_batch_sent(&mut self, now: Duration) {
+        self.current.started_at.get_or_insert(now);
     }
 
     /// Handles a record that was not written, after which the transaction can only be aborted. `was_sent` indicates
     /// that the record may have reached a broker. Returns the error, with its underlying cause if known.
-    pub(crate) fn record_failed(&mut self, error: ClientError, was_sent: bool, now: Duration) -> ClientError {
+    pub(crate) fn on_record_failed(&mut self, error: ClientError, was_sent: bool, now: Duration) -> ClientError {
         // Batches in flight behind a rejected batch are out of sequence, which is only a symptom.
         let is_symptom = error.code() == Some(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
         let error = match self.failure() {
             Some(cause) if is_symptom => cause,
-            _ => self.explained(error, now),
+            _ => self.with_timeout_hint(error, now),
         };
         if matches!(self.phase, TransactionPhase::Open) {
-            self.current.has_strays |= was_sent;
+            self.current.may_have_late_requests |= was_sent;
             self.current.is_failed_by_record |= self.current.failure.is_none();
             self.fail(error.root_cause().clone());
         }
@@ -390,9 +401,9 @@ impl TxnStateMachine {
     }
 
     fn fail(&mut self, error: ClientError) {
-        self.current.to_add.clear();
+        self.current.partitions_to_add.clear();
         for offsets in std::mem::take(&mut self.current.offsets) {
-            self.done(offsets.waiting, Err(error.clone()));
+            self.complete_operation(offsets.operation, Err(error.clone()));
         }
         self.current.failure.get_or_insert(error);
     }
@@ -400,14 +411,14 @@ impl TxnStateMachine {
     /// Fails all pending calls, because the producer is closed.
     pub(crate) fn shut_down(&mut self, closed: ClientError) {
         self.fail(closed.clone());
-        if let Some(waiting) = self.waiting() {
-            self.done(waiting, Err(closed.clone()));
+        if let Some(waiting) = self.new_operation() {
+            self.complete_operation(waiting, Err(closed.clone()));
         }
         self.phase = TransactionPhase::Idle;
-        self.fatal = Some(closed);
+        self.fatal_error = Some(closed);
     }
 
-    fn waiting(&self) -> Option<PendingTxnOperation> {
+    fn new_operation(&self) -> Option<PendingTxnOperation> {
         match self.phase {
             TransactionPhase::Beginning(waiting) => Some(waiting),
             TransactionPhase::Ending { waiting, .. } => waiting,
@@ -416,6 +427,6 @@ impl TxnStateMachine {
     }
 }
 
-fn not_open() -> ClientError {
+fn not_open_error() -> ClientError {
     ClientError::invalid("no transaction is open: begin one first")
 }

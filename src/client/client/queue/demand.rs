@@ -21,24 +21,24 @@ const DEMAND_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct ShareFetchDemand {
     /// The number of callers waiting for a record.
-    waiting: usize,
+    waiting_callers: usize,
     /// The number of records that a caller processes at a time, or 0 if it has not declared one.
     batch_size: usize,
     /// When a caller last waited for a record, or took one.
-    last: Duration,
+    last_demand_at: Duration,
     /// The times and counts of recently taken records.
-    taken: VecDeque<(Duration, usize)>,
+    recent_takes: VecDeque<(Duration, usize)>,
     /// The brokers whose last response contained records, in round-robin order. Each entry holds the number of records
     /// requested from that broker and not yet returned.
-    rich: VecDeque<(NodeId, usize)>,
+    brokers_with_records: VecDeque<(NodeId, usize)>,
 }
 
 /// The limits for one ShareFetch request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ShareFetchRequestLimits {
-    pub(super) records: usize,
+    pub(super) max_records: usize,
     /// Whether the broker should wait for records if it has none.
-    pub(super) waits: bool,
+    pub(super) should_wait: bool,
 }
 
 impl ShareFetchDemand {
@@ -48,59 +48,60 @@ impl ShareFetchDemand {
     }
 
     /// Records that a caller has started waiting.
-    pub(super) fn begin(&mut self) {
-        self.waiting += 1;
+    pub(super) fn begin_wait(&mut self) {
+        self.waiting_callers += 1;
     }
 
     /// Records that a caller has stopped waiting.
-    pub(super) fn end(&mut self, now: Duration) {
-        self.waiting -= 1;
-        self.last = now;
+    pub(super) fn end_wait(&mut self, now: Duration) {
+        self.waiting_callers -= 1;
+        self.last_demand_at = now;
     }
 
     /// Returns whether any caller is waiting for a record.
     pub(super) fn is_urgent(&self) -> bool {
-        self.waiting > 0
+        self.waiting_callers > 0
     }
 
     /// Returns the number of callers waiting for a record.
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting
+    pub(super) fn waiting_callers(&self) -> usize {
+        self.waiting_callers
     }
 
     /// Returns when demand lapses unless another record is taken; `None` while a caller is waiting.
-    pub(super) fn over_at(&self) -> Option<Duration> {
-        (self.waiting == 0).then(|| self.last + DEMAND_TIMEOUT)
+    pub(super) fn lapses_at(&self) -> Option<Duration> {
+        (self.waiting_callers == 0).then(|| self.last_demand_at + DEMAND_TIMEOUT)
     }
 
     /// Records that a caller has taken a record.
-    pub(super) fn taken(&mut self, now: Duration) {
-        self.last = now;
-        match self.taken.back_mut() {
+    pub(super) fn on_record_taken(&mut self, now: Duration) {
+        self.last_demand_at = now;
+        match self.recent_takes.back_mut() {
             // Merge nearby samples, because the exact time does not matter.
             Some((at, count)) if now.saturating_sub(*at) < PREFETCH_WINDOW / 25 => *count += 1,
-            _ => self.taken.push_back((now, 1)),
+            _ => self.recent_takes.push_back((now, 1)),
         }
     }
 
     /// Returns the limits for the next fetch from `node`, given `ready` buffered records and a prefetch limit of
     /// `max_records`. Returns `None` if enough records are buffered or it is another broker's turn.
-    pub(super) fn ask(
+    pub(super) fn next_fetch_limits(
         &mut self,
         node: NodeId,
         ready: usize,
         max_records: usize,
         now: Duration,
     ) -> Option<ShareFetchRequestLimits> {
-        while self.taken.front().is_some_and(|(at, _)| now.saturating_sub(*at) > PREFETCH_WINDOW) {
-            self.taken.pop_front();
+        while self.recent_takes.front().is_some_and(|(at, _)| now.saturating_sub(*at) > PREFETCH_WINDOW) {
+            self.recent_takes.pop_front();
         }
 
-        let recent: usize = self.taken.iter().map(|(_, count)| count).sum();
+        let recent: usize = self.recent_takes.iter().map(|(_, count)| count).sum();
         let batch = if self.is_urgent() { self.batch_size } else { 0 };
-        let wanted = (recent + self.waiting).max(batch).min(max_records);
-        let position = self.rich.iter().position(|(rich, _)| *rich == node);
-        let requested: usize = if position.is_some() { self.rich.iter().map(|(_, records)| records).sum() } else { 0 };
+        let wanted = (recent + self.waiting_callers).max(batch).min(max_records);
+        let position = self.brokers_with_records.iter().position(|(rich, _)| *rich == node);
+        let requested: usize =
+            if position.is_some() { self.brokers_with_records.iter().map(|(_, records)| records).sum() } else { 0 };
         let available = ready + requested;
 
         // Refill only once less than half of the target is buffered or requested.
@@ -109,29 +110,29 @@ impl ShareFetchDemand {
         }
 
         let records = wanted - available;
-        let mut waits = true;
+        let mut should_wait = true;
         if let Some(position) = position {
-            let turn = self.rich.iter().position(|(_, records)| *records == 0);
+            let turn = self.brokers_with_records.iter().position(|(_, records)| *records == 0);
             if turn != Some(position) {
                 return None;
             }
-            self.rich.remove(position);
+            self.brokers_with_records.remove(position);
             // Disable long polling only if another broker is known to have records.
-            if !self.rich.is_empty() {
-                self.rich.push_back((node, records));
-                waits = false;
+            if !self.brokers_with_records.is_empty() {
+                self.brokers_with_records.push_back((node, records));
+                should_wait = false;
             }
         }
-        Some(ShareFetchRequestLimits { records, waits })
+        Some(ShareFetchRequestLimits { max_records: records, should_wait })
     }
 
     /// Records whether a broker's response contained records.
-    pub(super) fn answered(&mut self, node: NodeId, has_records: bool) {
-        let position = self.rich.iter().position(|(rich, _)| *rich == node);
+    pub(super) fn on_fetch_response(&mut self, node: NodeId, has_records: bool) {
+        let position = self.brokers_with_records.iter().position(|(rich, _)| *rich == node);
         match (position, has_records) {
-            (Some(position), true) => self.rich[position].1 = 0,
-            (Some(position), false) => drop(self.rich.remove(position)),
-            (None, true) => self.rich.push_front((node, 0)),
+            (Some(position), true) => self.brokers_with_records[position].1 = 0,
+            (Some(position), false) => drop(self.brokers_with_records.remove(position)),
+            (None, true) => self.brokers_with_records.push_front((node, 0)),
             (None, false) => {}
         }
     }
@@ -147,61 +148,71 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn want(records: usize, waits: bool) -> Option<ShareFetchRequestLimits> {
-        Some(ShareFetchRequestLimits { records, waits })
+    fn want(max_records: usize, should_wait: bool) -> Option<ShareFetchRequestLimits> {
+        Some(ShareFetchRequestLimits { max_records, should_wait })
     }
 
     #[test]
     fn nothing_is_prefetched_before_a_caller_waits() {
         let mut demand = ShareFetchDemand::default();
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(0)), None);
-        demand.begin();
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(0)), want(1, true));
-        assert_eq!((demand.is_urgent(), demand.over_at()), (true, None));
-        demand.end(ms(1));
-        demand.taken(ms(1));
-        assert_eq!((demand.is_urgent(), demand.over_at()), (false, Some(ms(5_001))));
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(1)), want(1, true), "the next one, while this one is processed");
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(300)), None, "it takes long");
+        assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(0)), None);
+        demand.begin_wait();
+        assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(0)), want(1, true));
+        assert_eq!((demand.is_urgent(), demand.lapses_at()), (true, None));
+        demand.end_wait(ms(1));
+        demand.on_record_taken(ms(1));
+        assert_eq!((demand.is_urgent(), demand.lapses_at()), (false, Some(ms(5_001))));
+        assert_eq!(
+            demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(1)),
+            want(1, true),
+            "the next one, while this one is processed"
+        );
+        assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(300)), None, "it takes long");
     }
 
     #[test]
     fn prefetch_size_follows_recent_consumption_rate() {
         let mut demand = ShareFetchDemand::default();
-        (0..1000).for_each(|n| demand.taken(ms(n)));
-        let Some(ShareFetchRequestLimits { records, .. }) = demand.ask(1, 0, MAX_RECORDS, ms(1000)) else {
+        (0..1000).for_each(|n| demand.on_record_taken(ms(n)));
+        let Some(ShareFetchRequestLimits { max_records: records, .. }) =
+            demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(1000))
+        else {
             panic!("nothing is asked for")
         };
         assert!((240..=260).contains(&records), "{records}");
-        assert_eq!(demand.ask(1, 200, MAX_RECORDS, ms(1000)), None);
-        assert_eq!(demand.ask(1, 0, 100, ms(1000)), want(100, true));
+        assert_eq!(demand.next_fetch_limits(1, 200, MAX_RECORDS, ms(1000)), None);
+        assert_eq!(demand.next_fetch_limits(1, 0, 100, ms(1000)), want(100, true));
     }
 
     #[test]
     fn waiting_caller_gets_a_whole_batch() {
         let mut demand = ShareFetchDemand::default();
         demand.set_batch_size(32);
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(0)), None);
+        assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(0)), None);
 
-        demand.begin();
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(0)), want(32, true));
-        assert_eq!(demand.ask(1, 0, 1, ms(0)), want(1, true));
+        demand.begin_wait();
+        assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(0)), want(32, true));
+        assert_eq!(demand.next_fetch_limits(1, 0, 1, ms(0)), want(1, true));
     }
 
     #[test]
     fn brokers_with_records_take_turns() {
         let mut demand = ShareFetchDemand::default();
-        demand.begin();
+        demand.begin_wait();
         for node in [1, 2, 3] {
-            assert_eq!(demand.ask(node, 0, MAX_RECORDS, ms(0)), want(1, true));
+            assert_eq!(demand.next_fetch_limits(node, 0, MAX_RECORDS, ms(0)), want(1, true));
         }
-        demand.answered(1, true);
-        demand.answered(2, true);
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(1)), None);
-        assert_eq!(demand.ask(2, 0, MAX_RECORDS, ms(1)), want(1, false));
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(1)), None, "the other one will have a record");
-        demand.answered(2, false);
-        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(2)), want(1, true));
-        assert_eq!(demand.ask(2, 0, MAX_RECORDS, ms(2)), want(1, true), "it answers when a record arrives");
+        demand.on_fetch_response(1, true);
+        demand.on_fetch_response(2, true);
+        assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(1)), None);
+        assert_eq!(demand.next_fetch_limits(2, 0, MAX_RECORDS, ms(1)), want(1, false));
+        assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(1)), None, "the other one will have a record");
+        demand.on_fetch_response(2, false);
+        assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(2)), want(1, true));
+        assert_eq!(
+            demand.next_fetch_limits(2, 0, MAX_RECORDS, ms(2)),
+            want(1, true),
+            "it answers when a record arrives"
+        );
     }
 }

@@ -69,8 +69,8 @@ pub(super) struct AcquisitionLocks {
 #[derive(Debug, Default)]
 struct PartitionAcquisitionLocks {
     /// The unacknowledged offsets, each with the time at which its lock is due for renewal.
-    open: OffsetRangeMap<Duration>,
-    decided: OffsetRangeMap<AcknowledgeType>,
+    unacknowledged: OffsetRangeMap<Duration>,
+    unsent_acknowledgements: OffsetRangeMap<AcknowledgeType>,
 }
 
 impl AcquisitionLocks {
@@ -86,17 +86,17 @@ impl AcquisitionLocks {
     ) {
         self.duration = duration;
         let locked = self.partitions.entry((node, partition)).or_default();
-        locked.decided.remove(first, last);
-        locked.open.set(first, last, now + duration / RENEWAL_DIVISOR);
+        locked.unsent_acknowledgements.remove(first, last);
+        locked.unacknowledged.set(first, last, now + duration / RENEWAL_DIVISOR);
     }
 
     /// Queues an acknowledgement for a record. Returns `false` if the record is not locked.
-    pub(super) fn decide(&mut self, partition: PartitionId, offset: Offset, kind: AcknowledgeType) -> bool {
-        self.decide_all(partition, offset, offset, kind)
+    pub(super) fn acknowledge(&mut self, partition: PartitionId, offset: Offset, kind: AcknowledgeType) -> bool {
+        self.acknowledge_range(partition, offset, offset, kind)
     }
 
     /// Queues an acknowledgement for a range of offsets. Returns `false` if the first offset is not locked.
-    pub(super) fn decide_all(
+    pub(super) fn acknowledge_range(
         &mut self,
         partition: PartitionId,
         first: Offset,
@@ -104,62 +104,72 @@ impl AcquisitionLocks {
         kind: AcknowledgeType,
     ) -> bool {
         let mut partition_locks = self.partitions.iter_mut().filter(|((_, known), _)| *known == partition);
-        let locked = partition_locks.find(|(_, locked)| locked.open.within(first, first).next().is_some());
+        let locked = partition_locks.find(|(_, locked)| locked.unacknowledged.within(first, first).next().is_some());
         let Some((_, locked)) = locked else { return false };
-        locked.open.remove(first, last);
-        locked.decided.set(first, last, kind);
+        locked.unacknowledged.remove(first, last);
+        locked.unsent_acknowledgements.set(first, last, kind);
         true
     }
 
     /// Hands all locked records back.
     pub(super) fn hand_back_all(&mut self) {
         for locked in self.partitions.values_mut() {
-            for run in std::mem::take(&mut locked.open).from(0) {
-                locked.decided.set(run.first, run.last, AcknowledgeType::HandBack);
+            for run in std::mem::take(&mut locked.unacknowledged).from(0) {
+                locked.unsent_acknowledgements.set(run.first, run.last, AcknowledgeType::HandBack);
             }
         }
     }
 
     /// Returns whether any acknowledgements are waiting to be sent.
-    pub(super) fn has_decisions(&self) -> bool {
-        self.partitions.values().any(|locked| !locked.decided.is_empty())
+    pub(super) fn has_unsent_acknowledgements(&self) -> bool {
+        self.partitions.values().any(|locked| !locked.unsent_acknowledgements.is_empty())
     }
 
     /// Returns whether there are no locked records and no unsent acknowledgements.
     pub(super) fn is_empty(&self) -> bool {
-        self.partitions.values().all(|locked| locked.open.is_empty() && locked.decided.is_empty())
+        self.partitions
+            .values()
+            .all(|locked| locked.unacknowledged.is_empty() && locked.unsent_acknowledgements.is_empty())
     }
 
     /// Returns the lowest locked offset of each partition that has one.
     pub(super) fn first_offsets(&self) -> Vec<(PartitionId, Offset)> {
         let partitions = self.partitions.iter();
-        partitions.filter_map(|((_, partition), locked)| Some((*partition, locked.open.first()?.first))).collect()
+        partitions
+            .filter_map(|((_, partition), locked)| Some((*partition, locked.unacknowledged.first()?.first)))
+            .collect()
     }
 
     /// Returns whether a record is locked for this member.
     pub(super) fn is_locked(&self, partition: PartitionId, offset: Offset) -> bool {
         let mut partition_locks = self.partitions.iter().filter(|((_, known), _)| *known == partition);
-        partition_locks.any(|(_, locked)| locked.open.within(offset, offset).next().is_some())
+        partition_locks.any(|(_, locked)| locked.unacknowledged.within(offset, offset).next().is_some())
     }
 
     /// Requeues an acknowledgement that the broker could not store.
-    pub(super) fn repeat(&mut self, node: NodeId, report: AcknowledgedRange) {
+    pub(super) fn requeue_acknowledgement(&mut self, node: NodeId, report: AcknowledgedRange) {
         let locked = self.partitions.entry((node, report.partition)).or_default();
-        locked.decided.set(report.first, report.last, report.kind);
+        locked.unsent_acknowledgements.set(report.first, report.last, report.kind);
     }
 
     /// Renews the lock of a record with the next request.
     pub(super) fn renew_soon(&mut self, partition: PartitionId, offset: Offset) {
         let partition_locks = self.partitions.iter_mut().filter(|((_, known), _)| *known == partition);
-        partition_locks.for_each(|(_, locked)| locked.open.change(offset, offset, |run| *run.value = Duration::ZERO));
+        partition_locks
+            .for_each(|(_, locked)| locked.unacknowledged.change(offset, offset, |run| *run.value = Duration::ZERO));
     }
 
     /// Takes the acknowledgements to send to a broker. With `may_renew`, they include the renewals that are due.
-    pub(super) fn take(&mut self, node: NodeId, may_renew: bool, now: Duration) -> Vec<AcknowledgedRange> {
+    pub(super) fn take_acknowledgements(
+        &mut self,
+        node: NodeId,
+        may_renew: bool,
+        now: Duration,
+    ) -> Vec<AcknowledgedRange> {
         let mut reports = Vec::new();
-        for ((_, partition), locked) in self.of_node(node) {
+        for ((_, partition), locked) in self.partitions_on(node) {
             let partition = *partition;
-            let decided = std::mem::take(&mut locked.decided);
+            let decided = std::mem::take(&mut locked.unsent_acknowledgements);
             reports.extend(decided.from(0).map(|run| AcknowledgedRange {
                 partition,
                 first: run.first,
@@ -168,29 +178,34 @@ impl AcquisitionLocks {
             }));
 
             if may_renew {
-                let due: Vec<(Offset, Offset)> =
-                    locked.open.from(0).filter(|run| *run.value <= now).map(|run| (run.first, run.last)).collect();
+                let due: Vec<(Offset, Offset)> = locked
+                    .unacknowledged
+                    .from(0)
+                    .filter(|run| *run.value <= now)
+                    .map(|run| (run.first, run.last))
+                    .collect();
                 for (first, last) in due {
                     // Do not renew the lock again until the response arrives.
-                    locked.open.change(first, last, |run| *run.value = Duration::MAX);
+                    locked.unacknowledged.change(first, last, |run| *run.value = Duration::MAX);
                     reports.push(AcknowledgedRange { partition, first, last, kind: AcknowledgeType::Renew });
                 }
             }
         }
 
-        self.partitions.retain(|_, locked| !locked.open.is_empty() || !locked.decided.is_empty());
+        self.partitions
+            .retain(|_, locked| !locked.unacknowledged.is_empty() || !locked.unsent_acknowledgements.is_empty());
         reports.sort_unstable_by_key(|report| (report.partition, report.first));
         reports
     }
 
     /// Handles the response to a renewal. A lock that was not renewed is lost.
-    pub(super) fn renewed(&mut self, node: NodeId, report: AcknowledgedRange, is_ok: bool, now: Duration) {
+    pub(super) fn on_renewal_response(&mut self, node: NodeId, report: AcknowledgedRange, is_ok: bool, now: Duration) {
         let due = now + self.duration / RENEWAL_DIVISOR;
         if let Some(locked) = self.partitions.get_mut(&(node, report.partition)) {
             if is_ok {
-                locked.open.change(report.first, report.last, |run| *run.value = due);
+                locked.unacknowledged.change(report.first, report.last, |run| *run.value = due);
             } else {
-                locked.open.remove(report.first, report.last);
+                locked.unacknowledged.remove(report.first, report.last);
             }
         }
     }
@@ -198,18 +213,18 @@ impl AcquisitionLocks {
     /// Returns when the next lock on a broker is due for renewal.
     pub(super) fn next_renewal(&self, node: NodeId) -> Option<Duration> {
         let node_locks = self.partitions.iter().filter(|((known, _), _)| *known == node);
-        let due = node_locks.flat_map(|(_, locked)| locked.open.from(0).map(|run| *run.value));
+        let due = node_locks.flat_map(|(_, locked)| locked.unacknowledged.from(0).map(|run| *run.value));
         due.min().filter(|due| *due != Duration::MAX)
     }
 
     /// Drops a broker's locks because its session has ended. Returns the number of offsets whose acknowledgements were
     /// never sent.
-    pub(super) fn lose(&mut self, node: NodeId) -> u64 {
+    pub(super) fn drop_broker_locks(&mut self, node: NodeId) -> u64 {
         let mut lost = 0;
         self.partitions.retain(|(known, _), locked| {
             let is_lost = *known == node;
             if is_lost {
-                lost += locked.decided.from(0).map(|run| run.last - run.first + 1).sum::<i64>();
+                lost += locked.unsent_acknowledgements.from(0).map(|run| run.last - run.first + 1).sum::<i64>();
             }
             !is_lost
         });
@@ -217,11 +232,11 @@ impl AcquisitionLocks {
     }
 
     /// Returns whether this member has any locks or unsent acknowledgements on a broker.
-    pub(super) fn has(&self, node: NodeId) -> bool {
+    pub(super) fn has_locks_on(&self, node: NodeId) -> bool {
         self.partitions.keys().any(|(known, _)| *known == node)
     }
 
-    fn of_node(
+    fn partitions_on(
         &mut self,
         node: NodeId,
     ) -> impl Iterator<Item = (&(NodeId, PartitionId), &mut PartitionAcquisitionLocks)> {
@@ -247,21 +262,25 @@ mod tests {
         let mut locks = AcquisitionLocks::default();
         locks.add(1, PARTITION, 0, 9, LOCK, Duration::ZERO);
         for offset in [3, 1, 0] {
-            assert!(locks.decide(PARTITION, offset, AcknowledgeType::Accept));
+            assert!(locks.acknowledge(PARTITION, offset, AcknowledgeType::Accept));
         }
-        assert!(locks.decide(PARTITION, 2, AcknowledgeType::Reject));
-        assert!(!locks.decide(PARTITION, 2, AcknowledgeType::Accept), "it was decided already");
-        assert!(!locks.decide(PARTITION, 10, AcknowledgeType::Accept));
+        assert!(locks.acknowledge(PARTITION, 2, AcknowledgeType::Reject));
+        assert!(!locks.acknowledge(PARTITION, 2, AcknowledgeType::Accept), "it was decided already");
+        assert!(!locks.acknowledge(PARTITION, 10, AcknowledgeType::Accept));
         let expected = [
             report(0, 1, AcknowledgeType::Accept),
             report(2, 2, AcknowledgeType::Reject),
             report(3, 3, AcknowledgeType::Accept),
         ];
-        assert_eq!(locks.take(1, true, Duration::ZERO), expected);
-        assert_eq!((locks.take(1, true, Duration::ZERO), locks.has(1)), (Vec::new(), true));
-        locks.decide(PARTITION, 9, AcknowledgeType::Accept);
+        assert_eq!(locks.take_acknowledgements(1, true, Duration::ZERO), expected);
+        assert_eq!((locks.take_acknowledgements(1, true, Duration::ZERO), locks.has_locks_on(1)), (Vec::new(), true));
+        locks.acknowledge(PARTITION, 9, AcknowledgeType::Accept);
         assert_eq!(
-            (locks.lose(1), locks.has(1), locks.decide(PARTITION, 5, AcknowledgeType::Accept)),
+            (
+                locks.drop_broker_locks(1),
+                locks.has_locks_on(1),
+                locks.acknowledge(PARTITION, 5, AcknowledgeType::Accept)
+            ),
             (1, false, false)
         );
     }
@@ -270,19 +289,22 @@ mod tests {
     fn lock_is_renewed_until_record_is_acknowledged() {
         let mut locks = AcquisitionLocks::default();
         locks.add(1, PARTITION, 0, 4, LOCK, Duration::ZERO);
-        locks.decide(PARTITION, 0, AcknowledgeType::Accept);
+        locks.acknowledge(PARTITION, 0, AcknowledgeType::Accept);
         let due = locks.next_renewal(1).unwrap();
         assert_eq!(due, Duration::from_secs(15));
-        assert_eq!(locks.take(1, true, due - Duration::from_secs(1)), [report(0, 0, AcknowledgeType::Accept)]);
-        assert_eq!(locks.take(1, false, due), []);
+        assert_eq!(
+            locks.take_acknowledgements(1, true, due - Duration::from_secs(1)),
+            [report(0, 0, AcknowledgeType::Accept)]
+        );
+        assert_eq!(locks.take_acknowledgements(1, false, due), []);
         let renewal = report(1, 4, AcknowledgeType::Renew);
-        assert_eq!(locks.take(1, true, due), [renewal]);
-        assert_eq!((locks.next_renewal(1), locks.take(1, true, due)), (None, Vec::new()));
-        locks.renewed(1, renewal, true, due);
+        assert_eq!(locks.take_acknowledgements(1, true, due), [renewal]);
+        assert_eq!((locks.next_renewal(1), locks.take_acknowledgements(1, true, due)), (None, Vec::new()));
+        locks.on_renewal_response(1, renewal, true, due);
         assert_eq!(locks.next_renewal(1), Some(Duration::from_secs(30)));
         locks.renew_soon(PARTITION, 2);
-        assert_eq!(locks.take(1, true, due), [report(2, 2, AcknowledgeType::Renew)]);
-        locks.renewed(1, renewal, false, due);
-        assert!(!locks.decide(PARTITION, 2, AcknowledgeType::Accept));
+        assert_eq!(locks.take_acknowledgements(1, true, due), [report(2, 2, AcknowledgeType::Renew)]);
+        locks.on_renewal_response(1, renewal, false, due);
+        assert!(!locks.acknowledge(PARTITION, 2, AcknowledgeType::Accept));
     }
 }

@@ -50,11 +50,11 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
             let delay = match inner.advance(&mut member).await {
                 Ok(delay) => {
                     failures = 0;
-                    network.troubles().passed(&subject);
+                    network.connection_errors().record_recovery(&subject);
                     delay
                 }
                 Err(error) if error.retriable() => {
-                    network.note_trouble(&subject, &error);
+                    network.record_error(&subject, &error);
                     failures += 1;
                     network.config().retry.after(failures)
                 }
@@ -93,7 +93,7 @@ async fn wait_for_next_step(
 
         let state = inner.state.lock();
         let should_rejoin = (member.epoch == 0 || member.is_unsubscribed) && state.demand.is_urgent();
-        if state.is_over() || (!is_backing_off && (state.is_stale || should_rejoin)) {
+        if state.is_over() || (!is_backing_off && (state.are_leaders_stale || should_rejoin)) {
             return true;
         }
     }
@@ -105,9 +105,9 @@ struct ShareMembership {
     /// The member epoch; 0 before joining.
     epoch: i32,
     /// When the next heartbeat is due.
-    next_beat: Duration,
+    next_heartbeat_at: Duration,
     /// Whether the group's start position has been configured.
-    is_prepared: bool,
+    is_group_configured: bool,
     /// Whether the member has cleared its subscription, so that other members get its partitions.
     is_unsubscribed: bool,
 }
@@ -123,27 +123,31 @@ impl ShareConsumerInner {
         let clock = &self.network.connector().clock;
         let (over_at, has_locks, assigned_count) = {
             let state = self.state.lock();
-            let has_locks = !state.locks.is_empty() || !state.reporting.is_empty() || !state.fetching.is_empty();
-            (state.demand.over_at(), has_locks, state.assigned.len())
+            let has_locks = !state.locks.is_empty()
+                || !state.acknowledging_brokers.is_empty()
+                || !state.fetching_brokers.is_empty();
+            (state.demand.lapses_at(), has_locks, state.assigned.len())
         };
 
         let is_busy = over_at.is_some_and(|over_at| over_at <= clock.monotonic());
         if is_busy && !has_locks {
             self.leave(member).await;
-            *member = ShareMembership { is_prepared: member.is_prepared, ..ShareMembership::default() };
+            *member = ShareMembership { is_group_configured: member.is_group_configured, ..ShareMembership::default() };
             self.state.lock().assigned = Arc::default();
-            self.state.lock().reads_since = None;
+            self.state.lock().first_fetch_at = None;
             self.wake_tasks();
             return Ok(FOREVER);
         }
 
         let unsubscribes = is_busy && (member.is_unsubscribed || assigned_count < self.partition_count());
-        if clock.monotonic() >= member.next_beat || unsubscribes != member.is_unsubscribed {
-            self.beat(member, unsubscribes).await?;
+        if clock.monotonic() >= member.next_heartbeat_at || unsubscribes != member.is_unsubscribed {
+            self.send_heartbeat(member, unsubscribes).await?;
         }
 
         let has_all_leaders = self.read_from_leaders().await?;
-        let wake_at = over_at.filter(|_| !is_busy).map_or(member.next_beat, |over_at| over_at.min(member.next_beat));
+        let wake_at = over_at
+            .filter(|_| !is_busy)
+            .map_or(member.next_heartbeat_at, |over_at| over_at.min(member.next_heartbeat_at));
         let delay = wake_at.saturating_sub(clock.monotonic());
         Ok(if has_all_leaders { delay } else { delay.min(LEADER_REFRESH_INTERVAL) })
     }
@@ -155,7 +159,7 @@ impl ShareConsumerInner {
         topics.map(|topic| topic.partitions.len()).sum()
     }
 
-    async fn beat(&self, member: &mut ShareMembership, unsubscribes: bool) -> Result<()> {
+    async fn send_heartbeat(&self, member: &mut ShareMembership, unsubscribes: bool) -> Result<()> {
         // A member cannot join with an empty subscription.
         let unsubscribes = unsubscribes && member.epoch != 0;
 
@@ -164,12 +168,12 @@ impl ShareConsumerInner {
                 // Look each topic up first, so that an error identifies the topic.
                 self.network.topic(&Arc::from(topic.as_str()), true, self.network.config().request_timeout).await?;
             }
-            if !member.is_prepared {
+            if !member.is_group_configured {
                 // An older cluster rejects the group's configs with an error that hides the cause.
-                self.network.any().await?.version(ApiKey::ShareGroupHeartbeat)?;
-                let limit = start::prepare(&self.network, &self.config).await?;
+                self.network.any_connection().await?.version(ApiKey::ShareGroupHeartbeat)?;
+                let limit = start::prepare_group(&self.network, &self.config).await?;
                 self.state.lock().delivery_limit = limit;
-                member.is_prepared = true;
+                member.is_group_configured = true;
             }
         }
 
@@ -214,10 +218,10 @@ impl ShareConsumerInner {
         member.epoch = response.member_epoch;
         let was_unsubscribed = std::mem::replace(&mut member.is_unsubscribed, unsubscribes);
         if unsubscribes && !was_unsubscribed {
-            self.state.lock().reads_since = None;
+            self.state.lock().first_fetch_at = None;
         }
         let interval = Duration::from_millis(u64::try_from(response.heartbeat_interval_ms).unwrap_or(0));
-        member.next_beat = self.network.connector().clock.monotonic() + interval;
+        member.next_heartbeat_at = self.network.connector().clock.monotonic() + interval;
 
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.into_iter();
@@ -231,7 +235,7 @@ impl ShareConsumerInner {
 
     /// Starts any missing readers for the brokers that lead assigned partitions. Returns whether all leaders are known.
     async fn read_from_leaders(self: &Arc<Self>) -> Result<bool> {
-        let is_stale = std::mem::take(&mut self.state.lock().is_stale);
+        let is_stale = std::mem::take(&mut self.state.lock().are_leaders_stale);
         let mut leaders = self.leaders();
         if is_stale || leaders.values().any(Option::is_none) {
             let topics: Vec<Arc<str>> = self.config.topics.iter().map(|topic| Arc::from(topic.as_str())).collect();

@@ -111,13 +111,13 @@ pub struct ShareConsumerRecord {
     /// The record, as a single-record slice of its batch.
     pub record: FetchedBatch,
     /// The delivery count, including this delivery.
-    pub deliveries: i16,
+    pub delivery_count: i16,
     /// Whether the record has used half of its delivery attempts. It may be crashing members, so it should be processed
     /// in isolation.
     pub is_suspect: bool,
     /// Whether this is the last delivery attempt. If the record is released or its member crashes, it is not
     /// redelivered, except as described in [`ShareConsumer::keep_last_deliveries`].
-    pub is_last: bool,
+    pub is_last_delivery: bool,
     /// The job's id in this queue.
     pub id: ShareConsumerRecordId,
 }
@@ -166,9 +166,9 @@ struct ShareConsumerInner {
     member_id: String,
     state: Mutex<ShareConsumerState>,
     /// Wakes the callers that are waiting for a job.
-    arrived: Notify,
+    record_arrived: Notify,
     /// Wakes the callers that are waiting for the brokers to confirm all acknowledgements.
-    confirmed: Notify,
+    acknowledgements_confirmed: Notify,
     /// Whether the member has closed its sessions and left its group. Also set after a panic, so that `close` returns.
     has_left: watch::Sender<bool>,
     /// Incremented to wake the reader and heartbeat tasks after a state change.
@@ -199,8 +199,8 @@ impl ShareConsumer {
             config,
             member_id: Uuid::random().to_string(),
             state: Mutex::default(),
-            arrived: Notify::new(),
-            confirmed: Notify::new(),
+            record_arrived: Notify::new(),
+            acknowledgements_confirmed: Notify::new(),
             has_left: watch::Sender::new(false),
             revision: watch::Sender::new(0),
         };
@@ -269,7 +269,7 @@ impl ShareConsumer {
     /// failed or has lost the session that carried them, so returning does not prove that they were stored.
     pub async fn flush(&self) {
         loop {
-            let mut confirmed = std::pin::pin!(self.inner.confirmed.notified());
+            let mut confirmed = std::pin::pin!(self.inner.acknowledgements_confirmed.notified());
             confirmed.as_mut().enable();
             if self.inner.state.lock().is_confirmed() {
                 return;
@@ -290,33 +290,33 @@ impl ShareConsumer {
             let started_at = clock.monotonic();
             let mut poll_guard = None;
             loop {
-                let mut arrived = std::pin::pin!(inner.arrived.notified());
+                let mut arrived = std::pin::pin!(inner.record_arrived.notified());
                 // Register before checking the state, so that no notification is missed.
                 arrived.as_mut().enable();
 
                 let until = {
                     let mut state = inner.state.lock();
-                    if let Some(error) = &state.failed {
+                    if let Some(error) = &state.fatal_error {
                         return Err(error.clone());
                     }
                     if state.is_closing || state.is_stopped {
                         return Ok(ShareConsumerPollStatus::Closed);
                     }
 
-                    if state.heartbeats.is_none() {
-                        state.heartbeats = Some(member::start(&self.inner));
+                    if state.heartbeat_task.is_none() {
+                        state.heartbeat_task = Some(member::start(&self.inner));
                     }
                     if state.has_job(clock.monotonic()) {
                         return Ok(ShareConsumerPollStatus::Job);
                     }
                     if poll_guard.is_none() {
-                        state.demand.begin();
+                        state.demand.begin_wait();
                         poll_guard = Some(ShareConsumerPollGuard(inner));
                     }
 
                     // Start the idle timeout only once fetching has begun, because no job can arrive while joining.
-                    let until = idle.map(|idle| state.reads_since.map(|since| since.max(started_at) + idle));
-                    if state.ready.is_empty() { until } else { Some(None) }
+                    let until = idle.map(|idle| state.first_fetch_at.map(|since| since.max(started_at) + idle));
+                    if state.prefetched.is_empty() { until } else { Some(None) }
                 };
                 inner.wake_tasks();
 
@@ -339,10 +339,10 @@ impl ShareConsumer {
 
     /// Acknowledges a job. Returns `false` if its lock has been lost, in which case the job may be redelivered to
     /// another member.
-    pub fn decide(&self, job: ShareConsumerRecordId, decision: ShareRecordOutcome) -> bool {
+    pub fn acknowledge(&self, job: ShareConsumerRecordId, decision: ShareRecordOutcome) -> bool {
         let is_in_time = {
             let mut state = self.inner.state.lock();
-            let is_in_time = state.locks.decide(job.partition, job.offset, decision.into());
+            let is_in_time = state.locks.acknowledge(job.partition, job.offset, decision.into());
             state.suspects.remove(&job);
             // Do not count the job as late if closing the queue has already released it.
             state.counts.late +=
@@ -372,7 +372,7 @@ impl ShareConsumer {
         let traffic = network.config().traffic.snapshot();
 
         let state = self.inner.state.lock();
-        let polled_at = if state.demand.waiting() > 0 { Some(now) } else { state.polled_at };
+        let polled_at = if state.demand.waiting_callers() > 0 { Some(now) } else { state.polled_at };
         QueueSnapshot { now, traffic, polled_at }
     }
 
@@ -384,7 +384,7 @@ impl ShareConsumer {
     /// Stops returning jobs. Jobs that were already taken can still be acknowledged.
     pub fn stop(&self) {
         self.inner.state.lock().is_stopped = true;
-        self.inner.arrived.notify_waiters();
+        self.inner.record_arrived.notify_waiters();
     }
 
     /// Returns whether the queue has stopped returning jobs.
@@ -400,7 +400,7 @@ impl ShareConsumer {
             state.is_closing = true;
             state.locks.hand_back_all();
         }
-        self.inner.arrived.notify_waiters();
+        self.inner.record_arrived.notify_waiters();
         self.inner.wake_tasks();
     }
 
@@ -412,11 +412,11 @@ impl ShareConsumer {
                 let mut state = self.inner.state.lock();
                 state.is_closing = true;
                 state.hand_back(|_| true);
-                state.heartbeats.is_some()
+                state.heartbeat_task.is_some()
             };
 
-            self.inner.arrived.notify_waiters();
-            self.inner.confirmed.notify_waiters();
+            self.inner.record_arrived.notify_waiters();
+            self.inner.acknowledgements_confirmed.notify_waiters();
             self.inner.wake_tasks();
 
             if has_joined {
@@ -435,9 +435,9 @@ impl ShareConsumerInner {
 
     /// Fails the queue permanently.
     fn fail(&self, error: ClientError) {
-        self.state.lock().failed.get_or_insert(error);
-        self.arrived.notify_waiters();
-        self.confirmed.notify_waiters();
+        self.state.lock().fatal_error.get_or_insert(error);
+        self.record_arrived.notify_waiters();
+        self.acknowledgements_confirmed.notify_waiters();
         self.wake_tasks();
     }
 }
@@ -446,7 +446,7 @@ impl Drop for ShareConsumerPollGuard<'_> {
     fn drop(&mut self) {
         let now = self.0.network.connector().clock.monotonic();
         let mut state = self.0.state.lock();
-        state.demand.end(now);
+        state.demand.end_wait(now);
         state.polled_at = Some(now);
     }
 }
@@ -455,7 +455,7 @@ impl Drop for ShareConsumerInner {
     fn drop(&mut self) {
         let state = self.state.get_mut();
         // The broker releases the locks when the connection closes.
-        state.readers.values().chain(&state.heartbeats).for_each(JoinHandle::abort);
+        state.readers.values().chain(&state.heartbeat_task).for_each(JoinHandle::abort);
         self.network.close();
     }
 }

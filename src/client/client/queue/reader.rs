@@ -19,7 +19,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::task::JoinHandle;
 
 use super::locks::{AcknowledgeType, AcknowledgedRange};
-use super::session::{ShareSession, delivered};
+use super::session::{ShareSession, acquired_records};
 use super::state::PrefetchedShareRecords;
 use super::{PartitionId, ShareConsumerInner};
 use crate::{ClientError, Result};
@@ -42,12 +42,12 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
         loop {
             let started_at = network.connector().clock.monotonic();
             let error = match read(&weak, node).await {
-                Ok(()) => return weak.upgrade().map_or((), |inner| inner.lose(node, false)),
+                Ok(()) => return weak.upgrade().map_or((), |inner| inner.on_session_lost(node, false)),
                 Err(error) => error,
             };
 
             let Some(inner) = weak.upgrade() else { return };
-            inner.lose(node, error.wants_metadata());
+            inner.on_session_lost(node, error.wants_metadata());
             if !error.retriable() && !error.code().is_some_and(is_session_lost) {
                 return inner.fail(error);
             }
@@ -60,7 +60,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
             let session_lifetime = network.connector().clock.monotonic() - started_at;
             let was_healthy = session_lifetime > 10 * network.config().retry.after(1);
             failures = if was_healthy { 1 } else { failures + 1 };
-            network.note_trouble(&subject, &error);
+            network.record_error(&subject, &error);
             network.connector().clock.sleep(network.config().retry.after(failures)).await;
         }
     })
@@ -80,8 +80,8 @@ fn is_session_lost(code: ErrorCode) -> bool {
 /// Caches the assigned partitions that a broker leads, until the assignment or the metadata changes.
 #[derive(Default)]
 struct ShareFetchPartitionCache {
-    known: Option<(Arc<BTreeSet<PartitionId>>, Arc<MetadataSnapshot>)>,
-    led: BTreeSet<PartitionId>,
+    computed_from: Option<(Arc<BTreeSet<PartitionId>>, Arc<MetadataSnapshot>)>,
+    led_partitions: BTreeSet<PartitionId>,
 }
 
 impl ShareFetchPartitionCache {
@@ -92,12 +92,13 @@ impl ShareFetchPartitionCache {
         drop(state);
 
         let is_same = |(known, seen): &(Arc<_>, Arc<_>)| Arc::ptr_eq(known, &assigned) && Arc::ptr_eq(seen, &view);
-        if !self.known.as_ref().is_some_and(is_same) {
+        if !self.computed_from.as_ref().is_some_and(is_same) {
             let leaders = inner.leaders().into_iter();
-            self.led = leaders.filter(|(_, leader)| *leader == Some(node)).map(|(partition, _)| partition).collect();
-            self.known = Some((assigned, view));
+            self.led_partitions =
+                leaders.filter(|(_, leader)| *leader == Some(node)).map(|(partition, _)| partition).collect();
+            self.computed_from = Some((assigned, view));
         }
-        &self.led
+        &self.led_partitions
     }
 }
 
@@ -107,13 +108,13 @@ struct ShareReader {
     fetch_version: i16,
     acknowledge_version: i16,
     timeout: Duration,
-    reporting: InFlightShareRequest<ShareAcknowledgeResponse>,
-    /// The acknowledgements in the `reporting` request.
-    reported: Vec<AcknowledgedRange>,
-    fetching: InFlightShareRequest<ShareFetchResponse>,
+    acknowledge_request: InFlightShareRequest<ShareAcknowledgeResponse>,
+    /// The acknowledgements in the `acknowledge_request` request.
+    sent_acknowledgements: Vec<AcknowledgedRange>,
+    fetch_request: InFlightShareRequest<ShareFetchResponse>,
     /// Whether another request was sent after the current fetch. On Strandline brokers, this makes the fetch return
     /// early.
-    is_overtaken: bool,
+    is_fetch_superseded: bool,
     session: ShareSession,
     connection: Arc<Connection>,
 }
@@ -139,56 +140,58 @@ impl ShareReader {
         let supports_renewal = self.acknowledge_version >= RENEW_VERSION;
 
         let mut state = inner.state.lock();
-        let give_back_at = state.give_back(now);
-        let is_done = state.is_over() || (partitions.is_empty() && !state.locks.has(node));
+        let give_back_at = state.hand_back_expired(now);
+        let is_done = state.is_over() || (partitions.is_empty() && !state.locks.has_locks_on(node));
         if is_done && !self.session.is_open() {
             return Ok(ShareReaderStep::Exit);
         }
 
         let mut final_reports = None;
-        if self.reporting.is_none() && self.session.is_open() {
+        if self.acknowledge_request.is_none() && self.session.is_open() {
             let may_renew = supports_renewal && !state.is_over();
-            let reports = state.locks.take(node, may_renew, now);
+            let reports = state.locks.take_acknowledgements(node, may_renew, now);
             // Make a pending fetch return first: closing the session under it would cost its records a delivery
             // attempt.
-            let ends_fetch = self.fetching.is_some() && !self.is_overtaken && (is_done || state.is_isolating());
-            if is_done && self.fetching.is_none() {
+            let ends_fetch =
+                self.fetch_request.is_some() && !self.is_fetch_superseded && (is_done || state.is_isolating());
+            if is_done && self.fetch_request.is_none() {
                 final_reports = Some(reports);
             } else if !reports.is_empty() || ends_fetch {
-                self.is_overtaken = true;
+                self.is_fetch_superseded = true;
                 let reply =
                     self.connection.start(&self.session.acknowledge(&reports, false), self.acknowledge_version)?;
-                self.reporting = Some(Box::pin(reply.wait(self.timeout)));
-                self.reported = reports;
+                self.acknowledge_request = Some(Box::pin(reply.wait(self.timeout)));
+                self.sent_acknowledgements = reports;
             }
         }
 
-        if self.fetching.is_none()
+        if self.fetch_request.is_none()
             && !partitions.is_empty()
             && !is_done
-            && let Some(limits) = state.ask(node, inner.config.max_records, now)
+            && let Some(limits) = state.next_fetch_limits(node, inner.config.max_records, now)
         {
-            state.reads_since.get_or_insert(now);
+            state.first_fetch_at.get_or_insert(now);
             let mut request = self.session.fetch(partitions, limits, &inner.config);
             request.dead_letter_delivery = state.dead_letter_delivery();
             let reply = self.connection.start(&request, self.fetch_version)?;
-            self.fetching = Some(Box::pin(reply.wait(self.timeout)));
-            self.is_overtaken = false;
+            self.fetch_request = Some(Box::pin(reply.wait(self.timeout)));
+            self.is_fetch_superseded = false;
         }
 
-        set_pending(&mut state.fetching, node, self.fetching.is_some());
-        set_pending(&mut state.reporting, node, self.reporting.is_some());
+        set_pending(&mut state.fetching_brokers, node, self.fetch_request.is_some());
+        set_pending(&mut state.acknowledging_brokers, node, self.acknowledge_request.is_some());
         if state.is_confirmed() {
-            inner.confirmed.notify_waiters();
-            if state.is_isolating() && state.fetching.is_empty() {
-                inner.arrived.notify_waiters();
+            inner.acknowledgements_confirmed.notify_waiters();
+            if state.is_isolating() && state.fetching_brokers.is_empty() {
+                inner.record_arrived.notify_waiters();
             }
         }
 
         if let Some(reports) = final_reports {
             return Ok(ShareReaderStep::CloseSession(reports));
         }
-        let renew_at = state.locks.next_renewal(node).filter(|_| supports_renewal && self.reporting.is_none());
+        let renew_at =
+            state.locks.next_renewal(node).filter(|_| supports_renewal && self.acknowledge_request.is_none());
         Ok(ShareReaderStep::Wait(renew_at.into_iter().chain(give_back_at).min()))
     }
 }
@@ -203,10 +206,10 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
         fetch_version: connection.version(ApiKey::ShareFetch)?,
         acknowledge_version: connection.version(ApiKey::ShareAcknowledge)?,
         timeout: network.config().request_timeout + inner.config.max_wait,
-        reporting: None,
-        reported: Vec::new(),
-        fetching: None,
-        is_overtaken: false,
+        acknowledge_request: None,
+        sent_acknowledgements: Vec::new(),
+        fetch_request: None,
+        is_fetch_superseded: false,
         session: ShareSession::new(&inner.config.group_id, &inner.member_id),
         connection,
     };
@@ -227,7 +230,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
                 let reply =
                     reader.connection.start(&reader.session.acknowledge(&reports, true), reader.acknowledge_version)?;
                 let response = reply.wait(reader.timeout).await?;
-                inner.reported(node, &reports, &response, now);
+                inner.on_acknowledge_response(node, &reports, &response, now);
                 return Ok(());
             }
             ShareReaderStep::Exit => return Ok(()),
@@ -235,17 +238,17 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
         drop(inner);
 
         tokio::select! {
-            response = answered(&mut reader.fetching) => {
-                reader.fetching = None;
+            response = wait_for_response(&mut reader.fetch_request) => {
+                reader.fetch_request = None;
                 let Some(inner) = weak.upgrade() else { return Ok(()) };
-                inner.fetched(node, response?)?;
+                inner.on_fetch_response(node, response?)?;
             }
-            response = answered(&mut reader.reporting) => {
-                reader.reporting = None;
+            response = wait_for_response(&mut reader.acknowledge_request) => {
+                reader.acknowledge_request = None;
                 let Some(inner) = weak.upgrade() else { return Ok(()) };
                 let response = response?;
                 let now = network.connector().clock.monotonic();
-                if inner.reported(node, &std::mem::take(&mut reader.reported), &response, now) {
+                if inner.on_acknowledge_response(node, &std::mem::take(&mut reader.sent_acknowledgements), &response, now) {
                     network.connector().clock.sleep(network.config().retry.after(1)).await;
                 }
                 if is_session_lost(response.error_code) {
@@ -269,7 +272,7 @@ fn set_pending(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
 }
 
 /// Waits for the pending response, or forever if there is none.
-async fn answered<T>(pending: &mut InFlightShareRequest<T>) -> Result<T> {
+async fn wait_for_response<T>(pending: &mut InFlightShareRequest<T>) -> Result<T> {
     match pending {
         Some(pending) => pending.await,
         None => std::future::pending().await,
@@ -285,7 +288,7 @@ async fn sleep(network: &NetworkClient, delay: Option<Duration>) {
 
 impl ShareConsumerInner {
     /// Handles a ShareFetch response.
-    fn fetched(&self, node: NodeId, response: ShareFetchResponse) -> Result<()> {
+    fn on_fetch_response(&self, node: NodeId, response: ShareFetchResponse) -> Result<()> {
         if response.error_code != ErrorCode::NONE {
             let context = format!("share group {}", self.config.group_id);
             return Err(ClientError::with_message(response.error_code, context, response.error_message.as_deref()));
@@ -304,8 +307,8 @@ impl ShareConsumerInner {
                 let subject = format!("share fetch from {}-{}", topic_metadata.name, partition.partition_index);
                 match partition.error_code {
                     ErrorCode::NONE => {
-                        self.network.troubles().passed(&subject);
-                        has_records |= self.locked(node, id, &topic_metadata.name, &partition, lock_duration);
+                        self.network.connection_errors().record_recovery(&subject);
+                        has_records |= self.buffer_acquired(node, id, &topic_metadata.name, &partition, lock_duration);
                     }
                     code @ ErrorCode::CORRUPT_MESSAGE => {
                         let name = TopicPartition::new(&*topic_metadata.name, partition.partition_index);
@@ -317,17 +320,17 @@ impl ShareConsumerInner {
                             .for_request(ApiKey::ShareFetch));
                     }
                     code => {
-                        self.network.note_trouble(&subject, &ClientError::kafka(code, subject.as_str()));
-                        self.moved(&topic_metadata.name, &partition, &response.node_endpoints);
+                        self.network.record_error(&subject, &ClientError::kafka(code, subject.as_str()));
+                        self.on_partition_moved(&topic_metadata.name, &partition, &response.node_endpoints);
                     }
                 }
             }
         }
 
         self.network.note_response(node, has_records);
-        self.state.lock().demand.answered(node, has_records);
+        self.state.lock().demand.on_fetch_response(node, has_records);
         if has_records {
-            self.arrived.notify_waiters();
+            self.record_arrived.notify_waiters();
         }
         // Wake the other readers, because it may now be another broker's turn.
         self.wake_tasks();
@@ -335,7 +338,7 @@ impl ShareConsumerInner {
     }
 
     /// Buffers a partition's newly acquired records and tracks their locks. Returns whether they include any jobs.
-    fn locked(
+    fn buffer_acquired(
         &self,
         node: NodeId,
         id: PartitionId,
@@ -348,8 +351,8 @@ impl ShareConsumerInner {
         }
 
         let partition = Arc::new(TopicPartition::new(topic, id.1));
-        let budget = self.state.lock().decompression_room();
-        let fetched = delivered(&partition, &data.records, &data.acquired_records, budget);
+        let budget = self.state.lock().decompression_budget();
+        let fetched = acquired_records(&partition, &data.records, &data.acquired_records, budget);
         let now = self.network.connector().clock.monotonic();
 
         let mut state = self.state.lock();
@@ -357,26 +360,26 @@ impl ShareConsumerInner {
             state.locks.add(node, id, range.first_offset, range.last_offset, lock_duration, now);
         }
         for (first, last) in fetched.gaps {
-            state.locks.decide_all(id, first, last, AcknowledgeType::Gap);
+            state.locks.acknowledge_range(id, first, last, AcknowledgeType::Gap);
         }
-        for (first, last, error) in fetched.damaged {
+        for (first, last, error) in fetched.corrupt_ranges {
             tracing::error!("{partition} has a damaged batch, so the group skips offsets {first} to {last}: {error}");
-            state.locks.decide_all(id, first, last, AcknowledgeType::Reject);
+            state.locks.acknowledge_range(id, first, last, AcknowledgeType::Reject);
         }
 
         let has_records = !fetched.jobs.is_empty();
         let ready = fetched.jobs.into_iter().map(|(records, deliveries)| PrefetchedShareRecords {
             records,
-            deliveries,
-            topic: id.0,
-            since: now,
+            delivery_count: deliveries,
+            topic_id: id.0,
+            acquired_at: now,
         });
         state.add(ready);
         has_records
     }
 
     /// Handles a partition that cannot be read from this broker.
-    fn moved(&self, topic: &str, data: &PartitionData, endpoints: &[NodeEndpoint]) {
+    fn on_partition_moved(&self, topic: &str, data: &PartitionData, endpoints: &[NodeEndpoint]) {
         let leader = &data.current_leader;
         let endpoint = endpoints.iter().find(|broker| broker.node_id == leader.leader_id).and_then(|broker| {
             let port = u16::try_from(broker.port).ok()?;
@@ -386,11 +389,11 @@ impl ShareConsumerInner {
         if leader.leader_id >= 0 {
             self.network.note_leader(topic, data.partition_index, leader.leader_id, leader.leader_epoch, endpoint);
         }
-        self.state.lock().is_stale = true;
+        self.state.lock().are_leaders_stale = true;
     }
 
     /// Handles a ShareAcknowledge response. Returns whether any acknowledgements failed transiently and were requeued.
-    fn reported(
+    fn on_acknowledge_response(
         &self,
         node: NodeId,
         reports: &[AcknowledgedRange],
@@ -414,9 +417,9 @@ impl ShareConsumerInner {
             let job_count = u64::try_from(report.last - report.first + 1).unwrap_or(0);
             let is_temporary = code.retriable() && !ClientError::kafka(code, "").wants_metadata();
             match (report.kind, code) {
-                (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.renewed(node, *report, true, now),
+                (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.on_renewal_response(node, *report, true, now),
                 (AcknowledgeType::Renew, code) => {
-                    state.locks.renewed(node, *report, false, now);
+                    state.locks.on_renewal_response(node, *report, false, now);
                     let group = &self.config.group_id;
                     let index = report.partition.1;
                     let AcknowledgedRange { first, last, .. } = report;
@@ -432,7 +435,7 @@ impl ShareConsumerInner {
                 (AcknowledgeType::Release, ErrorCode::NONE) => state.counts.released += job_count,
                 (AcknowledgeType::Reject, ErrorCode::NONE) => state.counts.rejected += job_count,
                 _ if is_temporary && !state.is_over() => {
-                    state.locks.repeat(node, *report);
+                    state.locks.requeue_acknowledgement(node, *report);
                     needs_retry = true;
                 }
                 // The lock was lost, so the record is available anyway.
@@ -453,16 +456,16 @@ impl ShareConsumerInner {
     }
 
     /// Drops this member's locks and pending requests on a broker whose session has ended.
-    fn lose(&self, node: NodeId, is_stale: bool) {
+    fn on_session_lost(&self, node: NodeId, is_stale: bool) {
         let mut state = self.state.lock();
-        let lost = state.locks.lose(node);
+        let lost = state.locks.drop_broker_locks(node);
         state.counts.late += lost;
-        state.is_stale |= is_stale;
-        state.demand.answered(node, false);
-        state.fetching.remove(&node);
-        state.reporting.remove(&node);
+        state.are_leaders_stale |= is_stale;
+        state.demand.on_fetch_response(node, false);
+        state.fetching_brokers.remove(&node);
+        state.acknowledging_brokers.remove(&node);
         drop(state);
-        self.confirmed.notify_waiters();
+        self.acknowledgements_confirmed.notify_waiters();
         self.wake_tasks();
     }
 }

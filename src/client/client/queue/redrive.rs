@@ -89,8 +89,8 @@ pub fn redrive<'a>(
     topic: &'a str,
 ) -> BoxFuture<'a, Result<DeadLetterRedriveReport>> {
     Box::pin(async move {
-        let counts = partition_counts(admin).await?;
-        let Some(count) = counts.get(topic) else {
+        let partition_counts = partition_counts(admin).await?;
+        let Some(count) = partition_counts.get(topic) else {
             return Err(ClientError::kafka(
                 ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 format!("dead-letter topic {topic}"),
@@ -99,22 +99,22 @@ pub fn redrive<'a>(
 
         let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), strandline_network::offsets::LATEST));
         // Stop at the current end offsets, so that a job that fails again is not redriven in a loop.
-        let ends = consumer.list_offsets(&latest.collect()).await?;
-        let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
+        let end_offsets = consumer.list_offsets(&latest.collect()).await?;
+        let end_offsets = end_offsets.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
 
         let mut redrive = DeadLetterRedrive {
             admin,
             producer,
             group,
-            counts,
-            ends,
+            partition_counts,
+            end_offsets,
             other_readers: OtherReaders::default(),
-            redriven: DeadLetterRedriveReport::default(),
+            report: DeadLetterRedriveReport::default(),
         };
         consumer.subscribe([topic])?;
         let result = redrive.run(consumer).await;
         consumer.unsubscribe().await;
-        result.map(|()| redrive.redriven)
+        result.map(|()| redrive.report)
     })
 }
 
@@ -124,11 +124,11 @@ struct DeadLetterRedrive<'a> {
     producer: &'a Producer,
     group: &'a str,
     /// The number of partitions of each topic.
-    counts: HashMap<String, i32>,
+    partition_counts: HashMap<String, i32>,
     /// The end offsets of the dead-letter topic when the call started.
-    ends: HashMap<TopicPartition, Offset>,
+    end_offsets: HashMap<TopicPartition, Offset>,
     other_readers: OtherReaders,
-    redriven: DeadLetterRedriveReport,
+    report: DeadLetterRedriveReport,
 }
 
 impl DeadLetterRedrive<'_> {
@@ -153,7 +153,7 @@ impl DeadLetterRedrive<'_> {
     }
 
     fn end(&self, partition: &TopicPartition) -> Offset {
-        self.ends.get(partition).copied().unwrap_or(0)
+        self.end_offsets.get(partition).copied().unwrap_or(0)
     }
 
     async fn is_at_end(&self, consumer: &mut Consumer) -> Result<bool> {
@@ -187,7 +187,7 @@ impl DeadLetterRedrive<'_> {
 
     async fn send_one(&mut self, partition: &TopicPartition, letter: &RecordView<'_>) -> Result<()> {
         let origin = origin(letter).filter(|(name, _)| {
-            self.counts.get(&name.topic).is_some_and(|count| (0..*count).contains(&name.partition))
+            self.partition_counts.get(&name.topic).is_some_and(|count| (0..*count).contains(&name.partition))
         });
 
         if let Some((origin, _)) = &origin {
@@ -196,7 +196,7 @@ impl DeadLetterRedrive<'_> {
 
         let reason = match send_back(self.admin, self.producer, self.group, letter, origin).await {
             Ok(true) => {
-                self.redriven.sent += 1;
+                self.report.sent += 1;
                 return Ok(());
             }
             Ok(false) => "its origin no longer exists".to_owned(),
@@ -204,7 +204,7 @@ impl DeadLetterRedrive<'_> {
             Err(error) => return Err(error),
         };
 
-        self.redriven.skipped += 1;
+        self.report.skipped += 1;
         tracing::warn!("{partition} at offset {} is not sent back: {reason}", letter.offset);
         Ok(())
     }
@@ -220,14 +220,14 @@ async fn partition_counts(admin: &Admin) -> Result<HashMap<String, i32>> {
 
 /// Returns the index of the first header that this letter added. If the original record was itself a dead letter,
 /// earlier headers have the same prefix.
-fn own_headers(letter: &RecordView<'_>) -> usize {
+fn original_headers(letter: &RecordView<'_>) -> usize {
     let keys: Vec<&[u8]> = letter.headers.map(|header| header.key).collect();
     keys.iter().rposition(|key| key.strip_prefix(PREFIX) == Some("topic".as_bytes())).unwrap_or(0)
 }
 
 /// Returns the value of the header `__dlq.errors.NAME` that this letter added.
 fn header<'a>(letter: &RecordView<'a>, name: &str) -> Option<&'a str> {
-    let added = letter.headers.skip(own_headers(letter));
+    let added = letter.headers.skip(original_headers(letter));
     let headers = added.filter(|header| header.key.strip_prefix(PREFIX) == Some(name.as_bytes()));
     std::str::from_utf8(headers.last()?.value?).ok()
 }
@@ -266,7 +266,7 @@ async fn send_back(
     }
 
     if has_copy {
-        let own_header_count = own_headers(letter);
+        let own_header_count = original_headers(letter);
         let kept = letter
             .headers
             .enumerate()

@@ -68,8 +68,8 @@ impl ShareSession {
             partitions: partitions.into_iter().map(|(index, ())| index).collect(),
         });
 
-        let records = i32::try_from(limits.records).unwrap_or(i32::MAX);
-        let max_wait = if limits.waits { config.max_wait } else { Duration::ZERO };
+        let records = i32::try_from(limits.max_records).unwrap_or(i32::MAX);
+        let max_wait = if limits.should_wait { config.max_wait } else { Duration::ZERO };
         let request = ShareFetchRequest {
             group_id: Some(self.group_id.clone()),
             member_id: Some(self.member_id.clone()),
@@ -144,13 +144,13 @@ pub(super) struct ShareFetchedRecords {
     /// Ranges of locked offsets that contain no record.
     pub(super) gaps: Vec<(Offset, Offset)>,
     /// Ranges of locked offsets whose batch is corrupt.
-    pub(super) damaged: Vec<(Offset, Offset, BatchError)>,
+    pub(super) corrupt_ranges: Vec<(Offset, Offset, BatchError)>,
 }
 
 /// Extracts the records in the `acquired` ranges. The response may also contain records that were not acquired.
 ///
 /// Each batch is decompressed to find its records, but stays decompressed only until `room` bytes are used.
-pub(super) fn delivered(
+pub(super) fn acquired_records(
     partition: &Arc<TopicPartition>,
     records: &Bytes,
     acquired: &[AcquiredRecords],
@@ -173,7 +173,7 @@ pub(super) fn delivered(
             let part = match batch.verify_crc().and_then(|()| FetchedBatch::new(partition, bytes.clone(), first)) {
                 Ok(part) => part,
                 Err(error) => {
-                    fetched.damaged.push((first, last, error));
+                    fetched.corrupt_ranges.push((first, last, error));
                     *next = last + 1;
                     continue;
                 }
@@ -232,11 +232,14 @@ mod tests {
         let config = ShareConsumerConfig::new("g", ["t".to_owned()]);
         let mut session = ShareSession::new("g", "m");
         let both = BTreeSet::from([(TOPIC, 0), (TOPIC, 1)]);
-        let first = session.fetch(&both, ShareFetchRequestLimits { records: 5, waits: true }, &config);
+        let first = session.fetch(&both, ShareFetchRequestLimits { max_records: 5, should_wait: true }, &config);
         assert_eq!((first.share_session_epoch, first.topics[0].partitions.len()), (0, 2));
         assert_eq!((first.max_records, first.max_wait_ms), (5, 500));
-        let next =
-            session.fetch(&BTreeSet::from([(TOPIC, 0)]), ShareFetchRequestLimits { records: 5, waits: false }, &config);
+        let next = session.fetch(
+            &BTreeSet::from([(TOPIC, 0)]),
+            ShareFetchRequestLimits { max_records: 5, should_wait: false },
+            &config,
+        );
         assert_eq!((next.share_session_epoch, next.topics.len(), next.max_wait_ms), (1, 0, 0));
         assert_eq!(next.forgotten_topics_data[0].partitions, [1]);
         let renewal = AcknowledgedRange { partition: (TOPIC, 1), first: 3, last: 4, kind: AcknowledgeType::Renew };
@@ -258,7 +261,7 @@ mod tests {
             records.extend_from_slice(&builder.build().unwrap());
         }
         let acquired = [AcquiredRecords { first_offset: 1, last_offset: 6, delivery_count: 1 }];
-        let found = delivered(&Arc::new(TopicPartition::new("t", 0)), &records.into(), &acquired, 3000);
+        let found = acquired_records(&Arc::new(TopicPartition::new("t", 0)), &records.into(), &acquired, 3000);
         let is_decompressed = found.jobs.iter().map(|(part, _)| part.decompressed_bytes() > 0);
         assert_eq!(is_decompressed.collect::<Vec<_>>(), [true, true, false, false]);
         assert_eq!(found.jobs.iter().flat_map(|(part, _)| part.offsets()).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
@@ -281,10 +284,10 @@ mod tests {
         let range =
             |first_offset, last_offset, delivery_count| AcquiredRecords { first_offset, last_offset, delivery_count };
         let acquired = [range(1, 2, 3), range(4, 9, 1), range(21, 21, 1), range(30, 31, 1)];
-        let found = delivered(&partition, &records, &acquired, 0);
+        let found = acquired_records(&partition, &records, &acquired, 0);
         let jobs = found.jobs.iter().map(|(part, count)| (part.offsets(), *count));
         assert_eq!(jobs.collect::<Vec<_>>(), [(vec![1, 2], 3), (vec![4], 1), (vec![8, 9], 1)]);
         assert_eq!(found.gaps, [(5, 7), (30, 31)]);
-        assert_eq!(found.damaged.iter().map(|(first, last, _)| (*first, *last)).collect::<Vec<_>>(), [(21, 21)]);
+        assert_eq!(found.corrupt_ranges.iter().map(|(first, last, _)| (*first, *last)).collect::<Vec<_>>(), [(21, 21)]);
     }
 }

@@ -37,11 +37,11 @@ type GroupSetting<'a> = (&'static str, &'a str);
 
 /// Sets the group's start position and isolation level if necessary. Returns the group's delivery count limit, or 0 if
 /// it is unknown.
-pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumerConfig) -> Result<i16> {
+pub(super) async fn prepare_group(network: &Arc<NetworkClient>, config: &ShareConsumerConfig) -> Result<i16> {
     let admin = Admin::with_network(network.clone(), network.config().request_timeout);
     let has_explicit_setting = config.start.is_some() || config.isolation_level.is_some();
     let mut limit = 0;
-    match set(&admin, config, &mut limit).await {
+    match set_group_configs(&admin, config, &mut limit).await {
         Ok(changed) if changed.is_empty() => {}
         Ok(changed) => wait_for_propagation(network, config, &changed).await,
         Err(error) if has_explicit_setting || error.retriable() => return Err(error),
@@ -56,7 +56,11 @@ pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumer
 }
 
 /// Changes the group's configs if necessary, and stores the delivery count limit in `limit`. Returns the changes.
-async fn set<'a>(admin: &Admin, config: &'a ShareConsumerConfig, limit: &mut i16) -> Result<Vec<GroupSetting<'a>>> {
+async fn set_group_configs<'a>(
+    admin: &Admin,
+    config: &'a ShareConsumerConfig,
+    limit: &mut i16,
+) -> Result<Vec<GroupSetting<'a>>> {
     let group = ConfigResource::Group(config.group_id.clone());
     let mut entries = Vec::new();
     for (_, described) in admin.describe_configs(std::slice::from_ref(&group), false).await? {

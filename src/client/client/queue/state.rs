@@ -38,32 +38,32 @@ pub(super) struct ShareConsumerState {
     /// The assigned partitions.
     pub(super) assigned: Arc<BTreeSet<PartitionId>>,
     /// Whether the leaders of the assigned partitions may have changed.
-    pub(super) is_stale: bool,
+    pub(super) are_leaders_stale: bool,
     pub(super) locks: AcquisitionLocks,
     /// The prefetched records. Suspects come first, in descending order of delivery count.
-    pub(super) ready: VecDeque<PrefetchedShareRecords>,
+    pub(super) prefetched: VecDeque<PrefetchedShareRecords>,
     /// The suspects that callers have taken.
     pub(super) suspects: HashSet<ShareConsumerRecordId>,
     /// Whether the last record taken was a suspect, in which case its neighbors probably are too.
-    was_suspect: bool,
+    was_last_suspect: bool,
     pub(super) demand: ShareFetchDemand,
     /// The brokers with a fetch in flight.
-    pub(super) fetching: BTreeSet<NodeId>,
+    pub(super) fetching_brokers: BTreeSet<NodeId>,
     /// The brokers with an acknowledgement in flight.
-    pub(super) reporting: BTreeSet<NodeId>,
+    pub(super) acknowledging_brokers: BTreeSet<NodeId>,
     /// The group's delivery count limit; 0 until it is known.
     pub(super) delivery_limit: i16,
     /// Whether the caller writes jobs on their last delivery to a dead-letter topic.
     pub(super) has_dead_letters: bool,
     /// When the first fetch was sent. Cleared when the member leaves its group or unsubscribes.
-    pub(super) reads_since: Option<Duration>,
+    pub(super) first_fetch_at: Option<Duration>,
     /// When a caller last took a job or stopped waiting for one.
     pub(super) polled_at: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
-    pub(super) heartbeats: Option<JoinHandle<()>>,
+    pub(super) heartbeat_task: Option<JoinHandle<()>>,
     pub(super) counts: ShareRecordOutcomeCounts,
     /// The error with which the queue has failed.
-    pub(super) failed: Option<ClientError>,
+    pub(super) fatal_error: Option<ClientError>,
     pub(super) is_stopped: bool,
     pub(super) is_closing: bool,
 }
@@ -72,10 +72,10 @@ pub(super) struct ShareConsumerState {
 #[derive(Debug)]
 pub(super) struct PrefetchedShareRecords {
     pub(super) records: WaitingRecords,
-    pub(super) deliveries: i16,
-    pub(super) topic: Uuid,
+    pub(super) delivery_count: i16,
+    pub(super) topic_id: Uuid,
     /// When the records were acquired.
-    pub(super) since: Duration,
+    pub(super) acquired_at: Duration,
 }
 
 impl ShareConsumerState {
@@ -94,41 +94,41 @@ impl ShareConsumerState {
 
     /// Returns whether the next record is a suspect.
     pub(super) fn is_isolating(&self) -> bool {
-        self.ready.front().is_some_and(|next| self.is_suspect(next.deliveries))
+        self.prefetched.front().is_some_and(|next| self.is_suspect(next.delivery_count))
     }
 
     /// Returns whether the brokers have responded to all acknowledgements, or the queue is shutting down.
     pub(super) fn is_confirmed(&self) -> bool {
-        self.is_over() || (self.reporting.is_empty() && !self.locks.has_decisions())
+        self.is_over() || (self.acknowledging_brokers.is_empty() && !self.locks.has_unsent_acknowledgements())
     }
 
     /// Returns whether the queue is closing or has failed.
     pub(super) fn is_over(&self) -> bool {
-        self.is_closing || self.failed.is_some()
+        self.is_closing || self.fatal_error.is_some()
     }
 
     /// Returns how many more decompressed bytes may be prefetched.
-    pub(super) fn decompression_room(&self) -> usize {
-        DECOMPRESSED_BUDGET.saturating_sub(self.ready.iter().map(|ready| ready.records.decompressed_bytes()).sum())
+    pub(super) fn decompression_budget(&self) -> usize {
+        DECOMPRESSED_BUDGET.saturating_sub(self.prefetched.iter().map(|ready| ready.records.decompressed_bytes()).sum())
     }
 
     /// Adds the records of a response.
     pub(super) fn add(&mut self, records: impl IntoIterator<Item = PrefetchedShareRecords>) {
         for ready in records {
-            let position = if self.is_suspect(ready.deliveries) {
-                self.ready.iter().take_while(|known| known.deliveries >= ready.deliveries).count()
+            let position = if self.is_suspect(ready.delivery_count) {
+                self.prefetched.iter().take_while(|known| known.delivery_count >= ready.delivery_count).count()
             } else {
-                self.ready.len()
+                self.prefetched.len()
             };
-            self.ready.insert(position, ready);
+            self.prefetched.insert(position, ready);
         }
 
         let limit = self.limit();
         if self.is_over() {
             self.hand_back(|_| true);
         } else if let Some(suspect) = self.is_isolating().then(|| self.split_first()).flatten() {
-            self.hand_back(|ready| ready.deliveries < limit);
-            self.ready.push_front(suspect);
+            self.hand_back(|ready| ready.delivery_count < limit);
+            self.prefetched.push_front(suspect);
         } else if !self.suspects.is_empty() && !self.demand.is_urgent() {
             self.hand_back(|_| true);
         }
@@ -136,27 +136,32 @@ impl ShareConsumerState {
 
     /// Returns the limits for the next fetch from `node`, if one is needed. At most `max_records` records are
     /// prefetched.
-    pub(super) fn ask(&mut self, node: NodeId, max_records: usize, now: Duration) -> Option<ShareFetchRequestLimits> {
+    pub(super) fn next_fetch_limits(
+        &mut self,
+        node: NodeId,
+        max_records: usize,
+        now: Duration,
+    ) -> Option<ShareFetchRequestLimits> {
         if self.is_stopped || self.is_isolating() {
             return None;
         }
-        let prefetched_bytes: usize = self.ready.iter().map(|ready| ready.records.record_bytes()).sum();
+        let prefetched_bytes: usize = self.prefetched.iter().map(|ready| ready.records.record_bytes()).sum();
         if prefetched_bytes >= PREFETCH_BUDGET {
             return None;
         }
 
-        let is_careful = self.was_suspect || !self.suspects.is_empty();
-        let max_records = if is_careful { max_records.min(self.demand.waiting()) } else { max_records };
-        let ready = self.ready.iter().map(|ready| ready.records.len()).sum();
-        self.demand.ask(node, ready, max_records, now)
+        let is_careful = self.was_last_suspect || !self.suspects.is_empty();
+        let max_records = if is_careful { max_records.min(self.demand.waiting_callers()) } else { max_records };
+        let ready = self.prefetched.iter().map(|ready| ready.records.len()).sum();
+        self.demand.next_fetch_limits(node, ready, max_records, now)
     }
 
     /// Returns whether a caller may take the next record.
     pub(super) fn has_job(&self, now: Duration) -> bool {
-        self.ready.front().is_some_and(|next| {
-            !self.is_suspect(next.deliveries)
-                || (self.fetching.is_empty() && self.is_confirmed())
-                || now >= next.since + ISOLATION_TIMEOUT
+        self.prefetched.front().is_some_and(|next| {
+            !self.is_suspect(next.delivery_count)
+                || (self.fetching_brokers.is_empty() && self.is_confirmed())
+                || now >= next.acquired_at + ISOLATION_TIMEOUT
         })
     }
 
@@ -165,7 +170,7 @@ impl ShareConsumerState {
         self.polled_at = Some(now);
         while !self.is_closing && self.has_job(now) {
             if let Some(job) = self.pop() {
-                self.demand.taken(now);
+                self.demand.on_record_taken(now);
                 return Some(job);
             }
         }
@@ -174,7 +179,7 @@ impl ShareConsumerState {
 
     /// Returns the next job if it is on its last delivery.
     pub(super) fn take_last(&mut self) -> Option<ShareConsumerRecord> {
-        while self.ready.front()?.deliveries >= self.limit() {
+        while self.prefetched.front()?.delivery_count >= self.limit() {
             if let Some(job) = self.pop() {
                 return Some(job);
             }
@@ -184,57 +189,67 @@ impl ShareConsumerState {
 
     /// Removes the next record.
     fn split_first(&mut self) -> Option<PrefetchedShareRecords> {
-        let ready = self.ready.front_mut()?;
+        let ready = self.prefetched.front_mut()?;
         let first = PrefetchedShareRecords { records: WaitingRecords::Ready(ready.records.split_first()), ..*ready };
         if ready.records.is_empty() {
-            self.ready.pop_front();
+            self.prefetched.pop_front();
         }
         Some(first)
     }
 
     /// Removes the next record and returns it as a job, or returns `None` if its lock has been lost.
     fn pop(&mut self) -> Option<ShareConsumerRecord> {
-        let ready = self.ready.front_mut()?;
+        let ready = self.prefetched.front_mut()?;
         let record = ready.records.split_first();
-        let PrefetchedShareRecords { deliveries, topic, .. } = *ready;
+        let PrefetchedShareRecords { delivery_count, topic_id, .. } = *ready;
         if ready.records.is_empty() {
-            self.ready.pop_front();
+            self.prefetched.pop_front();
         }
 
         let id = ShareConsumerRecordId {
-            partition: (topic, record.partition().partition),
+            partition: (topic_id, record.partition().partition),
             offset: record.records().next()?.offset,
         };
         if !self.locks.is_locked(id.partition, id.offset) {
             return None;
         }
-        let is_suspect = self.is_suspect(deliveries);
-        self.was_suspect = is_suspect;
+        let is_suspect = self.is_suspect(delivery_count);
+        self.was_last_suspect = is_suspect;
         if is_suspect {
             self.suspects.insert(id);
         }
-        Some(ShareConsumerRecord { record, deliveries, is_suspect, is_last: deliveries >= self.limit(), id })
+        Some(ShareConsumerRecord {
+            record,
+            delivery_count,
+            is_suspect,
+            is_last_delivery: delivery_count >= self.limit(),
+            id,
+        })
     }
 
     /// Hands back the records that no caller has taken in time, except for those on their last delivery, which Apache
     /// Kafka would then drop. Hands back nothing if the group's delivery limit is unknown. Returns when the next
     /// records are due to be handed back.
-    pub(super) fn give_back(&mut self, now: Duration) -> Option<Duration> {
+    pub(super) fn hand_back_expired(&mut self, now: Duration) -> Option<Duration> {
         let limit = self.delivery_limit;
-        self.hand_back(|ready| ready.since + PREFETCH_TIMEOUT <= now && ready.deliveries < limit);
-        self.ready.iter().filter(|ready| ready.deliveries < limit).map(|ready| ready.since + PREFETCH_TIMEOUT).min()
+        self.hand_back(|ready| ready.acquired_at + PREFETCH_TIMEOUT <= now && ready.delivery_count < limit);
+        self.prefetched
+            .iter()
+            .filter(|ready| ready.delivery_count < limit)
+            .map(|ready| ready.acquired_at + PREFETCH_TIMEOUT)
+            .min()
     }
 
     /// Hands back the prefetched records that match `predicate`.
     pub(super) fn hand_back(&mut self, predicate: impl Fn(&PrefetchedShareRecords) -> bool) {
-        let ShareConsumerState { ready, locks, .. } = self;
-        ready.retain(|ready| {
-            if !predicate(ready) {
+        let ShareConsumerState { prefetched, locks, .. } = self;
+        prefetched.retain(|prefetched| {
+            if !predicate(prefetched) {
                 return true;
             }
-            let partition = (ready.topic, ready.records.partition_index());
-            for offset in ready.records.offsets() {
-                locks.decide(partition, offset, AcknowledgeType::HandBack);
+            let partition = (prefetched.topic_id, prefetched.records.partition_index());
+            for offset in prefetched.records.offsets() {
+                locks.acknowledge(partition, offset, AcknowledgeType::HandBack);
             }
             false
         });

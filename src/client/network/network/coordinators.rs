@@ -70,11 +70,11 @@ impl NetworkClient {
         })
     }
 
-    /// Evicts a group's coordinator from the cache and marks it as doubtful, because it may have moved, be down, or be
+    /// Evicts a group's coordinator from the cache and deprioritizes it, because it may have moved, be down, or be
     /// partitioned from the cluster.
     pub fn forget_coordinator(&self, group: &str) {
         let forgotten = self.coordinators.lock().remove(group);
-        forgotten.into_iter().for_each(|node| self.doubt(node));
+        forgotten.into_iter().for_each(|node| self.deprioritize(node));
     }
 }
 

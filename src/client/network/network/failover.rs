@@ -48,7 +48,7 @@ pub(super) struct UnresponsiveBrokerDetector {
     network: Weak<NetworkClient>,
     task: Mutex<Option<JoinHandle<()>>>,
     /// The broker at each address, including brokers that have left the metadata.
-    nodes: Mutex<HashMap<HostPort, NodeId>>,
+    nodes_by_address: Mutex<HashMap<HostPort, NodeId>>,
     /// The brokers that have responded since the last check, and whether any response made progress.
     progress: Mutex<HashMap<NodeId, bool>>,
 }
@@ -58,7 +58,7 @@ impl UnresponsiveBrokerDetector {
         UnresponsiveBrokerDetector {
             network,
             task: Mutex::default(),
-            nodes: Mutex::default(),
+            nodes_by_address: Mutex::default(),
             progress: Mutex::default(),
         }
     }
@@ -79,7 +79,7 @@ impl UnresponsiveBrokerDetector {
     }
 
     fn remember_addresses(&self, view: &MetadataSnapshot) {
-        self.nodes.lock().extend(view.brokers.values().map(|broker| (broker.address(), broker.id)));
+        self.nodes_by_address.lock().extend(view.brokers.values().map(|broker| (broker.address(), broker.id)));
     }
 }
 
@@ -167,11 +167,11 @@ impl NetworkClient {
         }
 
         let witnesses = choose_witnesses(&self.view(), suspects, &self.silent_brokers(), round);
-        join_all(witnesses.into_iter().map(|witness| self.consult(witness, suspects))).await;
+        join_all(witnesses.into_iter().map(|witness| self.consult_witness(witness, suspects))).await;
     }
 
     /// Adopts any newer leaders that `witness` reports, and disconnects from the suspects that have been replaced.
-    async fn consult(&self, witness: NodeId, suspects: &BTreeSet<NodeId>) {
+    async fn consult_witness(&self, witness: NodeId, suspects: &BTreeSet<NodeId>) {
         let response = match self.metadata_from(witness).await {
             Ok(Some(response)) => response,
             Ok(None) => return,
@@ -214,7 +214,7 @@ impl NetworkClient {
     /// Returns the connection slots whose broker is known.
     fn broker_slots(&self) -> Vec<(NodeId, BrokerConnectionPurpose, Arc<BrokerConnectionSlot>)> {
         let slots = self.slots.lock().clone();
-        let nodes = self.watchdog.nodes.lock();
+        let nodes = self.watchdog.nodes_by_address.lock();
         slots
             .into_iter()
             .filter_map(|((address, purpose), slot)| Some((*nodes.get(&address)?, purpose, slot)))
@@ -224,18 +224,18 @@ impl NetworkClient {
 
 impl BrokerConnectionSlot {
     fn is_connecting(&self) -> bool {
-        self.attempt.try_lock().is_err()
+        self.backoff.try_lock().is_err()
     }
 
     /// Returns whether a response has been outstanding for `time`.
     fn has_waited(&self, time: Duration) -> bool {
-        let connection = self.ready.read().clone().filter(|connection| !connection.is_closed());
+        let connection = self.connection.read().clone().filter(|connection| !connection.is_closed());
         connection.is_some_and(|connection| !connection.is_responsive(time))
     }
 
     fn abandon(&self) {
         self.abandoned.notify_waiters();
-        if let Some(connection) = self.ready.write().take() {
+        if let Some(connection) = self.connection.write().take() {
             connection.close(REPLACED);
         }
     }

@@ -62,7 +62,7 @@ pub struct ConsumerGroupMetadata {
 
 impl ConsumerGroupMetadata {
     /// Creates the identity of a non-member, such as a consumer with manually assigned partitions or an admin client.
-    pub fn anyone(group: impl Into<String>) -> ConsumerGroupMetadata {
+    pub fn non_member(group: impl Into<String>) -> ConsumerGroupMetadata {
         ConsumerGroupMetadata { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
     }
 }
@@ -341,7 +341,7 @@ pub fn commit<'a>(
 }
 
 /// Adds the likely cause and a remedy to the error for a member's rejected commit.
-pub fn explained(error: ClientError) -> ClientError {
+pub fn with_commit_advice(error: ClientError) -> ClientError {
     let advice = match error.code() {
         Some(
             ErrorCode::UNKNOWN_MEMBER_ID

@@ -15,7 +15,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_record::batches;
 
 use super::options::{FetchDemand, FetchMode, FetchOptions, FetchRange, FetchedChunk};
-use super::sizing::{BatchSizes, FetchEstimates, MAX_BEYOND_WINDOW, MAX_WINDOW, RangeTotals, room_beyond_window};
+use super::sizing::{BatchSizes, FetchEstimates, MAX_BEYOND_WINDOW, MAX_WINDOW, RangeTotals, bytes_beyond_window};
 use crate::leader_fetch::{FetchedBatches, PartitionFetch};
 
 /// A request cannot name a partition twice, so several ranges of one partition need several pipelined requests.
@@ -40,7 +40,7 @@ pub(super) struct PlannedRequest {
     pub(super) failures: u32,
     pub(super) stalled_for: Duration,
     /// The range index for each entry in `partitions`.
-    indexes: Vec<usize>,
+    range_indexes: Vec<usize>,
     bytes: usize,
 }
 
@@ -103,7 +103,7 @@ pub(super) struct FetchPlanner {
     options: FetchOptions,
     ranges: Vec<RangeState>,
     /// All ranges before this index have been delivered.
-    front: usize,
+    first_undelivered: usize,
     requests_in_flight: HashMap<Option<NodeId>, usize>,
     /// The bytes that are buffered or requested.
     held_bytes: usize,
@@ -141,7 +141,7 @@ impl FetchPlanner {
         let mut planner = FetchPlanner {
             options,
             ranges: ranges.into_iter().map(state).collect(),
-            front: 0,
+            first_undelivered: 0,
             requests_in_flight: HashMap::new(),
             held_bytes: 0,
             max_held_bytes: MAX_WINDOW,
@@ -162,8 +162,10 @@ impl FetchPlanner {
     /// Returns the next buffered chunk or error, with the index of its range.
     pub(super) fn pop(&mut self) -> Option<(usize, Result<FetchedChunk>)> {
         let index = match self.options.mode {
-            FetchMode::Scan => self.front,
-            FetchMode::Survey => (self.front..self.ranges.len()).find(|index| !self.ranges[*index].ready.is_empty())?,
+            FetchMode::Scan => self.first_undelivered,
+            FetchMode::Survey => {
+                (self.first_undelivered..self.ranges.len()).find(|index| !self.ranges[*index].ready.is_empty())?
+            }
         };
         let state = self.ranges.get_mut(index)?;
         let result = state.ready.pop_front()?;
@@ -183,8 +185,12 @@ impl FetchPlanner {
     }
 
     fn skip_delivered(&mut self) {
-        while self.ranges.get(self.front).is_some_and(|state| !state.needs_fetch() && state.ready.is_empty()) {
-            self.front += 1;
+        while self
+            .ranges
+            .get(self.first_undelivered)
+            .is_some_and(|state| !state.needs_fetch() && state.ready.is_empty())
+        {
+            self.first_undelivered += 1;
         }
     }
 
@@ -214,9 +220,9 @@ impl FetchPlanner {
         leader_of: LeaderLookup<'_>,
     ) -> usize {
         let (mut offsets_left, mut bytes_left) = self.read_ahead(is_waiting);
-        for index in self.front..self.ranges.len() {
+        for index in self.first_undelivered..self.ranges.len() {
             let state = &self.ranges[index];
-            if bytes_left == 0 && index > self.front {
+            if bytes_left == 0 && index > self.first_undelivered {
                 return index;
             }
 
@@ -228,9 +234,9 @@ impl FetchPlanner {
 
             let offsets = state.range.end.abs_diff(state.fetch_offset).min(offsets_left);
             let size = self.fetch_size(state, offsets);
-            let is_awaited = is_waiting && index == self.front;
+            let is_awaited = is_waiting && index == self.first_undelivered;
             if !is_awaited && (offsets == 0 || size.max > bytes_left) {
-                return index.max(self.front + 1);
+                return index.max(self.first_undelivered + 1);
             }
             bytes_left = bytes_left.saturating_sub(size.remaining.max(size.max));
             offsets_left -= offsets;
@@ -255,14 +261,14 @@ impl FetchPlanner {
         leader_of: LeaderLookup<'_>,
     ) {
         let beyond = window_end..self.ranges.len().min(window_end + MAX_RANGES_BEYOND_WINDOW);
-        let budget = room_beyond_window(self.delivered_bytes);
+        let budget = bytes_beyond_window(self.delivered_bytes);
         let held_beyond: usize = self.ranges[beyond.clone()].iter().map(RangeState::held_bytes).sum();
         let mut bytes_left = budget.saturating_sub(held_beyond);
         if bytes_left == 0 {
             return;
         }
 
-        let in_window = &self.ranges[self.front..window_end];
+        let in_window = &self.ranges[self.first_undelivered..window_end];
         let busy: HashSet<NodeId> = in_window.iter().filter_map(|state| leader_of(&state.range.partition)).collect();
         let mut unreserved = budget;
         let mut leader_budgets: HashMap<NodeId, usize> = HashMap::new();
@@ -298,7 +304,9 @@ impl FetchPlanner {
         let sizes = if state.sizes.is_empty() { estimates.sizes } else { state.sizes };
         let estimate = if self.completed.is_compacted() {
             let all_offsets = state.range.end.abs_diff(state.range.start);
-            self.completed.estimate_rest(all_offsets, state.fetched.bytes).min(sizes.estimate_without_gaps(offsets))
+            self.completed
+                .estimate_remaining(all_offsets, state.fetched.bytes)
+                .min(sizes.estimate_without_gaps(offsets))
         } else {
             sizes.estimate(offsets)
         };
@@ -356,7 +364,7 @@ impl FetchPlanner {
 
         let request = &mut requests[position];
         request.partitions.push(PartitionFetch { partition: partition.clone(), offset: state.fetch_offset, max_bytes });
-        request.indexes.push(index);
+        request.range_indexes.push(index);
         request.bytes += max_bytes;
         request.failures = request.failures.max(state.failures);
         request.stalled_for = request.stalled_for.max(state.stalled_for);
@@ -375,7 +383,7 @@ impl FetchPlanner {
         self.options.estimates.observe(bytes, latency);
 
         for (position, result) in results.into_iter().enumerate() {
-            let index = request.indexes[position];
+            let index = request.range_indexes[position];
             self.ranges[index].requested_bytes = None;
             let accepted =
                 result.and_then(|fetched| self.accept(index, &request.partitions[position], &fetched, position == 0));

@@ -25,7 +25,7 @@ pub(super) struct BatchSizes {
     records: u64,
     /// The number of batches, excluding transaction markers.
     data_batches: usize,
-    largest: usize,
+    max_batch_bytes: usize,
 }
 
 impl BatchSizes {
@@ -34,7 +34,7 @@ impl BatchSizes {
         self.offsets += batch.next_offset().abs_diff(batch.base_offset());
         self.records += u64::try_from(batch.record_count()).unwrap_or(0);
         self.data_batches += usize::from(!batch.is_control());
-        self.largest = self.largest.max(batch.size_in_bytes());
+        self.max_batch_bytes = self.max_batch_bytes.max(batch.size_in_bytes());
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -43,7 +43,7 @@ impl BatchSizes {
 
     /// Returns a limit that fits a typical batch. A single outlier does not inflate it.
     pub(super) fn batch_bytes(&self) -> usize {
-        let typical = self.largest.min(2 * self.bytes / self.data_batches.max(1));
+        let typical = self.max_batch_bytes.min(2 * self.bytes / self.data_batches.max(1));
         MIN_FETCH.max(typical + typical / 16)
     }
 
@@ -93,7 +93,7 @@ impl RangeTotals {
 
     /// Estimates the rest of a similar range with `offsets` in total. Gaps are uneven, so the part that was fetched
     /// says little about the rest. A range that exceeds its estimate is assumed to be several times as large.
-    pub(super) fn estimate_rest(&self, offsets: u64, fetched_bytes: usize) -> usize {
+    pub(super) fn estimate_remaining(&self, offsets: u64, fetched_bytes: usize) -> usize {
         let whole = (offsets as f64 * self.bytes as f64 / self.offsets.max(1) as f64) as usize;
         let with_slack = whole.saturating_add(whole / 8);
         with_slack.saturating_sub(fetched_bytes).max(fetched_bytes.saturating_mul(3))
@@ -102,7 +102,7 @@ impl RangeTotals {
 
 /// Returns the read-ahead of all leaders that have no range in the window. It follows the bytes that the reader has
 /// consumed, so that a scan that is abandoned early downloads nothing beyond the window.
-pub(super) fn room_beyond_window(delivered_bytes: usize) -> usize {
+pub(super) fn bytes_beyond_window(delivered_bytes: usize) -> usize {
     delivered_bytes.saturating_sub(MIN_WINDOW).saturating_mul(2).min(MAX_BEYOND_WINDOW)
 }
 

@@ -195,14 +195,14 @@ impl Simulation {
             return self.at(self.now() + latency, move |simulation| {
                 let counts = BTreeMap::from([(ORDERS.to_owned(), simulation.count(ORDERS))]);
                 simulation.drive(id, |member, now| {
-                    member.answered(ticket, Ok(GroupMemberResponse::Assigned(plan.assign(counts))), now)
+                    member.on_response(ticket, Ok(GroupMemberResponse::Assigned(plan.assign(counts))), now)
                 });
             });
         }
         self.with_coordinator(id, move |simulation, found| match found {
             Ok(node) => simulation.send_to(id, node, ticket, request),
             Err(error) => {
-                simulation.drive(id, |member, now| member.answered(ticket, Err(error), now));
+                simulation.drive(id, |member, now| member.on_response(ticket, Err(error), now));
             }
         });
     }
@@ -254,7 +254,7 @@ impl Simulation {
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             self.forget_coordinator(id);
         }
-        self.drive(id, |member, now| member.answered(ticket, answer, now));
+        self.drive(id, |member, now| member.on_response(ticket, answer, now));
     }
 
     /// Polls without waiting.
@@ -374,7 +374,7 @@ impl Simulation {
                     }
                     match &committed {
                         Ok(committed) => position.next = Some(committed.get(name).map_or(0, |found| found.offset)),
-                        Err(_) => position.not_before = now + consumer.settings.retry.first,
+                        Err(_) => position.not_before = now + consumer.settings.retry.initial,
                     }
                 }
             };
@@ -420,8 +420,8 @@ impl Simulation {
     pub(super) fn committer(&self, id: usize) -> ConsumerGroupMetadata {
         let consumer = &self.consumers[&id];
         match self.wrong {
-            InjectedBug::ForgetsWhoItWas if consumer.member.removal().is_some() => {
-                ConsumerGroupMetadata::anyone(consumer.group)
+            InjectedBug::ForgetsWhoItWas if consumer.member.removal_error().is_some() => {
+                ConsumerGroupMetadata::non_member(consumer.group)
             }
             _ => consumer.member.committer(),
         }
@@ -429,7 +429,7 @@ impl Simulation {
 
     /// Returns the error that prevents a member from committing, if the group has removed it.
     fn removal(&self, id: usize) -> Option<ClientError> {
-        self.consumers[&id].member.removal().filter(|_| self.wrong != InjectedBug::ForgetsWhoItWas)
+        self.consumers[&id].member.removal_error().filter(|_| self.wrong != InjectedBug::ForgetsWhoItWas)
     }
 
     /// Commits `offsets`, or the current positions if `offsets` is `None`.
@@ -498,7 +498,7 @@ impl Simulation {
         let retry = consumer.settings.retry;
         let waited = self.now() - commit.began;
         commit.failures += 1;
-        let backoff = retry.spread(commit.failures, 0.5);
+        let backoff = retry.with_jitter(commit.failures, 0.5);
         if error.retriable() && waited + backoff < commit.within {
             return self.at(self.now() + backoff, move |simulation| simulation.try_commit(id, commit));
         }
@@ -510,7 +510,7 @@ impl Simulation {
                 self.at(self.now(), move |simulation| simulation.try_commit(id, commit));
             }
             CommitErrorAction::RepeatLater if waited < commit.within.min(COMMIT_REBALANCE_TIMEOUT) => {
-                self.at(self.now() + retry.first, move |simulation| simulation.try_commit(id, commit));
+                self.at(self.now() + retry.initial, move |simulation| simulation.try_commit(id, commit));
             }
             CommitErrorAction::Repeat(_) | CommitErrorAction::RepeatLater => (commit.then)(self, Err(error)),
         }
@@ -526,7 +526,7 @@ impl Simulation {
         let mut verdict = CommitErrorAction::Refused(error.clone());
         let partitions: Vec<_> = offsets.keys().collect();
         self.drive(id, |member, now| {
-            let (decided, step) = member.commit_refused(committer, &partitions, error, now);
+            let (decided, step) = member.on_commit_rejected(committer, &partitions, error, now);
             verdict = decided;
             step
         });

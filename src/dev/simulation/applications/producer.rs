@@ -135,7 +135,7 @@ impl Simulation {
     fn turn(&mut self, id: usize) {
         let now = self.now();
         let Some(producer) = self.producers.get_mut(&id) else { return };
-        if producer.accumulator.incomplete().is_empty()
+        if producer.accumulator.incomplete_batches().is_empty()
             && let Some((committed, then)) = producer.ending.take()
         {
             let result = producer.transactions().call(|transaction| transaction.end(committed, now));
@@ -143,11 +143,11 @@ impl Simulation {
         }
 
         let Producer { machine, view, in_flight, max_in_flight, .. } = producer;
-        machine.turn(now, |_, _| None);
+        machine.begin_turn(now, |_, _| None);
         let mut outgoing = Vec::new();
         loop {
             let may_send = |node| in_flight.get(&node).is_none_or(|count| *count < *max_in_flight);
-            let requests = machine.requests(now, view, may_send);
+            let requests = machine.next_requests(now, view, may_send);
             if requests.is_empty() {
                 break;
             }
@@ -155,9 +155,9 @@ impl Simulation {
             outgoing.extend(requests);
         }
 
-        let identity = machine.identity_request(now);
-        let call = machine.transaction_call(now);
-        let wake_at = machine.wake_at(now);
+        let identity = machine.producer_id_request(now);
+        let call = machine.next_transaction_request(now);
+        let wake_at = machine.end_turn(now);
         let wants_metadata = machine.take_output().wants_metadata;
 
         let mut calls = std::mem::take(&mut producer.calls);
@@ -173,7 +173,7 @@ impl Simulation {
         producer.turns += 1;
         let turns = producer.turns;
         // A transaction can end when its last record is done.
-        let can_end = producer.ending.is_some() && producer.accumulator.incomplete().is_empty();
+        let can_end = producer.ending.is_some() && producer.accumulator.incomplete_batches().is_empty();
         if let Some(at) = wake_at.into_iter().chain(can_end.then_some(now)).min() {
             self.at(at.max(now), move |simulation| simulation.turn_again(id, turns));
         }
@@ -185,7 +185,7 @@ impl Simulation {
             self.call(connection, &request, i16::MAX, REQUEST_TIMEOUT, move |simulation, answer| {
                 let now = simulation.now();
                 if let Some(producer) = simulation.producers.get_mut(&id) {
-                    producer.machine.identified(now, answer);
+                    producer.machine.on_producer_id_response(now, answer);
                     simulation.turn(id);
                 }
             });
@@ -224,10 +224,10 @@ impl Simulation {
     fn send_batches(
         &mut self,
         id: usize,
-        OutgoingProduceRequest { node, request, most, sent }: OutgoingProduceRequest,
+        OutgoingProduceRequest { node, request, max_version, batches }: OutgoingProduceRequest,
     ) {
         let connection = ConnectionKey { client: id, node: node as usize, purpose: Purpose::Main };
-        self.call(connection, &request, most, REQUEST_TIMEOUT, move |simulation, answer| {
+        self.call(connection, &request, max_version, REQUEST_TIMEOUT, move |simulation, answer| {
             let now = simulation.now();
             let wrong = simulation.wrong;
             let Some(producer) = simulation.producers.get_mut(&id) else { return };
@@ -241,15 +241,15 @@ impl Simulation {
             if let Some(count) = producer.in_flight.get_mut(&node) {
                 *count -= 1;
             }
-            producer.machine.answered(now, sent, answer);
+            producer.machine.on_produce_response(now, batches, answer);
             simulation.turn(id);
         });
     }
 
     /// Sends a transaction request to its coordinator.
-    fn send_call(&mut self, id: usize, VersionedTxnRequest { mut request, most }: VersionedTxnRequest) {
-        let version = self.release.version(request.key(), most);
-        request.fit(version);
+    fn send_call(&mut self, id: usize, VersionedTxnRequest { mut request, max_version }: VersionedTxnRequest) {
+        let version = self.release.version(request.key(), max_version);
+        request.downgrade_to(version);
         let (slot, partition) = match request {
             TxnRequest::CommitOffsets(_) => (1, self.cluster.group_coordinator()),
             _ => (0, self.cluster.transaction_coordinator()),
@@ -267,7 +267,7 @@ impl Simulation {
                 let Some(producer) = simulation.producers.get_mut(&id) else { return };
                 if simulation.nodes[current].is_up {
                     producer.coordinators[slot] = Some(current);
-                    simulation.send_call(id, VersionedTxnRequest { request, most });
+                    simulation.send_call(id, VersionedTxnRequest { request, max_version });
                 } else {
                     let error = ClientError::kafka(ErrorCode::COORDINATOR_NOT_AVAILABLE, "FindCoordinator");
                     simulation.call_answered(id, slot, Err(error));
@@ -313,7 +313,7 @@ impl Simulation {
             InjectedBug::ForgetsStrays => ClientError::kafka(ErrorCode::CONCURRENT_TRANSACTIONS, "silence"),
             _ => error,
         });
-        producer.machine.transaction_answered(now, answer);
+        producer.machine.on_transaction_response(now, answer);
         self.turn(id);
     }
 
@@ -373,11 +373,11 @@ impl Simulation {
         let Some(producer) = self.producers.get_mut(&id) else {
             return self.at(now, move |simulation| then(simulation, Err(ClientError::Closed("producer"))));
         };
-        if let Err(error) = producer.transactions().pass(TxnStateMachine::close) {
+        if let Err(error) = producer.transactions().handle_event(TxnStateMachine::close) {
             return self.at(now, move |simulation| then(simulation, Err(error)));
         }
         if !committed {
-            producer.transactions().pass(TxnStateMachine::abandon);
+            producer.transactions().handle_event(TxnStateMachine::abandon);
         }
 
         let then: Then = Box::new(move |simulation, ended| {
@@ -395,6 +395,6 @@ impl Simulation {
     /// Returns whether the open transaction can only be aborted.
     pub(super) fn must_abort(&self, id: usize) -> bool {
         let producer = self.producers.get(&id);
-        producer.is_some_and(|producer| producer.transactions().pass(|transaction| transaction.must_abort()))
+        producer.is_some_and(|producer| producer.transactions().handle_event(|transaction| transaction.must_abort()))
     }
 }

@@ -71,7 +71,7 @@ async fn find(
     decimals: Decimals,
 ) -> Result<DeclaredRows, Error> {
     let converts_decimals = decimals == Decimals::Convert;
-    let subject = registry.settings().subjects.subject(topic, &record_name(topic));
+    let subject = registry.settings().value_subjects.subject(topic, &record_name(topic));
     let latest = registry.latest_version(&subject).await?;
 
     let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
@@ -168,7 +168,7 @@ fn next_version(
     replaces: Option<&str>,
 ) -> Result<(Definition, ParsedSchema), String> {
     let (definition, parsed) = latest.changed(text)?;
-    let roles = SchemaPair { old: "the latest version", new_reads: true };
+    let roles = SchemaPair { old_label: "the latest version", is_new_reader: true };
     let is_lenient = false;
     match replaces {
         Some(reason) if parsed.differences(&latest.parsed, roles, is_lenient).is_empty() => {

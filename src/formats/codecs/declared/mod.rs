@@ -155,7 +155,7 @@ fn subject(registry: &RegistryClient, topic: &str, is_key: bool, name: Option<&s
     if is_key {
         registry.settings().key_subjects.key_subject(topic, &name)
     } else {
-        registry.settings().subjects.subject(topic, &name)
+        registry.settings().value_subjects.subject(topic, &name)
     }
 }
 
@@ -319,13 +319,13 @@ impl DeclaredSchema {
                     .filter_map(|import| references.iter().find(|reference| reference.name == import.path));
                 definition.references = imported.cloned().collect();
 
-                if registry.settings().registers {
+                if registry.settings().auto_register {
                     id = match registry.register(name, &definition).await {
                         Ok(id) => id,
                         Err(error) => return Err(self.with_strategy_advice(error, registry, name).await.into()),
                     };
                 }
-                if !registry.settings().registers || *name != subject {
+                if !registry.settings().auto_register || *name != subject {
                     let version;
                     (id, version) = registry.look_up(name, &definition).await?;
                     references.push(Reference { name: name.clone(), subject: name.clone(), version });

@@ -60,7 +60,7 @@ pub struct Framing {
     /// The schema, if rows must be validated or rewritten.
     pub(crate) validation_schema: Option<Arc<ParsedSchema>>,
     /// How a row maps to a JSON value.
-    pub top: RowLayout,
+    pub layout: RowLayout,
     /// A warning about the first column that will not round-trip through a scan.
     pub warning: Option<String>,
 }
@@ -79,12 +79,12 @@ pub async fn framing(
 ) -> Result<Framing, Error> {
     let settings = registry.settings();
     let title = record_name(topic);
-    let subject = settings.subjects.subject(topic, &title);
+    let subject = settings.value_subjects.subject(topic, &title);
     let latest = registry.latest_version(&subject).await?;
     let known = latest
         .as_ref()
         .and_then(|version| if let ParsedSchema::Json(known) = &*version.parsed { Some(known) } else { None });
-    let top = if alone {
+    let layout = if alone {
         RowLayout::Alone
     } else {
         known.map_or(RowLayout::Object, |known| RowLayout::for_columns(known, columns))
@@ -92,7 +92,7 @@ pub async fn framing(
 
     let wider = |column: &&Field| {
         let known = known?;
-        if !settings.registers || is_empty(column) {
+        if !settings.auto_register || is_empty(column) {
             return None;
         }
         let root = known.root().value;
@@ -105,7 +105,7 @@ pub async fn framing(
 
     let mut changes = Vec::new();
     let (described, is_loose) = describe_columns(columns, known, wider, is_fixed, &mut changes);
-    let generated = with_header(&row_schema(columns, &described, known, top), title);
+    let generated = with_header(&row_schema(columns, &described, known, layout), title);
     let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json)?;
 
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
@@ -113,28 +113,29 @@ pub async fn framing(
         let mut prefix = Vec::new();
         put_prefix(&mut prefix, id, None);
 
-        let roles = SchemaPair { old: "the latest version", new_reads: false };
+        let roles = SchemaPair { old_label: "the latest version", is_new_reader: false };
         let is_lenient = false;
-        let needs_rows = |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, top).is_some();
+        let needs_rows =
+            |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, layout).is_some();
         let is_checked = is_loose
             || matches!(&*reader, ParsedSchema::Json(reader) if needs_rows(reader))
             || !reader.differences(&schema, roles, is_lenient).is_empty();
-        let warning = if let ParsedSchema::Json(reader) = &*reader { warning(reader, columns, top) } else { None };
-        Framing { prefix, validation_schema: is_checked.then_some(reader), top, warning }
+        let warning = if let ParsedSchema::Json(reader) = &*reader { warning(reader, columns, layout) } else { None };
+        Framing { prefix, validation_schema: is_checked.then_some(reader), layout, warning }
     };
 
     let mut next = (Definition::new(SchemaType::Json, generated.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
     if let Some((latest, known)) = latest.as_ref().zip(known) {
         // No row is written as an object, so required properties do not need columns.
-        if top == RowLayout::Either && columns.len() == 1 {
+        if layout == RowLayout::Either && columns.len() == 1 {
             return Ok(framing_for(latest.id, latest.parsed.clone()));
         }
 
         misfit = "its values have a different type".to_owned();
         if compare(known, known.root(), &generated, &mut changes).map_err(invalid)? {
             // Without registration, keep a null type unchanged: rows that contain only nulls still match it.
-            changes.retain(|(_, name, _)| name.is_some() || settings.registers);
+            changes.retain(|(_, name, _)| name.is_some() || settings.auto_register);
             let Some((_, name, _)) = changes.first() else { return Ok(framing_for(latest.id, latest.parsed.clone())) };
             if let Some(name) = name {
                 misfit = format!("it does not allow the property {name:?} with the type of its column");
@@ -273,7 +274,7 @@ fn described(column: &Field) -> Field {
 /// # Errors
 /// Fails if the registry is unavailable.
 pub async fn has_property(registry: &RegistryClient, topic: &str, name: &str) -> Result<bool, Error> {
-    let latest = registry.latest(&registry.settings().subjects.subject(topic, &record_name(topic))).await?;
+    let latest = registry.latest(&registry.settings().value_subjects.subject(topic, &record_name(topic))).await?;
     let Some(ParsedSchema::Json(schema)) = latest.as_ref().map(|latest| &*latest.parsed) else { return Ok(false) };
     Ok(json_schema::columns(schema).find(name).is_some())
 }
@@ -467,7 +468,7 @@ impl<'a> RowValidator<'a> {
         Some(RowValidator {
             schema,
             validator: Validator::new(schema),
-            restorer: Restorer::new(schema, columns, framing.top),
+            restorer: Restorer::new(schema, columns, framing.layout),
         })
     }
 

@@ -55,7 +55,7 @@ pub async fn protobuf_rows<E: From<Error>>(
     newest: RecentSchemas<'_, E>,
     columns: &[(usize, &Field)],
 ) -> Result<DeclaredRows, E> {
-    let subject = registry.settings().subjects.subject(topic, &record_name(topic));
+    let subject = registry.settings().value_subjects.subject(topic, &record_name(topic));
     let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
     let merged_fields: Fields = fields.iter().map(|field| merged_field(field)).collect();
 

@@ -149,7 +149,7 @@ fn unit_and_total_rows_are_skipped() {
     let dates = "day,sales\n2026-01-01,5\n2026-01-02,7\nTotal,12\nSum,12\n";
     let (records, notices) = read(dates, &CsvOptions::default()).unwrap();
     assert_eq!((records.len(), notices.len(), &*records[1].1), (2, 2, r#"{"day":"2026-01-02","sales":7}"#));
-    let text = CsvOptions { text: vec!["day".to_owned()], ..CsvOptions::default() };
+    let text = CsvOptions { text_columns: vec!["day".to_owned()], ..CsvOptions::default() };
     assert_eq!(read(dates, &text).unwrap().0[2].1, r#"{"day":"Total","sales":12}"#);
     // A last row is kept if its column contains other words too.
     let (records, notices) = read("id,sales\n1,5\nA,7\n2,8\n3,9\nB,12\n", &CsvOptions::default()).unwrap();

@@ -20,7 +20,7 @@ impl AvroSchema {
     /// Returns a message that identifies the invalid part of the schema.
     pub(crate) fn check(&self) -> Result<(), String> {
         let mut steps_left = MAX_STEPS;
-        for avro_type in &self.types[self.referenced..] {
+        for avro_type in &self.types[self.referenced_type_count..] {
             let Some(name) = avro_type.kind.named().map(|named| &named.name) else { continue };
             check_length(&name.to_string())?;
             check_name(&name.name, avro_type.kind.word())?;

@@ -286,14 +286,14 @@ mod tests {
     fn difference_message_suggests_fix() {
         let old = record(r#"{"name":"a","type":"int"}"#);
         let new = record(r#"{"name":"b","type":"int"}"#);
-        let backward = differences(&new, &old, SchemaPair { old: "version 3", new_reads: true });
+        let backward = differences(&new, &old, SchemaPair { old_label: "version 3", is_new_reader: true });
         assert_eq!(
             backward[0].message,
             "field \"b\" of R has no default in the new schema, and version 3 lacks the field: give it a default, as in \
              \"default\": null"
         );
         assert_eq!((backward.len(), backward[0].path.as_str()), (1, "/fields/0"));
-        let forward = differences(&old, &new, SchemaPair { old: "version 3", new_reads: false });
+        let forward = differences(&old, &new, SchemaPair { old_label: "version 3", is_new_reader: false });
         assert!(forward[0].message.ends_with("and the new schema lacks the field: keep the field"));
     }
 
@@ -306,8 +306,8 @@ mod tests {
         };
         let old = next("");
         let new = next(r#",{"name":"n","type":"int"}"#);
-        let found = differences(&new, &old, SchemaPair { old: "version 1", new_reads: true });
+        let found = differences(&new, &old, SchemaPair { old_label: "version 1", is_new_reader: true });
         assert_eq!(found.iter().map(|found| found.path.as_str()).collect::<Vec<_>>(), ["/fields/1"]);
-        assert_eq!(differences(&new, &new, SchemaPair { old: "version 1", new_reads: true }), []);
+        assert_eq!(differences(&new, &new, SchemaPair { old_label: "version 1", is_new_reader: true }), []);
     }
 }

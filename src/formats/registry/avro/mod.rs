@@ -24,7 +24,7 @@ pub struct AvroSchema {
     types: Vec<Type>,
     root: TypeId,
     /// The number of leading entries in `types` that come from referenced schemas.
-    referenced: usize,
+    referenced_type_count: usize,
 }
 
 /// The index of a type in its schema.

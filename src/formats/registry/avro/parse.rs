@@ -46,9 +46,9 @@ impl AvroSchema {
         for reference in references {
             parser.text(reference).map_err(|problem| format!("in a referenced schema: {problem}"))?;
         }
-        let referenced = parser.types.len();
+        let referenced_type_count = parser.types.len();
         let root = parser.text(text)?;
-        let schema = AvroSchema { types: parser.types, root, referenced };
+        let schema = AvroSchema { types: parser.types, root, referenced_type_count };
         if !schema.is_shallow(root, 0, &mut HashSet::from([root])) {
             return Err(format!("with those of its references, its types are nested more than {MAX_DEPTH} deep"));
         }

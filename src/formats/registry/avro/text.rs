@@ -63,7 +63,7 @@ impl Writer<'_> {
                     object.insert("type".to_owned(), kind.word().into());
                 }
                 Some(named) => {
-                    let is_referenced = id.0 < self.schema.referenced && !self.with_references;
+                    let is_referenced = id.0 < self.schema.referenced_type_count && !self.with_references;
                     if is_referenced || !self.written.insert(id) {
                         return relative(&named.name, namespace).into();
                     }

@@ -29,7 +29,7 @@ impl OAuthTokenSource for Issuer {
             let scope = self.scope.as_deref().map(|scope| format!("&scope={}", form_encoded(scope)));
             let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
             let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
-            let content = HttpRequestSpec { method: "POST", body, largest: 1 << 20 };
+            let content = HttpRequestSpec { method: "POST", body, max_response_bytes: 1 << 20 };
 
             let sending =
                 exchange_through(self.proxy.as_ref(), transport, self.tls.as_ref(), &self.url, &headers, content);

@@ -21,12 +21,12 @@ impl RegistryClient {
         let content = HttpRequestSpec {
             method,
             body: body.as_ref().map(|body| (JSON, body.as_bytes())),
-            largest: MAX_RESPONSE_BYTES,
+            max_response_bytes: MAX_RESPONSE_BYTES,
         };
         let retries = self.settings.retries;
 
         let mut problem = "it has no address".to_owned();
-        let mut delay = retries.first;
+        let mut delay = retries.initial_backoff;
         let mut retry_after = Duration::ZERO;
         let mut spent = Duration::ZERO;
         let mut attempt_start = self.clock.monotonic();
@@ -36,7 +36,7 @@ impl RegistryClient {
                 if spent >= retries.budget {
                     break;
                 }
-                let wait = delay.max(std::mem::take(&mut retry_after)).min(retries.longest);
+                let wait = delay.max(std::mem::take(&mut retry_after)).min(retries.max_backoff);
                 self.clock.sleep(wait).await;
                 delay = delay.saturating_mul(2);
                 attempt_start = self.clock.monotonic();

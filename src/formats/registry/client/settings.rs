@@ -76,9 +76,9 @@ pub struct RetryPolicy {
     /// The maximum number of retries.
     pub max_retries: u32,
     /// The initial backoff, which doubles after each retry.
-    pub first: Duration,
+    pub initial_backoff: Duration,
     /// The maximum backoff, even if the registry requests a longer delay.
-    pub longest: Duration,
+    pub max_backoff: Duration,
 }
 
 /// A subject name strategy.
@@ -152,11 +152,11 @@ pub struct Settings {
     /// The TLS client, if any URL uses HTTPS.
     pub tls: Option<TlsClient>,
     /// The subject name strategy for values.
-    pub subjects: SubjectNames,
+    pub value_subjects: SubjectNames,
     /// The subject name strategy for keys.
     pub key_subjects: SubjectNames,
     /// Whether to register new schemas automatically.
-    pub registers: bool,
+    pub auto_register: bool,
     /// The token cache, if OAuth is configured.
     pub tokens: Option<Arc<OAuthTokenCache>>,
     /// The proxy for all requests.
@@ -199,13 +199,18 @@ impl Settings {
 
         let timeout = Duration::from_secs_f64(number(&keys, "timeout", 30.0)?);
         let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));
-        let first = millis("retries.wait.ms", 300.0)?;
-        let longest = millis("retries.max.wait.ms", 20_000.0)?;
+        let initial_backoff = millis("retries.wait.ms", 300.0)?;
+        let max_backoff = millis("retries.max.wait.ms", 20_000.0)?;
         // Unless `timeout` or `max.retries` is set, limit the time spent on retries so that an unresponsive server is
         // reported promptly.
         let is_configured = keys.contains_key("timeout") || keys.contains_key("max.retries");
         let budget = if is_configured { Duration::MAX } else { Duration::from_secs(25) };
-        let retries = RetryPolicy { budget, max_retries: number(&keys, "max.retries", 3.0)? as u32, first, longest };
+        let retries = RetryPolicy {
+            budget,
+            max_retries: number(&keys, "max.retries", 3.0)? as u32,
+            initial_backoff,
+            max_backoff,
+        };
 
         let tokens = match issuer {
             None => None,
@@ -220,9 +225,10 @@ impl Settings {
         };
 
         let strategy = |key| keys.get(key).map_or(Ok(SubjectNames::default()), |name| SubjectNames::parse(key, name));
-        let subjects = strategy("value.subject.name.strategy")?;
+        let value_subjects = strategy("value.subject.name.strategy")?;
         let key_subjects = strategy("key.subject.name.strategy")?;
-        let registers = keys.get("auto.register.schemas").is_none_or(|text| !text.trim().eq_ignore_ascii_case("false"));
+        let auto_register =
+            keys.get("auto.register.schemas").is_none_or(|text| !text.trim().eq_ignore_ascii_case("false"));
 
         let socks5_proxy = kafka.iter().rfind(|(key, _)| key.replace('_', ".") == "socks5.proxy");
         let socks5_proxy = Socks5Proxy::parse(socks5_proxy.map_or("", |(_, value)| value.as_str()))?;
@@ -231,9 +237,9 @@ impl Settings {
             urls,
             headers,
             tls,
-            subjects,
+            value_subjects,
             key_subjects,
-            registers,
+            auto_register,
             tokens,
             proxy,
             socks5_proxy,
@@ -455,9 +461,9 @@ mod tests {
             ("TopicRecordNameStrategy", "orders-shop.Order"),
         ] {
             let settings = settings(&[], &[url, ("value.subject.name.strategy", name)]).unwrap().unwrap();
-            assert_eq!(settings.subjects.subject("orders", "shop.Order"), expected);
+            assert_eq!(settings.value_subjects.subject("orders", "shop.Order"), expected);
         }
-        assert!(!settings(&[], &[url, ("auto.register.schemas", "False")]).unwrap().unwrap().registers);
+        assert!(!settings(&[], &[url, ("auto.register.schemas", "False")]).unwrap().unwrap().auto_register);
     }
 
     #[test]

@@ -51,7 +51,7 @@ impl Parser {
     /// Appends the previous token's trailing comment to `doc`.
     fn with_trailing(&self, mut doc: String) -> String {
         let last = self.position.checked_sub(1).and_then(|last| self.tokens.get(last));
-        let trailing = last.map(|token| token.trailing.as_str()).unwrap_or_default();
+        let trailing = last.map(|token| token.trailing_comment.as_str()).unwrap_or_default();
         if !doc.is_empty() && !trailing.is_empty() {
             doc.push('\n');
         }

@@ -10,7 +10,7 @@ pub struct Token {
     /// The leading comment, which ends on the previous line or on the token's own line.
     pub doc: String,
     /// The trailing comment on the same line.
-    pub trailing: String,
+    pub trailing_comment: String,
 }
 
 /// The kinds of tokens.
@@ -45,7 +45,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, String> {
                     Some(last) => {
                         let mut trailing = Comment::default();
                         lexer.comment(&mut trailing)?;
-                        last.trailing = trailing.text;
+                        last.trailing_comment = trailing.text;
                     }
                     None => lexer.comment(&mut doc)?,
                 }
@@ -68,7 +68,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, String> {
 
         let doc = std::mem::take(&mut doc);
         let doc = if doc.last_line + 1 >= line { doc.text } else { String::new() };
-        tokens.push(Token { kind, line, doc, trailing: String::new() });
+        tokens.push(Token { kind, line, doc, trailing_comment: String::new() });
     }
 }
 

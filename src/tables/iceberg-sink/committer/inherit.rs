@@ -75,9 +75,11 @@ impl TopicTables {
         };
 
         let older = undone.unknown.iter().filter_map(|(index, from)| Some((*index, (*from, undone.as_of?))));
-        let mut limits =
-            RowLimits { ends: earlier.metadata.offsets().into_iter().map(limited).collect(), older: older.collect() };
-        if limits.ends.values().all(|end| *end == 0) {
+        let mut limits = RowLimits {
+            end_offsets: earlier.metadata.offsets().into_iter().map(limited).collect(),
+            age_limits: older.collect(),
+        };
+        if limits.end_offsets.values().all(|end| *end == 0) {
             return Ok(());
         }
 
@@ -85,7 +87,7 @@ impl TopicTables {
             let committed =
                 dead_letters.as_ref().map(|table| table.metadata.offsets()).filter(|committed| !committed.is_empty());
             if let Some(committed) = committed {
-                for (index, end) in &mut limits.ends {
+                for (index, end) in &mut limits.end_offsets {
                     *end = committed.get(index).map_or(0, |committed| *committed.min(end));
                 }
             } else if let Some(earlier) = Table::open_if_exists(origin_table_dir(store, &from, BAD_DIR_SUFFIX)).await? {
@@ -98,7 +100,7 @@ impl TopicTables {
             }
         }
 
-        modes.truncated_to(&limits.ends).store(&mut self.table.metadata);
+        modes.truncated_to(&limits.end_offsets).store(&mut self.table.metadata);
         self.table.copy_rows(&earlier, &limits, shutdown, now).await
     }
 }
@@ -143,6 +145,6 @@ impl Table {
             }
         }
 
-        self.commit(Change::new(files, limits.ends.clone(), BTreeMap::new()), now).await
+        self.commit(Change::new(files, limits.end_offsets.clone(), BTreeMap::new()), now).await
     }
 }

@@ -239,7 +239,7 @@ impl TopicTailReader {
                     return self.take_record_batch().map(Some);
                 }
 
-                let age = self.consumer.network().age();
+                let age = self.consumer.network().metadata_age();
                 let metadata_ttl = self.consumer.network().config().metadata_max_age.saturating_sub(age);
                 if metadata_ttl.is_zero() && self.consumer.config().group_id.is_none() {
                     self.refresh_metadata().await;
@@ -357,7 +357,7 @@ impl TopicTailReader {
         match event {
             RebalanceEvent::Assigned(_) => self.has_assignment = true,
             // Under the consumer group protocol, no assignment follows a revocation.
-            RebalanceEvent::Revoked(_) if self.consumer.config().follows_coordinator => {}
+            RebalanceEvent::Revoked(_) if self.consumer.config().uses_consumer_protocol => {}
             RebalanceEvent::Revoked(_) | RebalanceEvent::Lost(_) => self.has_assignment = false,
         }
 

@@ -23,30 +23,30 @@ pub(super) enum Value<'a> {
 /// Writes lines of named values. Writes nothing if `silent` is set.
 pub(super) struct Fields<'o> {
     output: &'o mut Output,
-    json: bool,
-    silent: bool,
+    is_json: bool,
+    is_silent: bool,
     /// Whether the current line already contains a value.
-    begun: bool,
+    has_fields: bool,
 }
 
 impl<'o> Fields<'o> {
     /// Creates a writer to `output`, in text or JSON; with `silent` it writes nothing.
-    pub(super) fn new(output: &'o mut Output, json: bool, silent: bool) -> Fields<'o> {
-        Fields { output, json, silent, begun: false }
+    pub(super) fn new(output: &'o mut Output, is_json: bool, silent: bool) -> Fields<'o> {
+        Fields { output, is_json, is_silent: silent, has_fields: false }
     }
 
     /// Returns whether the lines are JSON.
     pub(super) fn is_json(&self) -> bool {
-        self.json
+        self.is_json
     }
 
     /// Starts a line. JSON output begins with a `kind` field, and text output with the prefix `mark`.
     pub(super) fn begin(&mut self, kind: &str, mark: &str) -> Result<(), Failure> {
-        self.begun = false;
-        match (self.silent, self.json) {
+        self.has_fields = false;
+        match (self.is_silent, self.is_json) {
             (true, _) => Ok(()),
             (false, true) => {
-                self.begun = true;
+                self.has_fields = true;
                 write!(self.output, "{{\"kind\":\"{kind}\"")
             }
             (false, false) => self.output.bytes(mark.as_bytes()),
@@ -55,7 +55,7 @@ impl<'o> Fields<'o> {
 
     /// Adds a value.
     pub(super) fn add(&mut self, name: &str, value: Value<'_>) -> Result<(), Failure> {
-        match (self.silent, self.json) {
+        match (self.is_silent, self.is_json) {
             (true, _) => Ok(()),
             (false, true) => self.add_json(name, value),
             (false, false) => self.add_text(name, value),
@@ -64,7 +64,7 @@ impl<'o> Fields<'o> {
 
     /// Ends the line.
     pub(super) fn end(&mut self) -> Result<(), Failure> {
-        match (self.silent, self.json) {
+        match (self.is_silent, self.is_json) {
             (true, _) => Ok(()),
             (false, true) => self.output.bytes(b"}\n"),
             (false, false) => self.output.bytes(b"\n"),
@@ -72,7 +72,7 @@ impl<'o> Fields<'o> {
     }
 
     fn add_text(&mut self, name: &str, value: Value<'_>) -> Result<(), Failure> {
-        let gap = if std::mem::replace(&mut self.begun, true) { " " } else { "" };
+        let gap = if std::mem::replace(&mut self.has_fields, true) { " " } else { "" };
         write!(self.output, "{gap}{name}: ")?;
         match value {
             Value::Int(number) => write!(self.output, "{number}"),
@@ -97,7 +97,7 @@ impl<'o> Fields<'o> {
             Value::List(items) => items.iter().map(|item| String::from_utf8_lossy(item)).collect(),
             Value::Optional(number) => serde_json::Value::from(number),
         };
-        let comma = if std::mem::replace(&mut self.begun, true) { "," } else { "" };
+        let comma = if std::mem::replace(&mut self.has_fields, true) { "," } else { "" };
         write!(self.output, "{comma}\"{name}\":{value}")
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Segment {
     len: u64,
     buffer: Vec<u8>,
     /// The position of the batch in the buffer, if there is one.
-    current: Option<u64>,
+    current_position: Option<u64>,
 }
 
 impl Segment {
@@ -41,13 +41,13 @@ impl Segment {
             position: 0,
             len,
             buffer: Vec::new(),
-            current: None,
+            current_position: None,
         })
     }
 
     /// Returns the next batch and its position; `None` at the end. After an error there are no more batches.
     pub(super) fn next(&mut self) -> Result<Option<PositionedBatch<'_>>, Failure> {
-        self.current = None;
+        self.current_position = None;
         if !self.read()? {
             return Ok(None);
         }
@@ -65,7 +65,7 @@ impl Segment {
 
         match &batch {
             Ok(batch) => {
-                self.current = Some(position);
+                self.current_position = Some(position);
                 self.position += batch.size_in_bytes() as u64;
             }
             Err(_) => self.len = self.position,
@@ -80,7 +80,7 @@ impl Segment {
         wanted: impl Fn(u64, &Batch<'_>) -> bool,
     ) -> Result<Option<(u64, Batch<'_>)>, Failure> {
         loop {
-            if let Some(position) = self.current
+            if let Some(position) = self.current_position
                 && Batch::parse(&self.buffer).is_ok_and(|batch| wanted(position, &batch))
             {
                 return Ok(Batch::parse(&self.buffer).ok().map(|batch| (position, batch)));
@@ -146,11 +146,11 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
         batches += 1;
         let crc = batch.verify_crc();
         show_batch(&batch, position, crc.is_ok(), fields)?;
-        check.batch(&batch, depth.records, position, findings);
+        check.check_batch(&batch, depth.shows_records, position, findings);
 
         if let Err(error) = crc {
             findings.problems.push(format!("at position {position}: {error}"));
-        } else if !depth.records {
+        } else if !depth.shows_records {
             records += u64::from(batch.record_count().max(0).unsigned_abs());
         } else {
             match batch.body(MAX_BODY) {
@@ -160,7 +160,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
         }
     }
 
-    if depth.records {
+    if depth.shows_records {
         check.finish(findings);
     }
     findings.summary = match check.first {
@@ -191,7 +191,7 @@ fn dump_records(
             Ok(record) => {
                 count += 1;
                 max_timestamp = max_timestamp.max(record.timestamp);
-                check.record(record.offset, position, findings);
+                check.check_record(record.offset, position, findings);
                 show_record(&batch, &record, depth, fields)?;
             }
             Err(error) => findings.problems.push(format!("at position {position}: {error}")),
@@ -243,7 +243,7 @@ fn show_record(
 ) -> Result<(), Failure> {
     let size = |bytes: Option<&[u8]>| Value::Int(bytes.map_or(-1, |bytes| bytes.len() as i64));
     fields.begin("record", "| ")?;
-    if depth.metadata {
+    if depth.shows_metadata {
         let sequence = match batch.base_sequence() {
             base if base < 0 => -1,
             base => increment_sequence(base, (record.offset - batch.base_offset()) as i32),
@@ -260,7 +260,7 @@ fn show_record(
         }
     }
 
-    if depth.data && !batch.is_control() {
+    if depth.shows_data && !batch.is_control() {
         if let Some(key) = record.key {
             fields.add("key", Value::Bytes(key))?;
         }
@@ -316,7 +316,7 @@ impl OffsetOrderCheck {
     }
 
     /// Checks a batch's offsets. Set `records` if its records will then be checked individually.
-    fn batch(&mut self, batch: &Batch<'_>, records: bool, position: u64, findings: &mut Findings) {
+    fn check_batch(&mut self, batch: &Batch<'_>, records: bool, position: u64, findings: &mut Findings) {
         let base = batch.base_offset();
         let last = batch.last_offset();
         if base <= self.end {
@@ -334,7 +334,7 @@ impl OffsetOrderCheck {
         }
     }
 
-    fn record(&mut self, offset: Offset, position: u64, findings: &mut Findings) {
+    fn check_record(&mut self, offset: Offset, position: u64, findings: &mut Findings) {
         if self.last.is_some_and(|last| offset <= last) {
             findings.problems.push(format!("at position {position}: offset {offset} does not ascend"));
         }

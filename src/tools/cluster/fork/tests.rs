@@ -40,7 +40,7 @@ async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
     if brokers == 1 {
         settings.set("log.dirs", "/data");
         settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
-        return LocalCluster::alone(settings).await.unwrap();
+        return LocalCluster::start_single(settings).await.unwrap();
     }
     LocalCluster::start(&settings, brokers, "127.0.0.1", 0, Path::new("/data")).await.unwrap()
 }

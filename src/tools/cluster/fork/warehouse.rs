@@ -25,10 +25,10 @@ use super::run_blocking;
 /// The store directories and cluster ids of an original cluster and its fork.
 pub(super) struct Warehouses<'a> {
     pub(super) fs: &'a dyn FileSystem,
-    pub(super) from: &'a Path,
-    pub(super) to: &'a Path,
-    pub(super) origin: &'a str,
-    pub(super) fork: &'a str,
+    pub(super) source_dir: &'a Path,
+    pub(super) target_dir: &'a Path,
+    pub(super) origin_id: &'a str,
+    pub(super) fork_id: &'a str,
 }
 
 impl Warehouses<'_> {
@@ -39,25 +39,26 @@ impl Warehouses<'_> {
         files: Option<&RemoteSegmentStore>,
         image: &MetadataImage,
     ) -> Result<(), CopyError> {
-        let failed =
-            |source| CopyError::from(RemoteTopicLookupError::Read { url: self.from.display().to_string(), source });
+        let failed = |source| {
+            CopyError::from(RemoteTopicLookupError::Read { url: self.source_dir.display().to_string(), source })
+        };
         let segments = match files {
-            Some(files) => self.segments(files).await.map_err(failed)?,
+            Some(files) => self.segment_names(files).await.map_err(failed)?,
             None => HashSet::new(),
         };
 
         let shared = run_blocking(|| self.share_all(&segments, image));
         if let Some(files) = files {
-            files.delete_cluster(self.fork).await.map_err(failed)?;
+            files.delete_cluster(self.fork_id).await.map_err(failed)?;
         }
-        shared.map_err(|source| CopyError::File { path: self.to.to_owned(), source })
+        shared.map_err(|source| CopyError::File { path: self.target_dir.to_owned(), source })
     }
 
     /// Returns the file names of the fork's remote segments. The names are unique, because each contains a random id.
-    async fn segments(&self, files: &RemoteSegmentStore) -> Result<HashSet<String>, RemoteStorageError> {
+    async fn segment_names(&self, files: &RemoteSegmentStore) -> Result<HashSet<String>, RemoteStorageError> {
         let mut names = HashSet::new();
-        for (topic, topic_id) in files.topics(self.fork).await? {
-            let any = RemotePartitionDir { cluster_id: self.fork.to_owned(), topic, topic_id, partition: 0 };
+        for (topic, topic_id) in files.topics(self.fork_id).await? {
+            let any = RemotePartitionDir { cluster_id: self.fork_id.to_owned(), topic, topic_id, partition: 0 };
             let segments = files.partitions(&any).await?.into_values().flat_map(|(_, state)| state.segments);
             names.extend(segments.filter_map(|segment| segment.object.rsplit('/').next().map(str::to_owned)));
         }
@@ -66,7 +67,7 @@ impl Warehouses<'_> {
 
     fn share_all(&self, segments: &HashSet<String>, image: &MetadataImage) -> io::Result<()> {
         for cluster in self.list(Path::new(""))?.into_iter().filter(|entry| entry.is_dir && entry.name != TABLES) {
-            self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork || segments.contains(name))?;
+            self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork_id || segments.contains(name))?;
         }
 
         let origins: Vec<TopicOrigin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
@@ -76,7 +77,7 @@ impl Warehouses<'_> {
             .filter_map(|incarnation| RemotePartitionDir::from_topic_prefix(&incarnation.folder, 0));
         let (mut clusters, mut ids): (BTreeSet<_>, BTreeSet<_>) =
             incarnations.map(|incarnation| (incarnation.cluster_id, incarnation.topic_id.to_string())).unzip();
-        clusters.insert(self.origin.to_owned());
+        clusters.insert(self.origin_id.to_owned());
         ids.extend(image.topics().map(|topic| topic.id.to_string()));
 
         clusters.iter().try_for_each(|cluster| self.share_tables(cluster, &ids))
@@ -98,7 +99,7 @@ impl Warehouses<'_> {
 
     /// Lists a directory of the original's store. A missing directory counts as empty.
     fn list(&self, dir: &Path) -> io::Result<Vec<strandline_log::fs::DirEntry>> {
-        match self.fs.list(&self.from.join(dir)) {
+        match self.fs.list(&self.source_dir.join(dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             listed => listed,
         }
@@ -111,8 +112,8 @@ impl Warehouses<'_> {
             if entry.is_dir {
                 self.share(&path, is_selected)?;
             } else if is_selected(&entry.name) {
-                self.fs.create_dir_all(&self.to.join(dir))?;
-                match share_or_copy(self.fs, &self.from.join(&path), &self.to.join(&path), None) {
+                self.fs.create_dir_all(&self.target_dir.join(dir))?;
+                match share_or_copy(self.fs, &self.source_dir.join(&path), &self.target_dir.join(&path), None) {
                     // The table expired an old version after the listing.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     shared => _ = shared?,

@@ -59,7 +59,8 @@ impl Plan {
         let is_filtered = search.key.is_some() || search.text.is_some();
         let look_up = async |partitions: &[i32], timestamp: Timestamp| -> HashMap<i32, ListedOffset> {
             let queries = partitions.iter().map(|index| (TopicPartition::new(&*topic.name, *index), timestamp));
-            let found = console.admin().offsets_soon(&queries.collect::<Vec<_>>(), true, OPTIONAL_TIMEOUT).await;
+            let found =
+                console.admin().list_offsets_best_effort(&queries.collect::<Vec<_>>(), true, OPTIONAL_TIMEOUT).await;
             found.into_iter().map(|(partition, listed)| (partition.partition, listed)).collect()
         };
 

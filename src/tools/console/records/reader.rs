@@ -263,7 +263,7 @@ impl Chunk {
             Chunk { items: Vec::new(), next_offset: fetched.next_offset.min(end), bytes: fetched.batches.len() };
         for batch in batches(&fetched.batches) {
             let batch = batch.map_err(batch_error)?;
-            if aborted.drops(&batch).map_err(batch_error)? || batch.is_control() {
+            if aborted.is_batch_aborted(&batch).map_err(batch_error)? || batch.is_control() {
                 continue;
             }
 

@@ -60,14 +60,14 @@ impl HttpPool {
 
             if let Some(mut connection) = self.take(&origin)
                 && drive_while(&mut connection.driver, connection.sender.ready()).await.is_ok()
-                && let Ok(response) = connection.round_trip(request.clone(), content.largest).await
+                && let Ok(response) = connection.round_trip(request.clone(), content.max_response_bytes).await
             {
                 self.put(origin, connection);
                 return Ok(response);
             }
 
             let mut connection = connect(proxy, &self.transport, tls, url).await.map_err(fail)?;
-            let response = connection.round_trip(request, content.largest).await.map_err(fail)?;
+            let response = connection.round_trip(request, content.max_response_bytes).await.map_err(fail)?;
             self.put(origin, connection);
             Ok(response)
         })

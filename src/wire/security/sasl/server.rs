@@ -165,7 +165,7 @@ impl SaslServerExchange {
         let account = if first.is_token {
             accounts.delegation_token(hash, &first.user, now).map(|token| {
                 let identity =
-                    ClaimedScramIdentity { user: token.owner, expires: Some(token.expires), is_delegated: true };
+                    ClaimedScramIdentity { user: token.owner, expires: Some(token.expires_at), is_delegated: true };
                 (identity, token.credential)
             })
         } else {
@@ -318,7 +318,7 @@ mod tests {
             (id == "id" && now <= 9).then(|| DelegationTokenCredential {
                 owner: "app".to_owned(),
                 credential,
-                expires: 9,
+                expires_at: 9,
             })
         }
 

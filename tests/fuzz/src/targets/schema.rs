@@ -39,8 +39,8 @@ pub fn parse(bytes: &[u8]) {
         }
         let _ = (schema.text(true), schema.formatted("serialized"), schema.formatted("resolved"));
         if let Some(other) = str::from_utf8(other).ok().and_then(|other| ParsedSchema::read(kind, other, &[]).ok()) {
-            schema.differences(&other, SchemaPair { old: "version 1", new_reads: true }, false);
-            other.differences(&schema, SchemaPair { old: "version 1", new_reads: false }, true);
+            schema.differences(&other, SchemaPair { old_label: "version 1", is_new_reader: true }, false);
+            other.differences(&schema, SchemaPair { old_label: "version 1", is_new_reader: false }, true);
         }
     });
 }

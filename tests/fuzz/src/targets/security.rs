@@ -44,7 +44,11 @@ pub fn token(bytes: &[u8]) {
     let (set, token) = text.split_once('\n').unwrap_or(("", &text));
     within((1 << 20) + 256 * bytes.len(), || {
         let _ = jaas::parse(token);
-        let expected = ExpectedJwtClaims { subject_claim: "sub".to_owned(), skew: 30, ..ExpectedJwtClaims::default() };
+        let expected = ExpectedJwtClaims {
+            subject_claim: "sub".to_owned(),
+            clock_skew_seconds: 30,
+            ..ExpectedJwtClaims::default()
+        };
         let keys = jwt::keys(set.as_bytes()).unwrap_or_default();
         let now = 1_700_000_000_000;
         let unsigned = jwt::check_claims(token, &expected, now);

@@ -12,7 +12,11 @@ use super::*;
 fn brokers(racks: impl IntoIterator<Item = usize>) -> Vec<BalancerBroker> {
     (0..)
         .zip(racks)
-        .map(|(id, rack)| BalancerBroker { id, rack: Some(rack.to_string()), role: ReplicaPlacementEligibility::Open })
+        .map(|(id, rack)| BalancerBroker {
+            id,
+            rack: Some(rack.to_string()),
+            eligibility: ReplicaPlacementEligibility::Open,
+        })
         .collect()
 }
 
@@ -90,7 +94,7 @@ proptest! {
     #[test]
     fn balance_preserves_replication_factor_and_racks_and_is_idempotent((mut brokers, before) in clusters(4), closed in 0..20_usize) {
         if let Some(broker) = brokers.get_mut(closed) {
-            broker.role = ReplicaPlacementEligibility::Closed;
+            broker.eligibility = ReplicaPlacementEligibility::Closed;
         }
         let plan = balance(&brokers, &before);
         for (index, target) in &plan.moves {
@@ -108,7 +112,7 @@ proptest! {
         let (mean, distance) = spread(&sums(&brokers, &applied(&before, &plan), bytes));
         let largest = before.iter().map(|partition| partition.bytes).max().unwrap_or(0) as f64;
         prop_assert!(distance <= (0.1 * mean).max(largest + 0.05 * mean) + 1.0, "{distance} from {mean}");
-        prop_assert!((distance - 0.1 * mean).abs() < 1e-6 || plan.is_even == (distance < 0.1 * mean));
+        prop_assert!((distance - 0.1 * mean).abs() < 1e-6 || plan.is_balanced == (distance < 0.1 * mean));
     }
 
     #[test]
@@ -129,7 +133,7 @@ proptest! {
 
     #[test]
     fn drain_moves_only_the_replicas_on_leaving_brokers((mut brokers, before) in clusters(4), count in 1..3_usize) {
-        brokers.iter_mut().take(count).for_each(|broker| broker.role = ReplicaPlacementEligibility::Leaving);
+        brokers.iter_mut().take(count).for_each(|broker| broker.eligibility = ReplicaPlacementEligibility::Leaving);
         let remaining: Vec<NodeId> = brokers.iter().skip(count).map(|broker| broker.id).collect();
         let going = |partition: &BalancerPartition| partition.replicas.iter().filter(|id| !remaining.contains(id)).count();
         let plan = match drain(&brokers, &before) {
@@ -149,7 +153,7 @@ proptest! {
             prop_assert!(has >= had.min(racks(&brokers, &remaining)), "{old:?} {new:?}");
             fewer_racks += usize::from(has < had);
         }
-        prop_assert_eq!(plan.fewer_racks, fewer_racks);
+        prop_assert_eq!(plan.partitions_losing_racks, fewer_racks);
         prop_assert_eq!(copied(&before, &plan, |_| 1), before.iter().map(going).sum::<usize>() as u64);
         prop_assert_eq!(drain(&brokers, &after).map(|plan| plan.moves), Ok(Vec::new()));
     }
@@ -159,7 +163,7 @@ proptest! {
 fn drain_keeps_a_balanced_cluster_balanced() {
     let mut brokers = brokers([0; 6]);
     let before = striped((0..300).map(|index| 500 + index * 7 % 1_000), 3, 6);
-    brokers[5].role = ReplicaPlacementEligibility::Leaving;
+    brokers[5].eligibility = ReplicaPlacementEligibility::Leaving;
     let after = applied(&before, &drain(&brokers, &before).unwrap());
     for quantity in [bytes, replicas, leaders] {
         let (mean, distance) = spread(&sums(&brokers[..5], &after, quantity));
@@ -181,7 +185,7 @@ fn leadership_is_passed_along_a_chain_of_brokers() {
     let brokers = brokers([0; 3]);
     let before = [on([0, 1]), on([0, 1]), on([1, 2])];
     let mut layout = PlannedReplicaPlacement::new(&brokers, &before);
-    layout.even_leaders(&[true; 3]);
+    layout.balance_leaders(&[true; 3]);
     assert_eq!(sums(&brokers, &applied(&before, &layout.plan(&before)), leaders), [1, 1, 1]);
 }
 
@@ -205,6 +209,6 @@ fn a_large_cluster_is_planned_in_a_second() {
     let plan = balance(&brokers, &before);
     let took = clock.monotonic() - began;
     println!("{} moves in {took:?}", plan.moves.len());
-    assert!(plan.is_even && plan.fewer_racks == 0 && copied(&before, &plan, |_| 1) <= 66_000);
+    assert!(plan.is_balanced && plan.partitions_losing_racks == 0 && copied(&before, &plan, |_| 1) <= 66_000);
     assert!(cfg!(debug_assertions) || took.as_secs_f64() < 1.0, "{took:?}");
 }

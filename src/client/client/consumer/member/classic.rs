@@ -74,7 +74,7 @@ struct PendingLeaveGroup {
     ticket: Option<u64>,
     attempts: u32,
     /// When to send the next attempt.
-    at: Duration,
+    next_attempt_at: Duration,
 }
 
 /// The state machine of a classic group member. See the module documentation for its rules.
@@ -89,25 +89,25 @@ pub struct ClassicMember {
     committer: (String, i32),
     rebalance: RebalanceProgress,
     /// The number of consecutive failed join attempts.
-    failures: u32,
+    join_failures: u32,
     /// The topics of the last JoinGroup.
     topics: BTreeSet<String>,
     /// On the group leader, the partition count of each topic when the assignment was computed.
-    counts: Option<BTreeMap<String, usize>>,
+    partition_counts: Option<BTreeMap<String, usize>>,
     /// The partitions that the caller reads, with the generation in which each was assigned.
     owned: BTreeMap<TopicPartition, i32>,
     /// Owned partitions that a poll has reported as revoked. The next poll releases them.
     revoked: BTreeSet<TopicPartition>,
     /// The partitions that an eager member revoked before this rebalance, and their generation.
-    previous: (Vec<TopicPartition>, i32),
+    previous_assignment: (Vec<TopicPartition>, i32),
     /// Whether the owned partitions are lost.
-    is_lost: bool,
+    is_assignment_lost: bool,
     /// The ticket of the in-flight heartbeat.
-    heartbeat: Option<u64>,
-    heartbeat_at: Duration,
+    heartbeat_ticket: Option<u64>,
+    next_heartbeat_at: Duration,
     heartbeat_failures: u32,
     /// Whether a heartbeat reported a newer generation while JoinGroup was still in flight.
-    is_behind: bool,
+    has_stale_generation: bool,
     pending_leaves: Vec<PendingLeaveGroup>,
 }
 
@@ -120,17 +120,17 @@ impl ClassicMember {
             generation: -1,
             committer: (String::new(), -1),
             rebalance: RebalanceProgress::Due,
-            failures: 0,
+            join_failures: 0,
             topics: BTreeSet::new(),
-            counts: None,
+            partition_counts: None,
             owned: BTreeMap::new(),
             revoked: BTreeSet::new(),
-            previous: (Vec::new(), -1),
-            is_lost: false,
-            heartbeat: None,
-            heartbeat_at: Duration::ZERO,
+            previous_assignment: (Vec::new(), -1),
+            is_assignment_lost: false,
+            heartbeat_ticket: None,
+            next_heartbeat_at: Duration::ZERO,
             heartbeat_failures: 0,
-            is_behind: false,
+            has_stale_generation: false,
             pending_leaves: Vec::new(),
         }
     }
@@ -150,25 +150,25 @@ impl ClassicMember {
     }
 
     /// Runs any timers that are due and returns the accumulated effects.
-    fn advance(&mut self, now: Duration) -> GroupMemberEffects {
+    fn run_timers(&mut self, now: Duration) -> GroupMemberEffects {
         if self.is_active() && self.common.has_poll_timed_out(now) {
             self.begin_leaving("no poll for max.poll.interval.ms", now);
-            self.remove(MemberRemovalReason::NotPolled);
+            self.end_membership(MemberRemovalReason::NotPolled);
         }
         if matches!(self.rebalance, RebalanceProgress::Again(at) if at <= now) {
             self.join();
         }
-        if self.generation >= 0 && self.heartbeat.is_none() && self.heartbeat_at <= now {
+        if self.generation >= 0 && self.heartbeat_ticket.is_none() && self.next_heartbeat_at <= now {
             self.send_heartbeat(now);
         }
         self.send_pending_leaves(now);
 
-        let heartbeat_at = (self.generation >= 0 && self.heartbeat.is_none()).then_some(self.heartbeat_at);
+        let heartbeat_at = (self.generation >= 0 && self.heartbeat_ticket.is_none()).then_some(self.next_heartbeat_at);
         let join_at = if let RebalanceProgress::Again(at) = self.rebalance { Some(at) } else { None };
         let poll_deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
         let waiting = self.pending_leaves.iter().filter(|leave| leave.ticket.is_none() && leave.member_id.is_ok());
-        let leave_at = waiting.map(|leave| leave.at).min();
-        self.common.step(earliest([heartbeat_at, join_at, poll_deadline, leave_at]))
+        let leave_at = waiting.map(|leave| leave.next_attempt_at).min();
+        self.common.take_effects(earliest([heartbeat_at, join_at, poll_deadline, leave_at]))
     }
 
     /// Starts a rebalance by revoking partitions, or by sending JoinGroup if there is nothing to revoke.
@@ -178,7 +178,7 @@ impl ClassicMember {
             self.owned.keys().filter(|name| is_eager || !topics.contains(&name.topic)).cloned().collect();
         if !revoked.is_empty() {
             if is_eager {
-                self.previous = (revoked.clone(), self.generation);
+                self.previous_assignment = (revoked.clone(), self.generation);
             }
             return self.revoke(revoked);
         }
@@ -203,7 +203,7 @@ impl ClassicMember {
             topics: self.topics.clone(),
             owned: self.owned.keys().filter(|_| is_known).cloned().collect(),
             generation: if is_known { self.generation } else { -1 },
-            previous: self.previous.clone(),
+            previous_assignment: self.previous_assignment.clone(),
         };
 
         let protocols = settings.assignors.iter().map(|assignor| JoinGroupRequestProtocol {
@@ -221,23 +221,23 @@ impl ClassicMember {
             reason: None,
         };
 
-        self.is_behind = false;
-        self.ask(RebalanceStage::Join, GroupMemberRequest::Join(request));
+        self.has_stale_generation = false;
+        self.request_stage(RebalanceStage::Join, GroupMemberRequest::Join(request));
     }
 
-    fn ask(&mut self, stage: RebalanceStage, request: GroupMemberRequest) {
+    fn request_stage(&mut self, stage: RebalanceStage, request: GroupMemberRequest) {
         let ticket = self.common.enqueue_request(request);
         self.rebalance = RebalanceProgress::Requested { stage, ticket, is_sent: false };
     }
 
-    fn joined(&mut self, response: &JoinGroupResponse, now: Duration) {
+    fn on_join_response(&mut self, response: &JoinGroupResponse, now: Duration) {
         match response.error_code {
             ErrorCode::NONE => {}
             ErrorCode::MEMBER_ID_REQUIRED => {
                 self.member_id = response.member_id.to_string();
                 return self.join();
             }
-            code => return self.not_joined(code, "joining", now),
+            code => return self.on_rebalance_error(code, "joining", now),
         }
 
         let group = &self.common.settings.group;
@@ -254,16 +254,16 @@ impl ClassicMember {
         self.member_id = response.member_id.to_string();
         self.generation = response.generation_id;
         self.committer = (self.member_id.clone(), self.generation);
-        self.common.removal = None;
-        self.accepted(now);
+        self.common.removal_reason = None;
+        self.on_request_accepted(now);
 
         // Earlier heartbeats belong to an earlier generation.
-        self.heartbeat = None;
-        self.heartbeat_at = now + self.common.settings.heartbeat_interval;
-        self.counts = None;
+        self.heartbeat_ticket = None;
+        self.next_heartbeat_at = now + self.common.settings.heartbeat_interval;
+        self.partition_counts = None;
 
         match plan {
-            Ok(Some(plan)) => self.ask(RebalanceStage::Assign(assignor), GroupMemberRequest::Assign(plan)),
+            Ok(Some(plan)) => self.request_stage(RebalanceStage::Assign(assignor), GroupMemberRequest::Assign(plan)),
             Ok(None) => self.sync(assignor, Vec::new()),
             Err(error) => self.fail(error),
         }
@@ -279,15 +279,15 @@ impl ClassicMember {
             protocol_name: Some(Str::from_static(assignor.name())),
             assignments,
         };
-        self.ask(RebalanceStage::Sync, GroupMemberRequest::Sync(request));
+        self.request_stage(RebalanceStage::Sync, GroupMemberRequest::Sync(request));
     }
 
-    fn synced(&mut self, response: SyncGroupResponse, now: Duration) {
+    fn on_sync_response(&mut self, response: SyncGroupResponse, now: Duration) {
         if response.error_code != ErrorCode::NONE {
-            return self.not_joined(response.error_code, "syncing with", now);
+            return self.on_rebalance_error(response.error_code, "syncing with", now);
         }
-        self.accepted(now);
-        self.failures = 0;
+        self.on_request_accepted(now);
+        self.join_failures = 0;
         match read_assignment(response.assignment) {
             Ok(assignment) => self.rebalance = RebalanceProgress::Assigned(assignment),
             Err(cause) => {
@@ -298,23 +298,23 @@ impl ClassicMember {
     }
 
     /// Handles an error code in the response to JoinGroup or SyncGroup.
-    fn not_joined(&mut self, code: ErrorCode, action: &str, now: Duration) {
+    fn on_rebalance_error(&mut self, code: ErrorCode, action: &str, now: Duration) {
         let error = ClientError::kafka(code, format!("{action} group {}", self.common.settings.group));
         match code {
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
-                self.remove(MemberRemovalReason::ByCoordinator(code));
-                if !self.is_lost {
+                self.end_membership(MemberRemovalReason::ByCoordinator(code));
+                if !self.is_assignment_lost {
                     self.join_again(now);
                 }
             }
             ErrorCode::FENCED_INSTANCE_ID => {
-                self.remove(MemberRemovalReason::ByCoordinator(code));
+                self.end_membership(MemberRemovalReason::ByCoordinator(code));
                 self.common.error = Some(error);
             }
             ErrorCode::REBALANCE_IN_PROGRESS => self.join_again(now),
             _ if error.retriable() => self.join_later(now),
             _ => {
-                self.refused(code, now);
+                self.on_request_rejected(code, now);
                 self.fail(error);
             }
         }
@@ -322,13 +322,13 @@ impl ClassicMember {
 
     /// Schedules another JoinGroup: immediately after the first failure, and with backoff after that.
     fn join_again(&mut self, now: Duration) {
-        self.failures += 1;
-        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.failures - 1));
+        self.join_failures += 1;
+        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.join_failures - 1));
     }
 
     fn join_later(&mut self, now: Duration) {
-        self.failures += 1;
-        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.failures));
+        self.join_failures += 1;
+        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.join_failures));
     }
 
     /// Stores an error for the next poll to return. The poll after that rejoins the group.
@@ -337,16 +337,16 @@ impl ClassicMember {
         self.common.error = Some(error);
     }
 
-    fn accepted(&mut self, now: Duration) {
-        self.common.accepted_at = now;
+    fn on_request_accepted(&mut self, now: Duration) {
+        self.common.last_accepted_at = now;
         self.heartbeat_failures = 0;
     }
 
     /// Handles a rejected request. If authorization has failed for longer than the session timeout, the coordinator
     /// must have removed the member.
-    fn refused(&mut self, code: ErrorCode, now: Duration) {
+    fn on_request_rejected(&mut self, code: ErrorCode, now: Duration) {
         if is_unauthorized(code) && self.generation >= 0 && self.common.has_session_expired(now) {
-            self.remove(MemberRemovalReason::ByCoordinator(code));
+            self.end_membership(MemberRemovalReason::ByCoordinator(code));
         }
     }
 
@@ -357,48 +357,50 @@ impl ClassicMember {
             member_id: self.member_id.as_str().into(),
             group_instance_id: self.instance_id(),
         };
-        self.heartbeat = Some(self.common.enqueue_request(GroupMemberRequest::Heartbeat(request)));
-        self.heartbeat_at = now + self.common.settings.heartbeat_interval;
+        self.heartbeat_ticket = Some(self.common.enqueue_request(GroupMemberRequest::Heartbeat(request)));
+        self.next_heartbeat_at = now + self.common.settings.heartbeat_interval;
     }
 
     /// Handles the result of the current generation's heartbeat. `code` is `None` if no response arrived.
-    fn heartbeat_answered(&mut self, code: Option<ErrorCode>, now: Duration) {
-        self.heartbeat = None;
+    fn on_heartbeat_response(&mut self, code: Option<ErrorCode>, now: Duration) {
+        self.heartbeat_ticket = None;
         let is_joining = matches!(self.rebalance, RebalanceProgress::Requested { stage: RebalanceStage::Join, .. });
         match code {
-            Some(ErrorCode::NONE) => self.accepted(now),
+            Some(ErrorCode::NONE) => self.on_request_accepted(now),
             Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
-                self.accepted(now);
+                self.on_request_accepted(now);
                 if matches!(self.rebalance, RebalanceProgress::Settled) {
                     self.rebalance = RebalanceProgress::Due;
                 }
             }
             // The new generation comes with the JoinGroup response, which may be late or lost.
-            Some(ErrorCode::ILLEGAL_GENERATION) if is_joining && !self.is_behind => self.is_behind = true,
+            Some(ErrorCode::ILLEGAL_GENERATION) if is_joining && !self.has_stale_generation => {
+                self.has_stale_generation = true
+            }
             Some(ErrorCode::ILLEGAL_GENERATION) if is_joining => self.join(),
             Some(code @ (ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID)) => {
-                self.remove(MemberRemovalReason::ByCoordinator(code));
+                self.end_membership(MemberRemovalReason::ByCoordinator(code));
             }
             Some(code @ ErrorCode::FENCED_INSTANCE_ID) => {
-                self.remove(MemberRemovalReason::ByCoordinator(code));
+                self.end_membership(MemberRemovalReason::ByCoordinator(code));
                 let context = format!("heartbeat to group {}", self.common.settings.group);
                 self.common.error = Some(ClientError::kafka(code, context));
             }
             failure => {
                 self.heartbeat_failures += 1;
                 let delay = self.common.settings.backoff(self.heartbeat_failures);
-                self.heartbeat_at = now + delay.min(self.common.settings.heartbeat_interval);
+                self.next_heartbeat_at = now + delay.min(self.common.settings.heartbeat_interval);
                 if let Some(code) = failure {
-                    self.refused(code, now);
+                    self.on_request_rejected(code, now);
                 }
             }
         }
     }
 
     /// Ends the membership. The partitions are lost, and commits fail until the member has rejoined.
-    fn remove(&mut self, removal: MemberRemovalReason) {
-        self.common.removal = Some(removal);
-        self.is_lost = !self.owned.is_empty();
+    fn end_membership(&mut self, removal: MemberRemovalReason) {
+        self.common.removal_reason = Some(removal);
+        self.is_assignment_lost = !self.owned.is_empty();
         self.generation = -1;
         // Keep the member id if only the generation was wrong, because the coordinator may still be waiting for this
         // member.
@@ -406,10 +408,10 @@ impl ClassicMember {
             self.member_id.clear();
         }
 
-        self.previous = (Vec::new(), -1);
+        self.previous_assignment = (Vec::new(), -1);
         self.rebalance = RebalanceProgress::Due;
-        self.counts = None;
-        self.heartbeat = None;
+        self.partition_counts = None;
+        self.heartbeat_ticket = None;
     }
 
     /// Applies a new assignment and reports it to the caller.
@@ -434,7 +436,7 @@ impl ClassicMember {
 
     /// Returns whether the leader's assignment is outdated because a topic's partition count has changed.
     fn is_outdated(&self, view: &MetadataSnapshot) -> bool {
-        let Some(counts) = &self.counts else { return false };
+        let Some(counts) = &self.partition_counts else { return false };
         let count = |topic: &String| view.topics.get(topic.as_str()).map(|topic| topic.partitions.len());
         counts.keys().chain(&self.topics).any(|topic| {
             let count = count(topic);
@@ -452,14 +454,20 @@ impl ClassicMember {
             RebalanceProgress::Requested { stage: RebalanceStage::Join, ticket, is_sent: true } => Err(ticket),
             _ => return,
         };
-        self.pending_leaves.push(PendingLeaveGroup { member_id, reason, ticket: None, attempts: 0, at: now });
+        self.pending_leaves.push(PendingLeaveGroup {
+            member_id,
+            reason,
+            ticket: None,
+            attempts: 0,
+            next_attempt_at: now,
+        });
     }
 
     fn send_pending_leaves(&mut self, now: Duration) {
         for farewell in &mut self.pending_leaves {
             if let Ok(member_id) = &farewell.member_id
                 && farewell.ticket.is_none()
-                && farewell.at <= now
+                && farewell.next_attempt_at <= now
             {
                 let group = self.common.settings.group.clone();
                 let params = LeaveGroupParams { group, member_id: member_id.clone(), reason: farewell.reason };
@@ -490,7 +498,7 @@ impl ClassicMember {
             self.pending_leaves.remove(index);
         } else {
             leave.ticket = None;
-            leave.at = now + self.common.settings.backoff(leave.attempts);
+            leave.next_attempt_at = now + self.common.settings.backoff(leave.attempts);
         }
         true
     }
@@ -503,23 +511,23 @@ impl GroupMembership for ClassicMember {
         view: &MetadataSnapshot,
         now: Duration,
     ) -> GroupMemberEffects {
-        self.common.polls = PollTimer::Now;
+        self.common.poll_timer = PollTimer::Now;
         for name in std::mem::take(&mut self.revoked) {
             self.owned.remove(&name);
         }
 
         if let Some(error) = self.common.error.take() {
-            return GroupMemberEffects { error: Some(error), ..self.advance(now) };
+            return GroupMemberEffects { error: Some(error), ..self.run_timers(now) };
         }
-        if std::mem::take(&mut self.is_lost) {
+        if std::mem::take(&mut self.is_assignment_lost) {
             let lost: Vec<_> = std::mem::take(&mut self.owned).into_keys().collect();
             if !lost.is_empty() {
                 self.common.events.push(RebalanceEvent::Lost(lost));
-                return self.advance(now);
+                return self.run_timers(now);
             }
         }
 
-        let Some(topics) = topics else { return self.advance(now) };
+        let Some(topics) = topics else { return self.run_timers(now) };
         if matches!(self.rebalance, RebalanceProgress::Settled) && (*topics != self.topics || self.is_outdated(view)) {
             self.rebalance = RebalanceProgress::Due;
         }
@@ -529,15 +537,15 @@ impl GroupMembership for ClassicMember {
             RebalanceProgress::Assigned(assignment) => self.apply_assignment(assignment, topics),
             other => self.rebalance = other,
         }
-        self.advance(now)
+        self.run_timers(now)
     }
 
     fn idle_since(&mut self, end: Option<Duration>) {
-        self.common.polls = PollTimer::until(end);
+        self.common.poll_timer = PollTimer::until(end);
     }
 
     fn wake(&mut self, now: Duration) -> GroupMemberEffects {
-        self.advance(now)
+        self.run_timers(now)
     }
 
     fn send(&mut self, ticket: u64) -> bool {
@@ -547,51 +555,51 @@ impl GroupMembership for ClassicMember {
             *is_sent = true;
             return true;
         }
-        self.heartbeat == Some(ticket) || self.pending_leaves.iter().any(|leave| leave.ticket == Some(ticket))
+        self.heartbeat_ticket == Some(ticket) || self.pending_leaves.iter().any(|leave| leave.ticket == Some(ticket))
     }
 
-    fn answered(&mut self, ticket: u64, response: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
+    fn on_response(&mut self, ticket: u64, response: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
         if self.on_leave_response(ticket, &response, now) {
-            return self.advance(now);
+            return self.run_timers(now);
         }
-        if self.heartbeat == Some(ticket) {
-            self.heartbeat_answered(response.ok().map(|response| response.code()), now);
-            return self.advance(now);
+        if self.heartbeat_ticket == Some(ticket) {
+            self.on_heartbeat_response(response.ok().map(|response| response.code()), now);
+            return self.run_timers(now);
         }
 
         let RebalanceProgress::Requested { stage, ticket: current, .. } = self.rebalance else {
-            return self.advance(now);
+            return self.run_timers(now);
         };
         if current != ticket {
-            return self.advance(now);
+            return self.run_timers(now);
         }
 
         match (stage, response) {
-            (RebalanceStage::Join, Ok(GroupMemberResponse::Join(response))) => self.joined(&response, now),
+            (RebalanceStage::Join, Ok(GroupMemberResponse::Join(response))) => self.on_join_response(&response, now),
             (
                 RebalanceStage::Assign(assignor),
-                Ok(GroupMemberResponse::Assigned(GroupAssignmentResult { assignments, counts })),
+                Ok(GroupMemberResponse::Assigned(GroupAssignmentResult { assignments, partition_counts })),
             ) => {
-                self.counts = Some(counts);
+                self.partition_counts = Some(partition_counts);
                 self.sync(assignor, assignments);
             }
-            (RebalanceStage::Sync, Ok(GroupMemberResponse::Sync(response))) => self.synced(response, now),
+            (RebalanceStage::Sync, Ok(GroupMemberResponse::Sync(response))) => self.on_sync_response(response, now),
             (_, Err(error)) if !error.retriable() => self.fail(error),
             _ => self.join_later(now),
         }
-        self.advance(now)
+        self.run_timers(now)
     }
 
     fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects {
         self.begin_leaving(reason, now);
 
         let settings = self.common.settings.clone();
-        let tickets = self.common.tickets;
+        let tickets = self.common.last_ticket;
         let pending_leaves = std::mem::take(&mut self.pending_leaves);
         *self = ClassicMember::new(settings);
-        self.common.tickets = tickets;
+        self.common.last_ticket = tickets;
         self.pending_leaves = pending_leaves;
-        self.advance(now)
+        self.run_timers(now)
     }
 
     fn has_left(&self) -> bool {
@@ -604,11 +612,11 @@ impl GroupMembership for ClassicMember {
         ConsumerGroupMetadata { group: group.clone(), generation, member_id, instance_id: instance_id.clone() }
     }
 
-    fn removal(&self) -> Option<ClientError> {
+    fn removal_error(&self) -> Option<ClientError> {
         self.common.removal_error()
     }
 
-    fn commit_refused(
+    fn on_commit_rejected(
         &mut self,
         committer: &ConsumerGroupMetadata,
         partitions: &[&TopicPartition],
@@ -616,7 +624,7 @@ impl GroupMembership for ClassicMember {
         now: Duration,
     ) -> (CommitErrorAction, GroupMemberEffects) {
         let is_kept = |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
-        let keeps_all = !self.is_lost && partitions.iter().all(is_kept);
+        let keeps_all = !self.is_assignment_lost && partitions.iter().all(is_kept);
         let is_current = (committer.member_id.as_str(), committer.generation) == (&*self.committer.0, self.committer.1);
         let stage = if let RebalanceProgress::Requested { stage, .. } = self.rebalance { Some(stage) } else { None };
 
@@ -628,14 +636,14 @@ impl GroupMembership for ClassicMember {
                 // The member has yet to join.
                 None if committer.generation < 0 => CommitErrorAction::Refused(error),
                 None if !is_current && keeps_all => CommitErrorAction::Repeat(self.committer()),
-                None if !is_current => CommitErrorAction::Refused(offsets::explained(error)),
+                None if !is_current => CommitErrorAction::Refused(offsets::with_commit_advice(error)),
                 // The JoinGroup response that carries the new generation is still in flight.
                 None if keeps_all && stage == Some(RebalanceStage::Join) && code == ErrorCode::ILLEGAL_GENERATION => {
                     CommitErrorAction::RepeatLater
                 }
                 None => {
-                    self.remove(MemberRemovalReason::ByCoordinator(code));
-                    CommitErrorAction::Refused(offsets::explained(error))
+                    self.end_membership(MemberRemovalReason::ByCoordinator(code));
+                    CommitErrorAction::Refused(offsets::with_commit_advice(error))
                 }
             },
             Some(ErrorCode::REBALANCE_IN_PROGRESS) if keeps_all && stage.is_some() => CommitErrorAction::RepeatLater,
@@ -643,15 +651,15 @@ impl GroupMembership for ClassicMember {
                 if matches!(self.rebalance, RebalanceProgress::Settled) {
                     self.rebalance = RebalanceProgress::Due;
                 }
-                CommitErrorAction::Refused(offsets::explained(error))
+                CommitErrorAction::Refused(offsets::with_commit_advice(error))
             }
             _ => CommitErrorAction::Refused(error),
         };
 
-        (action, self.advance(now))
+        (action, self.run_timers(now))
     }
 
     fn watched_topics(&self) -> Vec<String> {
-        self.counts.iter().flat_map(|counts| counts.keys().cloned()).collect()
+        self.partition_counts.iter().flat_map(|counts| counts.keys().cloned()).collect()
     }
 }

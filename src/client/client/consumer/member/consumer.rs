@@ -64,7 +64,7 @@ enum GroupMemberPhase {
 #[derive(Debug, Clone, Copy)]
 struct InFlightHeartbeat {
     ticket: u64,
-    joins: bool,
+    is_join: bool,
     is_sent: bool,
     /// Whether the coordinator may already have listed the member before this heartbeat.
     was_listed: bool,
@@ -75,7 +75,7 @@ struct InFlightHeartbeat {
 struct OwnedPartition {
     name: TopicPartition,
     /// The member epoch in which the partition was assigned.
-    since: i32,
+    assigned_epoch: i32,
 }
 
 /// The subscription and owned partitions last reported to the coordinator.
@@ -95,24 +95,24 @@ pub struct ConsumerMember {
     /// after [`GroupMembership::leave`].
     epoch: i32,
     /// Whether the member should be in the group, and so joins if it is outside.
-    is_wanted: bool,
+    should_join: bool,
     /// Whether the coordinator may list this member in the group.
     may_be_listed: bool,
     topics: BTreeSet<String>,
     /// The fields last sent; `None` if the next heartbeat must send all fields.
-    reported: Option<SentHeartbeatFields>,
+    last_sent_fields: Option<SentHeartbeatFields>,
     assigned: BTreeSet<TopicIdPartition>,
     /// Whether the assignment has changed since the owned partitions were last reported.
-    is_unconfirmed: bool,
+    is_assignment_unacknowledged: bool,
     owned: BTreeMap<TopicIdPartition, OwnedPartition>,
     /// Owned partitions that a poll has reported as revoked. The next poll releases them.
     revoked: BTreeSet<TopicIdPartition>,
     /// Whether the owned partitions are lost.
-    is_lost: bool,
+    is_assignment_lost: bool,
     heartbeat: Option<InFlightHeartbeat>,
-    heartbeat_at: Duration,
+    next_heartbeat_at: Duration,
     /// The number of consecutive heartbeats that failed.
-    failures: u32,
+    heartbeat_failures: u32,
 }
 
 impl ConsumerMember {
@@ -123,18 +123,18 @@ impl ConsumerMember {
             member_id,
             phase: GroupMemberPhase::Out,
             epoch: -1,
-            is_wanted: false,
+            should_join: false,
             may_be_listed: false,
             topics: BTreeSet::new(),
-            reported: None,
+            last_sent_fields: None,
             assigned: BTreeSet::new(),
-            is_unconfirmed: false,
+            is_assignment_unacknowledged: false,
             owned: BTreeMap::new(),
             revoked: BTreeSet::new(),
-            is_lost: false,
+            is_assignment_lost: false,
             heartbeat: None,
-            heartbeat_at: Duration::ZERO,
-            failures: 0,
+            next_heartbeat_at: Duration::ZERO,
+            heartbeat_failures: 0,
         }
     }
 
@@ -142,52 +142,52 @@ impl ConsumerMember {
         matches!(self.phase, GroupMemberPhase::Joining | GroupMemberPhase::Member)
     }
 
-    fn report(&self) -> SentHeartbeatFields {
+    fn heartbeat_fields(&self) -> SentHeartbeatFields {
         SentHeartbeatFields { topics: self.topics.clone(), owned: self.owned.keys().copied().collect() }
     }
 
     /// Returns whether the next heartbeat must acknowledge a new assignment by reporting the owned partitions.
     fn must_acknowledge_assignment(&self) -> bool {
-        self.is_unconfirmed && self.assigned.iter().eq(self.owned.keys())
+        self.is_assignment_unacknowledged && self.assigned.iter().eq(self.owned.keys())
     }
 
     /// Runs any timers that are due and returns the accumulated effects.
-    fn advance(&mut self, now: Duration) -> GroupMemberEffects {
-        if self.phase == GroupMemberPhase::Out && self.is_wanted && !self.is_lost {
+    fn run_timers(&mut self, now: Duration) -> GroupMemberEffects {
+        if self.phase == GroupMemberPhase::Out && self.should_join && !self.is_assignment_lost {
             self.phase = GroupMemberPhase::Joining;
-            self.reported = None;
+            self.last_sent_fields = None;
         }
         if self.is_active() && self.common.has_poll_timed_out(now) {
-            self.remove(MemberRemovalReason::NotPolled);
+            self.end_membership(MemberRemovalReason::NotPolled);
             self.begin_leaving(now);
         }
 
         if self.is_active() && self.heartbeat.is_none() {
-            let is_unreported = self.reported.as_ref().is_none_or(|reported| {
+            let is_unreported = self.last_sent_fields.as_ref().is_none_or(|reported| {
                 !reported.topics.eq(&self.topics) || !reported.owned.iter().eq(self.owned.keys())
             });
-            let has_changed = self.failures == 0 && (self.must_acknowledge_assignment() || is_unreported);
-            if has_changed || self.heartbeat_at <= now {
+            let has_changed = self.heartbeat_failures == 0 && (self.must_acknowledge_assignment() || is_unreported);
+            if has_changed || self.next_heartbeat_at <= now {
                 self.send_heartbeat();
             }
         }
         self.send_leave(now);
 
-        let heartbeat_at = (self.is_active() && self.heartbeat.is_none()).then_some(self.heartbeat_at);
+        let heartbeat_at = (self.is_active() && self.heartbeat.is_none()).then_some(self.next_heartbeat_at);
         let poll_deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
         let leave_at = match self.phase {
             GroupMemberPhase::Leaving { ticket: None, at, .. } if self.heartbeat.is_none() => Some(at),
             _ => None,
         };
-        self.common.step(earliest([heartbeat_at, poll_deadline, leave_at]))
+        self.common.take_effects(earliest([heartbeat_at, poll_deadline, leave_at]))
     }
 
     fn send_heartbeat(&mut self) {
-        let joins = self.phase == GroupMemberPhase::Joining;
+        let is_join = self.phase == GroupMemberPhase::Joining;
         let settings = &self.common.settings;
-        let report = self.report();
-        let is_complete = self.reported.is_none();
-        let last_report = self.reported.as_ref();
+        let report = self.heartbeat_fields();
+        let is_complete = self.last_sent_fields.is_none();
+        let last_report = self.last_sent_fields.as_ref();
         let topics =
             last_report.is_none_or(|last_report| last_report.topics != report.topics).then_some(&report.topics);
         let must_acknowledge = self.must_acknowledge_assignment();
@@ -198,7 +198,7 @@ impl ConsumerMember {
         let request = ConsumerGroupHeartbeatRequest {
             group_id: settings.group.as_str().into(),
             member_id: self.member_id.as_str().into(),
-            member_epoch: if joins { JOIN_EPOCH } else { self.epoch },
+            member_epoch: if is_join { JOIN_EPOCH } else { self.epoch },
             instance_id: settings.instance_id.as_deref().map(Str::from),
             rack_id: Some(settings.rack.as_str()).filter(|rack| is_complete && !rack.is_empty()).map(Str::from),
             rebalance_timeout_ms: if is_complete { settings.max_poll_interval_ms() } else { -1 },
@@ -209,31 +209,31 @@ impl ConsumerMember {
         };
 
         let ticket = self.common.enqueue_request(GroupMemberRequest::ConsumerHeartbeat(request));
-        self.heartbeat = Some(InFlightHeartbeat { ticket, joins, is_sent: false, was_listed: self.may_be_listed });
-        self.reported = Some(report);
-        self.is_unconfirmed &= !must_acknowledge;
+        self.heartbeat = Some(InFlightHeartbeat { ticket, is_join, is_sent: false, was_listed: self.may_be_listed });
+        self.last_sent_fields = Some(report);
+        self.is_assignment_unacknowledged &= !must_acknowledge;
     }
 
-    fn heartbeat_answered(&mut self, response: &ConsumerGroupHeartbeatResponse, now: Duration) {
+    fn on_heartbeat_response(&mut self, response: &ConsumerGroupHeartbeatResponse, now: Duration) {
         self.phase = GroupMemberPhase::Member;
         self.epoch = response.member_epoch;
-        self.failures = 0;
-        self.common.accepted_at = now;
-        self.common.removal = None;
+        self.heartbeat_failures = 0;
+        self.common.last_accepted_at = now;
+        self.common.removal_reason = None;
         self.common.error = None;
 
         let interval_ms = u64::try_from(response.heartbeat_interval_ms).unwrap_or_default().max(1);
-        self.heartbeat_at = now + Duration::from_millis(interval_ms);
+        self.next_heartbeat_at = now + Duration::from_millis(interval_ms);
         if let Some(assignment) = &response.assignment {
             let topics = assignment.topic_partitions.iter();
             let partitions = topics.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)));
             let partitions = partitions.collect();
-            self.is_unconfirmed |= self.assigned != partitions;
+            self.is_assignment_unacknowledged |= self.assigned != partitions;
             self.assigned = partitions;
         }
     }
 
-    fn heartbeat_refused(
+    fn on_heartbeat_error(
         &mut self,
         response: &ConsumerGroupHeartbeatResponse,
         heartbeat: InFlightHeartbeat,
@@ -244,79 +244,79 @@ impl ConsumerMember {
         let error = ClientError::with_message(code, context, response.error_message.as_deref())
             .for_request(ApiKey::ConsumerGroupHeartbeat);
 
-        self.postpone(now);
+        self.postpone_heartbeat(now);
         self.may_be_listed = heartbeat.was_listed;
         match code {
             ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID => {
                 tracing::info!(group = self.common.settings.group, %code, "the group has removed this member");
                 self.may_be_listed &= code == ErrorCode::FENCED_MEMBER_EPOCH;
-                self.remove(MemberRemovalReason::ByCoordinator(code));
+                self.end_membership(MemberRemovalReason::ByCoordinator(code));
                 // The first attempt to rejoin needs no backoff.
-                if self.failures == 1 {
-                    self.heartbeat_at = now;
+                if self.heartbeat_failures == 1 {
+                    self.next_heartbeat_at = now;
                 }
             }
             ErrorCode::UNRELEASED_INSTANCE_ID if heartbeat.was_listed => {
                 self.begin_leaving(now);
-                self.is_wanted = true;
+                self.should_join = true;
             }
             _ if is_unauthorized(code) => {
                 self.common.error = Some(error);
                 if self.phase == GroupMemberPhase::Member && self.common.has_session_expired(now) {
-                    self.remove(MemberRemovalReason::ByCoordinator(code));
+                    self.end_membership(MemberRemovalReason::ByCoordinator(code));
                 }
             }
             _ if error.retriable() => self.may_be_listed = true,
             _ => {
                 self.common.error = Some(error);
                 self.may_be_listed &= code != ErrorCode::FENCED_INSTANCE_ID;
-                self.end(code, now);
+                self.fail_membership(code, now);
             }
         }
     }
 
     /// Delays the next heartbeat and makes it send all fields, because the last heartbeat may not have been applied.
-    fn postpone(&mut self, now: Duration) {
-        self.failures += 1;
-        self.heartbeat_at = now + self.common.settings.backoff(self.failures);
-        self.reported = None;
+    fn postpone_heartbeat(&mut self, now: Duration) {
+        self.heartbeat_failures += 1;
+        self.next_heartbeat_at = now + self.common.settings.backoff(self.heartbeat_failures);
+        self.last_sent_fields = None;
     }
 
     /// Ends the membership after an error that is reported to the caller. The poll after that report rejoins the group.
-    fn end(&mut self, code: ErrorCode, now: Duration) {
+    fn fail_membership(&mut self, code: ErrorCode, now: Duration) {
         if self.phase == GroupMemberPhase::Member {
-            self.remove(MemberRemovalReason::ByCoordinator(code));
+            self.end_membership(MemberRemovalReason::ByCoordinator(code));
             self.begin_leaving(now);
         }
         if self.phase == GroupMemberPhase::Joining {
             self.phase = GroupMemberPhase::Out;
         }
-        self.is_wanted = false;
+        self.should_join = false;
     }
 
     /// Ends the membership. The partitions are lost, and commits fail until the member has rejoined.
-    fn remove(&mut self, removal: MemberRemovalReason) {
-        self.common.removal = Some(removal);
-        self.is_lost = !self.owned.is_empty();
+    fn end_membership(&mut self, removal: MemberRemovalReason) {
+        self.common.removal_reason = Some(removal);
+        self.is_assignment_lost = !self.owned.is_empty();
         self.assigned.clear();
 
         if removal != MemberRemovalReason::NotPolled {
             self.phase = GroupMemberPhase::Out;
             self.heartbeat = None;
         }
-        self.is_wanted = removal != MemberRemovalReason::NotPolled;
+        self.should_join = removal != MemberRemovalReason::NotPolled;
     }
 
     /// Starts leaving the group if the coordinator may list this member.
     fn begin_leaving(&mut self, now: Duration) {
         // An in-flight regular heartbeat can be abandoned, but a join heartbeat could take effect after the leave
         // request.
-        let joins = self.heartbeat.is_some_and(|heartbeat| heartbeat.joins && heartbeat.is_sent);
+        let joins = self.heartbeat.is_some_and(|heartbeat| heartbeat.is_join && heartbeat.is_sent);
         if !joins {
             self.heartbeat = None;
         }
 
-        self.is_wanted = false;
+        self.should_join = false;
         self.phase = if joins || self.may_be_listed {
             GroupMemberPhase::Leaving { ticket: None, attempts: 0, at: now }
         } else {
@@ -343,7 +343,7 @@ impl ConsumerMember {
         self.phase = GroupMemberPhase::Leaving { ticket, attempts: attempts + 1, at };
     }
 
-    fn leave_answered(&mut self, response: &Result<GroupMemberResponse>, attempts: u32, now: Duration) {
+    fn on_leave_response(&mut self, response: &Result<GroupMemberResponse>, attempts: u32, now: Duration) {
         let is_temporary = match response {
             Ok(response) => response.code().retriable(),
             Err(error) => error.retriable(),
@@ -383,8 +383,8 @@ impl ConsumerMember {
         if !added.is_empty() {
             let names = added.iter().map(|(_, name)| name.clone()).collect();
             self.common.events.push(RebalanceEvent::Assigned(names));
-            let since = self.epoch;
-            self.owned.extend(added.into_iter().map(|(id, name)| (id, OwnedPartition { name, since })));
+            let assigned_epoch = self.epoch;
+            self.owned.extend(added.into_iter().map(|(id, name)| (id, OwnedPartition { name, assigned_epoch })));
         }
         names.values().any(Option::is_none)
     }
@@ -397,37 +397,37 @@ impl GroupMembership for ConsumerMember {
         view: &MetadataSnapshot,
         now: Duration,
     ) -> GroupMemberEffects {
-        self.common.polls = PollTimer::Now;
+        self.common.poll_timer = PollTimer::Now;
         for id in std::mem::take(&mut self.revoked) {
             self.owned.remove(&id);
         }
 
         if let Some(error) = self.common.error.take() {
-            return GroupMemberEffects { error: Some(error), ..self.advance(now) };
+            return GroupMemberEffects { error: Some(error), ..self.run_timers(now) };
         }
-        if std::mem::take(&mut self.is_lost) {
+        if std::mem::take(&mut self.is_assignment_lost) {
             let lost: Vec<_> = std::mem::take(&mut self.owned).into_values().map(|owned| owned.name).collect();
             if !lost.is_empty() {
                 self.common.events.push(RebalanceEvent::Lost(lost));
-                return self.advance(now);
+                return self.run_timers(now);
             }
         }
 
-        let Some(topics) = topics else { return self.advance(now) };
+        let Some(topics) = topics else { return self.run_timers(now) };
         if self.topics != *topics {
             self.topics.clone_from(topics);
         }
-        self.is_wanted = true;
+        self.should_join = true;
         let wants_metadata = self.phase == GroupMemberPhase::Member && self.reconcile(view);
-        GroupMemberEffects { wants_metadata, ..self.advance(now) }
+        GroupMemberEffects { wants_metadata, ..self.run_timers(now) }
     }
 
     fn idle_since(&mut self, end: Option<Duration>) {
-        self.common.polls = PollTimer::until(end);
+        self.common.poll_timer = PollTimer::until(end);
     }
 
     fn wake(&mut self, now: Duration) -> GroupMemberEffects {
-        self.advance(now)
+        self.run_timers(now)
     }
 
     fn send(&mut self, ticket: u64) -> bool {
@@ -439,33 +439,33 @@ impl GroupMembership for ConsumerMember {
         matches!(self.phase, GroupMemberPhase::Leaving { ticket: Some(current), .. } if current == ticket)
     }
 
-    fn answered(&mut self, ticket: u64, response: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
+    fn on_response(&mut self, ticket: u64, response: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
         if let GroupMemberPhase::Leaving { ticket: Some(current), attempts, .. } = self.phase
             && current == ticket
         {
-            self.leave_answered(&response, attempts, now);
-            return self.advance(now);
+            self.on_leave_response(&response, attempts, now);
+            return self.run_timers(now);
         }
 
         let Some(heartbeat) = self.heartbeat.take_if(|heartbeat| heartbeat.ticket == ticket) else {
-            return self.advance(now);
+            return self.run_timers(now);
         };
 
         match response {
             // The member started leaving while its join was in flight, so the response is irrelevant.
             _ if matches!(self.phase, GroupMemberPhase::Leaving { .. }) => {}
             Ok(GroupMemberResponse::ConsumerHeartbeat(response)) if response.error_code == ErrorCode::NONE => {
-                self.heartbeat_answered(&response, now);
+                self.on_heartbeat_response(&response, now);
             }
-            Ok(GroupMemberResponse::ConsumerHeartbeat(response)) => self.heartbeat_refused(&response, heartbeat, now),
+            Ok(GroupMemberResponse::ConsumerHeartbeat(response)) => self.on_heartbeat_error(&response, heartbeat, now),
             Err(error) if !error.retriable() => {
                 self.common.error = Some(error);
-                self.end(ErrorCode::UNKNOWN_SERVER_ERROR, now);
-                self.postpone(now);
+                self.fail_membership(ErrorCode::UNKNOWN_SERVER_ERROR, now);
+                self.postpone_heartbeat(now);
             }
-            _ => self.postpone(now),
+            _ => self.postpone_heartbeat(now),
         }
-        self.advance(now)
+        self.run_timers(now)
     }
 
     fn leave(&mut self, _reason: &'static str, now: Duration) -> GroupMemberEffects {
@@ -473,16 +473,16 @@ impl GroupMembership for ConsumerMember {
             self.begin_leaving(now);
         }
 
-        self.is_wanted = false;
+        self.should_join = false;
         self.owned.clear();
         self.revoked.clear();
         self.assigned.clear();
-        self.is_lost = false;
+        self.is_assignment_lost = false;
         self.epoch = -1;
-        self.common.polls = PollTimer::Never;
-        self.common.removal = None;
+        self.common.poll_timer = PollTimer::Never;
+        self.common.removal_reason = None;
         self.common.error = None;
-        self.advance(now)
+        self.run_timers(now)
     }
 
     fn has_left(&self) -> bool {
@@ -500,20 +500,20 @@ impl GroupMembership for ConsumerMember {
         }
     }
 
-    fn removal(&self) -> Option<ClientError> {
+    fn removal_error(&self) -> Option<ClientError> {
         self.common.removal_error()
     }
 
-    fn commit_refused(
+    fn on_commit_rejected(
         &mut self,
         committer: &ConsumerGroupMetadata,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
     ) -> (CommitErrorAction, GroupMemberEffects) {
-        let kept = self.owned.values().filter(|owned| owned.since <= committer.generation);
+        let kept = self.owned.values().filter(|owned| owned.assigned_epoch <= committer.generation);
         let kept: BTreeSet<&TopicPartition> = kept.map(|owned| &owned.name).collect();
-        let keeps_all = !self.is_lost && partitions.iter().all(|name| kept.contains(name));
+        let keeps_all = !self.is_assignment_lost && partitions.iter().all(|name| kept.contains(name));
 
         let action = match error.code() {
             Some(ErrorCode::STALE_MEMBER_EPOCH | ErrorCode::ILLEGAL_GENERATION) if keeps_all => {
@@ -521,7 +521,7 @@ impl GroupMembership for ConsumerMember {
                     CommitErrorAction::Repeat(self.committer())
                 } else {
                     // The next heartbeat returns the new epoch.
-                    self.heartbeat_at = now;
+                    self.next_heartbeat_at = now;
                     CommitErrorAction::RepeatLater
                 }
             }
@@ -529,14 +529,16 @@ impl GroupMembership for ConsumerMember {
                 if self.phase == GroupMemberPhase::Member && committer.generation == self.epoch =>
             {
                 self.may_be_listed = false;
-                self.remove(MemberRemovalReason::ByCoordinator(code));
-                CommitErrorAction::Refused(offsets::explained(error))
+                self.end_membership(MemberRemovalReason::ByCoordinator(code));
+                CommitErrorAction::Refused(offsets::with_commit_advice(error))
             }
             _ if committer.generation < 0 => CommitErrorAction::Refused(error),
-            _ => CommitErrorAction::Refused(self.common.removal_error().unwrap_or_else(|| offsets::explained(error))),
+            _ => CommitErrorAction::Refused(
+                self.common.removal_error().unwrap_or_else(|| offsets::with_commit_advice(error)),
+            ),
         };
 
-        (action, self.advance(now))
+        (action, self.run_timers(now))
     }
 }
 

@@ -73,7 +73,7 @@ pub trait GroupMembership: fmt::Debug + Send {
     fn send(&mut self, ticket: u64) -> bool;
 
     /// Handles the response to a request, or the error if the request failed.
-    fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects;
+    fn on_response(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects;
 
     /// Releases all partitions and starts leaving the group. [`GroupMembership::has_left`] reports completion.
     fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects;
@@ -85,10 +85,10 @@ pub trait GroupMembership: fmt::Debug + Send {
     fn committer(&self) -> ConsumerGroupMetadata;
 
     /// Returns the error with which commits must fail if the member knows that it was removed from its group.
-    fn removal(&self) -> Option<ClientError>;
+    fn removal_error(&self) -> Option<ClientError>;
 
     /// Handles a commit by `committer` that the coordinator rejected, and returns what the caller should do next.
-    fn commit_refused(
+    fn on_commit_rejected(
         &mut self,
         committer: &ConsumerGroupMetadata,
         partitions: &[&TopicPartition],
@@ -244,7 +244,7 @@ impl GroupMemberConfig {
 
     /// Returns the delay after this number of consecutive failures.
     fn backoff(&self, failures: u32) -> Duration {
-        self.retry.spread(failures, self.jitter)
+        self.retry.with_jitter(failures, self.jitter)
     }
 
     fn max_poll_interval_ms(&self) -> i32 {
@@ -273,8 +273,8 @@ enum PollTimer {
 #[derive(Debug)]
 struct CommonGroupMemberState {
     settings: GroupMemberConfig,
-    polls: PollTimer,
-    tickets: u64,
+    poll_timer: PollTimer,
+    last_ticket: u64,
     /// Requests accumulated while handling the current event.
     requests: Vec<OutgoingMemberRequest>,
     /// Rebalance events accumulated while handling the current event.
@@ -282,9 +282,9 @@ struct CommonGroupMemberState {
     /// An error for the next poll to return.
     error: Option<ClientError>,
     /// Why the member was removed. Cleared when it rejoins.
-    removal: Option<MemberRemovalReason>,
+    removal_reason: Option<MemberRemovalReason>,
     /// When the coordinator last accepted a request from this member.
-    accepted_at: Duration,
+    last_accepted_at: Duration,
 }
 
 impl PollTimer {
@@ -297,26 +297,26 @@ impl CommonGroupMemberState {
     fn new(settings: GroupMemberConfig) -> CommonGroupMemberState {
         CommonGroupMemberState {
             settings,
-            polls: PollTimer::Never,
-            tickets: 0,
+            poll_timer: PollTimer::Never,
+            last_ticket: 0,
             requests: Vec::new(),
             events: Vec::new(),
             error: None,
-            removal: None,
-            accepted_at: Duration::ZERO,
+            removal_reason: None,
+            last_accepted_at: Duration::ZERO,
         }
     }
 
     /// Queues a request and returns its ticket.
     fn enqueue_request(&mut self, request: GroupMemberRequest) -> u64 {
-        self.tickets += 1;
-        self.requests.push(OutgoingMemberRequest { ticket: self.tickets, request });
-        self.tickets
+        self.last_ticket += 1;
+        self.requests.push(OutgoingMemberRequest { ticket: self.last_ticket, request });
+        self.last_ticket
     }
 
     /// Returns the time at which the member leaves the group unless it is polled again.
     fn poll_deadline(&self, now: Duration) -> Option<Duration> {
-        let since = match self.polls {
+        let since = match self.poll_timer {
             PollTimer::Never => return None,
             PollTimer::Now => now,
             PollTimer::Until(end) => end,
@@ -340,14 +340,14 @@ impl CommonGroupMemberState {
     /// Returns whether the coordinator has accepted no request for a session timeout, and so must have removed the
     /// member.
     fn has_session_expired(&self, now: Duration) -> bool {
-        now.saturating_sub(self.accepted_at) > self.settings.session_timeout
+        now.saturating_sub(self.last_accepted_at) > self.settings.session_timeout
     }
 
     /// Returns the error for commits after a removal.
     fn removal_error(&self) -> Option<ClientError> {
         let GroupMemberConfig { group, max_poll_interval, .. } = &self.settings;
         let context = format!("commit of group {group}");
-        Some(match self.removal? {
+        Some(match self.removal_reason? {
             MemberRemovalReason::NotPolled => {
                 let advice = format!(
                     "this consumer was not polled for max.poll.interval.ms ({} ms), so it has left the group, and other \
@@ -357,12 +357,12 @@ impl CommonGroupMemberState {
                 );
                 ClientError::with_message(ErrorCode::UNKNOWN_MEMBER_ID, context, Some(&advice))
             }
-            MemberRemovalReason::ByCoordinator(code) => offsets::explained(ClientError::kafka(code, context)),
+            MemberRemovalReason::ByCoordinator(code) => offsets::with_commit_advice(ClientError::kafka(code, context)),
         })
     }
 
     /// Takes the accumulated requests and events.
-    fn step(&mut self, wake_at: Option<Duration>) -> GroupMemberEffects {
+    fn take_effects(&mut self, wake_at: Option<Duration>) -> GroupMemberEffects {
         GroupMemberEffects {
             requests: std::mem::take(&mut self.requests),
             wake_at,

@@ -16,7 +16,7 @@ pub struct GroupAssignmentInput {
     assignor: PartitionAssignor,
     members: Vec<AssignorMember>,
     /// Whether the group keeps its current assignment, because the leader is a static member that has rejoined.
-    is_settled: bool,
+    keeps_assignment: bool,
 }
 
 /// The assignment computed by [`GroupAssignmentInput::assign`].
@@ -25,7 +25,7 @@ pub struct GroupAssignmentResult {
     /// The assignment of each member; empty if the group keeps its current assignment.
     pub(super) assignments: Vec<SyncGroupRequestAssignment>,
     /// The number of partitions of each topic.
-    pub(super) counts: BTreeMap<String, usize>,
+    pub(super) partition_counts: BTreeMap<String, usize>,
 }
 
 impl GroupAssignmentInput {
@@ -50,7 +50,7 @@ impl GroupAssignmentInput {
                 })?;
             members.push(subscription);
         }
-        Ok(GroupAssignmentInput { assignor, members, is_settled: response.skip_assignment })
+        Ok(GroupAssignmentInput { assignor, members, keeps_assignment: response.skip_assignment })
     }
 
     /// Returns the topics to which the members subscribe.
@@ -58,33 +58,35 @@ impl GroupAssignmentInput {
         self.members.iter().flat_map(|member| &member.topics).map(String::as_str).collect()
     }
 
-    /// Returns whether the group keeps its current assignment, so that [`GroupAssignmentInput::keep`] applies.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.is_settled
+    /// Returns whether the group keeps its current assignment, so that [`GroupAssignmentInput::keep_assignment`]
+    /// applies.
+    pub(crate) fn keeps_assignment(&self) -> bool {
+        self.keeps_assignment
     }
 
     /// Keeps the group's assignment, which contains the partitions `assigned`. The leader compares their counts with
     /// the metadata, and so rebalances if topics or partitions were added while it was away.
-    pub(crate) fn keep(&self, assigned: &BTreeSet<TopicPartition>) -> GroupAssignmentResult {
-        let mut counts: BTreeMap<_, _> = self.topics().into_iter().map(|topic| (topic.to_owned(), 0)).collect();
+    pub(crate) fn keep_assignment(&self, assigned: &BTreeSet<TopicPartition>) -> GroupAssignmentResult {
+        let mut partition_counts: BTreeMap<_, _> =
+            self.topics().into_iter().map(|topic| (topic.to_owned(), 0)).collect();
         for partition in assigned {
-            if let Some(count) = counts.get_mut(&partition.topic) {
+            if let Some(count) = partition_counts.get_mut(&partition.topic) {
                 *count += 1;
             }
         }
-        GroupAssignmentResult { assignments: Vec::new(), counts }
+        GroupAssignmentResult { assignments: Vec::new(), partition_counts }
     }
 
     /// Assigns the partitions. `counts` contains the partition count of each existing topic.
     pub fn assign(&self, counts: BTreeMap<String, usize>) -> GroupAssignmentResult {
-        if self.is_settled {
-            return GroupAssignmentResult { assignments: Vec::new(), counts };
+        if self.keeps_assignment {
+            return GroupAssignmentResult { assignments: Vec::new(), partition_counts: counts };
         }
         let mut shares = self.assignor.assign(&self.members, &counts);
         let assignments = self.members.iter().map(|member| {
             let share = shares.remove(&member.id).unwrap_or_default();
             SyncGroupRequestAssignment { member_id: member.id.as_str().into(), assignment: write_assignment(&share) }
         });
-        GroupAssignmentResult { assignments: assignments.collect(), counts }
+        GroupAssignmentResult { assignments: assignments.collect(), partition_counts: counts }
     }
 }

@@ -104,7 +104,7 @@ impl<M: GroupMembership> MemberHarness<M> {
     }
 
     fn answer(&mut self, ticket: u64, answer: Result<GroupMemberResponse>) {
-        let step = self.member.answered(ticket, answer, self.now);
+        let step = self.member.on_response(ticket, answer, self.now);
         let (events, error) = self.take(step);
         assert!(events.is_empty() && error.is_none(), "only polls return events and errors");
     }
@@ -130,7 +130,8 @@ impl<M: GroupMembership> MemberHarness<M> {
     ) -> CommitErrorAction {
         let names = names("t", partitions);
         let error = ClientError::kafka(code, "commit");
-        let (verdict, step) = self.member.commit_refused(committer, &names.iter().collect::<Vec<_>>(), error, self.now);
+        let (verdict, step) =
+            self.member.on_commit_rejected(committer, &names.iter().collect::<Vec<_>>(), error, self.now);
         self.take(step);
         verdict
     }

@@ -16,7 +16,8 @@ fn fetched(partition: i32, base_offset: Offset, count: usize) -> FetchedPartitio
         builder.append(0, None, Some(b"v"), std::iter::empty());
     }
     let partition = Arc::new(name(partition));
-    let reading = FetchDecodeOptions { partition, from: base_offset, check_crcs: true, aborted: None };
+    let reading =
+        FetchDecodeOptions { partition, fetch_offset: base_offset, check_crcs: true, aborted_transactions: None };
     FetchedPartition::read(reading, &builder.build().unwrap()).unwrap()
 }
 
@@ -36,9 +37,14 @@ fn compressed_batch(base_offset: Offset, count: usize, value_bytes: usize) -> By
 /// Delivers a response for the partition's next offset, without checking CRCs.
 fn deliver(assignment: &mut Assignment, partition: i32, batches: &[Bytes]) {
     let partition = assignment.get_mut(&name(partition)).unwrap();
-    let from = partition.fetch_from;
-    let reading = FetchDecodeOptions { partition: partition.name.clone(), from, check_crcs: false, aborted: None };
-    partition.arrived(FetchedPartition::read(reading, &batches.concat().into()).unwrap());
+    let fetch_offset = partition.fetch_offset;
+    let reading = FetchDecodeOptions {
+        partition: partition.name.clone(),
+        fetch_offset,
+        check_crcs: false,
+        aborted_transactions: None,
+    };
+    partition.on_fetch_response(FetchedPartition::read(reading, &batches.concat().into()).unwrap());
 }
 
 /// The decompressed size of a batch of [`backlog`], without its record headers.
@@ -66,9 +72,9 @@ fn positioned_assignment() -> Assignment {
 #[test]
 fn positions_advance_as_records_are_returned() {
     let mut assignment = positioned_assignment();
-    assignment.get_mut(&name(0)).unwrap().arrived(fetched(0, 10, 5));
-    assignment.get_mut(&name(1)).unwrap().arrived(fetched(1, 20, 5));
-    assert_eq!(assignment.get(&name(0)).unwrap().fetch_from, 15);
+    assignment.get_mut(&name(0)).unwrap().on_fetch_response(fetched(0, 10, 5));
+    assignment.get_mut(&name(1)).unwrap().on_fetch_response(fetched(1, 20, 5));
+    assert_eq!(assignment.get(&name(0)).unwrap().fetch_offset, 15);
     let handed: usize = assignment.take(7, retry_at).iter().map(FetchedBatch::len).sum();
     assert_eq!(handed, 7);
     let moved: Offset = assignment.positions().map(|(_, position)| position.offset).sum();
@@ -80,10 +86,10 @@ fn positions_advance_as_records_are_returned() {
 fn a_paused_partition_keeps_its_fetched_records() {
     let mut assignment = positioned_assignment();
     let partition = assignment.get_mut(&name(0)).unwrap();
-    partition.arrived(fetched(0, 10, 5));
-    partition.paused = true;
+    partition.on_fetch_response(fetched(0, 10, 5));
+    partition.is_paused = true;
     assert!(!partition.wants_more(Duration::ZERO) && assignment.take(10, retry_at).is_empty());
-    assignment.get_mut(&name(0)).unwrap().paused = false;
+    assignment.get_mut(&name(0)).unwrap().is_paused = false;
     assert_eq!(assignment.take(10, retry_at).len(), 1);
 }
 
@@ -91,10 +97,10 @@ fn a_paused_partition_keeps_its_fetched_records() {
 fn a_seek_drops_fetched_records_and_invalidates_fetches_in_progress() {
     let mut assignment = positioned_assignment();
     let partition = assignment.get_mut(&name(0)).unwrap();
-    partition.arrived(fetched(0, 10, 5));
-    let stamp = partition.stamp;
+    partition.on_fetch_response(fetched(0, 10, 5));
+    let stamp = partition.seek_generation;
     assignment.seek(&name(0), ConsumerPosition::At(0));
-    assert!(assignment.take(10, retry_at).is_empty() && assignment.unchanged(&name(0), stamp).is_none());
+    assert!(assignment.take(10, retry_at).is_empty() && assignment.get_if_unchanged(&name(0), stamp).is_none());
     assert!(!assignment.seek(&name(9), ConsumerPosition::At(0)));
 }
 
@@ -102,8 +108,8 @@ fn a_seek_drops_fetched_records_and_invalidates_fetches_in_progress() {
 fn partitions_that_stay_assigned_keep_their_position() {
     let mut assignment = positioned_assignment();
     assignment.set([name(1), name(2)]);
-    assert!(matches!(assignment.get(&name(1)).unwrap().place, ConsumerPosition::At(20)));
-    assert!(matches!(assignment.get(&name(2)).unwrap().place, ConsumerPosition::Unknown));
+    assert!(matches!(assignment.get(&name(1)).unwrap().position, ConsumerPosition::At(20)));
+    assert!(matches!(assignment.get(&name(2)).unwrap().position, ConsumerPosition::Unknown));
     assert!(assignment.get(&name(0)).is_none());
 }
 
@@ -127,12 +133,12 @@ fn a_seek_removes_the_error_of_its_partition() {
 fn buffered_records_are_returned_before_out_of_range_reset() {
     let mut assignment = positioned_assignment();
     let partition = assignment.get_mut(&name(0)).unwrap();
-    partition.arrived(fetched(0, 10, 5));
-    assert!(!partition.out_of_range() && !partition.wants_more(Duration::ZERO));
+    partition.on_fetch_response(fetched(0, 10, 5));
+    assert!(!partition.on_offset_out_of_range() && !partition.wants_more(Duration::ZERO));
     assert_eq!(assignment.take(99, retry_at).iter().map(FetchedBatch::len).sum::<usize>(), 5);
     // The offset is fetched again, because the leader may have reached it in the meantime.
     let partition = assignment.get_mut(&name(0)).unwrap();
-    assert!(partition.wants_more(Duration::ZERO) && partition.out_of_range());
+    assert!(partition.wants_more(Duration::ZERO) && partition.on_offset_out_of_range());
 }
 
 #[test]
@@ -141,27 +147,27 @@ fn offset_reset_follows_the_policy() {
     let partition = assignment.get_mut(&name(0)).unwrap();
     assert!(partition.reset(OffsetResetStrategy::None, 0).is_err());
     partition.reset(OffsetResetStrategy::ByDuration(Duration::from_secs(1)), 5_000).unwrap();
-    assert!(matches!(partition.place, ConsumerPosition::Reset(4_000)));
-    partition.found(-1, -1);
-    assert!(matches!(partition.place, ConsumerPosition::Reset(LATEST)));
-    partition.found(33, -1);
-    assert!(matches!(partition.place, ConsumerPosition::At(33)));
+    assert!(matches!(partition.position, ConsumerPosition::Reset(4_000)));
+    partition.on_position_found(-1, -1);
+    assert!(matches!(partition.position, ConsumerPosition::Reset(LATEST)));
+    partition.on_position_found(33, -1);
+    assert!(matches!(partition.position, ConsumerPosition::At(33)));
 }
 
 #[test]
 fn records_missing_on_a_new_leader_are_lost_only_if_already_returned() {
     let mut assignment = positioned_assignment();
-    assignment.get_mut(&name(0)).unwrap().arrived(fetched(0, 10, 5));
+    assignment.get_mut(&name(0)).unwrap().on_fetch_response(fetched(0, 10, 5));
     let partition = assignment.get_mut(&name(0)).unwrap();
     assert!(!partition.needs_validation(3) && partition.needs_validation(4));
-    assert_eq!(partition.compared(15, 4, 15), LogDivergence::Nowhere);
+    assert_eq!(partition.on_epoch_end_offset(15, 4, 15), LogDivergence::Nowhere);
     assert!(!partition.needs_validation(4) && partition.needs_validation(5));
-    assert_eq!(partition.compared(15, 5, 12), LogDivergence::Nowhere);
-    assert_eq!(partition.fetch_from, 10);
-    partition.arrived(fetched(0, 10, 5));
+    assert_eq!(partition.on_epoch_end_offset(15, 5, 12), LogDivergence::Nowhere);
+    assert_eq!(partition.fetch_offset, 10);
+    partition.on_fetch_response(fetched(0, 10, 5));
     assert_eq!(assignment.take(4, retry_at).len(), 1);
     let partition = assignment.get_mut(&name(0)).unwrap();
-    assert_eq!(partition.compared(15, 5, 12), LogDivergence::At { position: 14 });
+    assert_eq!(partition.on_epoch_end_offset(15, 5, 12), LogDivergence::At { position: 14 });
 }
 
 #[test]
@@ -173,7 +179,7 @@ fn a_backlog_is_decompressed_within_the_budget_and_no_partition_starves() {
             let taken = assignment.take(max_records, retry_at);
             assert!(!taken.is_empty());
 
-            let buffered = assignment.iter().flat_map(|partition| &partition.fetched);
+            let buffered = assignment.iter().flat_map(|partition| &partition.buffered);
             let buffered_bytes: usize = buffered.map(FetchedPartition::decompressed_bytes).sum();
             let finished = taken.iter().filter(|batch| batch.next_offset() % 4 == 0);
             let taken_bytes: usize = finished.map(FetchedBatch::decompressed_bytes).sum();
@@ -217,7 +223,7 @@ fn paused_partitions_do_not_occupy_the_decompression_budget() {
     let mut assignment = backlog(6);
     for _ in 0..6 {
         let taken = assignment.take(1, retry_at);
-        assignment.get_mut(taken[0].partition()).unwrap().paused = true;
+        assignment.get_mut(taken[0].partition()).unwrap().is_paused = true;
     }
     assert!(assignment.positions().all(|(_, position)| position.offset == 1));
 }
@@ -232,15 +238,15 @@ fn a_batch_that_cannot_be_decompressed_fails_at_its_offset_until_it_is_intact() 
     let mut assignment = positioned_assignment();
     deliver(&mut assignment, 0, &[compressed_batch(10, 2, 100), corrupt.clone(), compressed_batch(14, 2, 100)]);
     deliver(&mut assignment, 1, &[compressed_batch(20, 3, 100)]);
-    let stamp = assignment.get(&name(0)).unwrap().stamp;
+    let stamp = assignment.get(&name(0)).unwrap().seek_generation;
     assert_eq!(assignment.take(99, retry_at).iter().map(FetchedBatch::len).sum::<usize>(), 5);
-    assert!(assignment.unchanged(&name(0), stamp).is_none(), "a response in flight would skip the batch");
+    assert!(assignment.get_if_unchanged(&name(0), stamp).is_none(), "a response in flight would skip the batch");
 
     for failures in 1..=3 {
         assert!(matches!(assignment.take_error(), Some(ClientError::Batch { partition, .. }) if partition == name(0)));
         let partition = assignment.get(&name(0)).unwrap();
-        assert!(matches!(partition.place, ConsumerPosition::At(12)));
-        assert_eq!((partition.fetch_from, partition.not_before), (12, retry_at(failures)));
+        assert!(matches!(partition.position, ConsumerPosition::At(12)));
+        assert_eq!((partition.fetch_offset, partition.not_before), (12, retry_at(failures)));
         deliver(&mut assignment, 0, &[if failures < 3 { corrupt.clone() } else { intact.clone() }]);
         assert_eq!(assignment.take(99, retry_at).len(), usize::from(failures == 3));
     }

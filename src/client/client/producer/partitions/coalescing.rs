@@ -32,7 +32,7 @@ const LARGEST_BUSY: usize = 120_000;
 #[derive(Debug, Default)]
 pub(super) struct BatchCoalescingLimit {
     /// The size suggested by recent response times.
-    wanted: usize,
+    target_size: usize,
     /// The largest coalesced batch allowed: `None` until requested, and 0 while the request is pending or if the
     /// topic's limits are unknown.
     limit: Option<usize>,
@@ -45,14 +45,14 @@ pub(super) struct BatchCoalescingLimit {
 impl BatchCoalescingLimit {
     /// Returns the maximum size of a coalesced batch.
     pub(super) fn size(&self) -> usize {
-        self.wanted.min(self.limit.unwrap_or(0))
+        self.target_size.min(self.limit.unwrap_or(0))
     }
 
     /// Adapts the size to a response's latency and to whether a quota throttled the producer.
-    pub(super) fn answered(&mut self, took: Duration, is_throttled: bool) {
+    pub(super) fn on_response(&mut self, took: Duration, is_throttled: bool) {
         self.was_throttled |= is_throttled;
         self.is_fast = took < SLOW.start && !self.was_throttled;
-        self.wanted = if self.was_throttled || took < SLOW.start {
+        self.target_size = if self.was_throttled || took < SLOW.start {
             0
         } else if SLOW.contains(&took) {
             self.size().saturating_mul(FACTOR).max(INITIAL_COALESCED_BYTES)
@@ -76,7 +76,7 @@ impl BatchCoalescingLimit {
 
     /// Returns whether the limit must be requested. `has_backlog` returns whether full batches are waiting.
     pub(super) fn lacks_limit(&self, has_backlog: impl FnOnce() -> bool) -> bool {
-        self.limit.is_none() && (self.is_busy() || self.wanted > 0 && has_backlog())
+        self.limit.is_none() && (self.is_busy() || self.target_size > 0 && has_backlog())
     }
 
     /// Lowers the limit after the broker has rejected a batch of this size.

@@ -23,8 +23,8 @@
 //!   attempt, because a new leader or a recreated topic may not know the producer.
 //! - After a restart, a broker may remember only the sequence numbers of its last batch. One out-of-sequence rejection
 //!   is therefore inconclusive, and the next sequenced batch is sent as well. If that batch is in the log, so are the
-//!   batches before it, unless the responses contradict this (see [`PartitionProduceState::written`]). If all batches
-//!   are rejected, none of them is in the log.
+//!   batches before it, unless the responses contradict this (see [`PartitionProduceState::on_batch_written`]). If all
+//!   batches are rejected, none of them is in the log.
 //! - A failed batch may leave a gap in the sequence. New batches wait until a later batch is written, or all are
 //!   rejected.
 //! - If all batches are rejected, the producer continues with a new epoch, starting at sequence number 0. A rejected
@@ -73,11 +73,11 @@ type BatchOrderKey = (u64, u32);
 pub(crate) struct SealedBatch {
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
     pub(crate) bytes: Bytes,
-    pub(crate) count: i32,
+    pub(crate) record_count: i32,
     /// The monotonic time at which the first record was appended.
-    pub(super) created: Duration,
+    pub(super) created_at: Duration,
     /// The bytes of buffer memory reserved for the batch.
-    pub(super) reserved: usize,
+    pub(super) reserved_bytes: usize,
     /// The number of times the batch has been sent, excluding attempts that were rejected because of other records.
     pub(crate) attempts: u32,
     /// Whether the batch may already be in the log, because an attempt got no response or an inconclusive one.
@@ -90,7 +90,7 @@ pub(crate) struct SealedBatch {
 
 impl SealedBatch {
     /// Returns whether the batch has a sequence number.
-    pub(super) fn is_numbered(&self) -> bool {
+    pub(super) fn has_sequence(&self) -> bool {
         self.identity.is_some()
     }
 }
@@ -102,20 +102,20 @@ pub(super) type RejectedBatch = (SealedBatch, ClientError);
 pub(crate) struct PartitionProduceState {
     pub(crate) queue: Arc<UnsentBatchQueue>,
     /// Whether the partition is in the scheduler's list of partitions with batches.
-    pub(super) active: bool,
+    pub(super) is_active: bool,
     /// Nothing is sent before this time, on the monotonic clock.
     pub(super) not_before: Duration,
     /// When a batch was last written, on the monotonic clock.
-    pub(super) written_at: Duration,
+    pub(super) last_written_at: Duration,
     /// Why the last batch was not written.
-    pub(super) trouble: Option<ClientError>,
-    pub(super) joining: BatchCoalescingLimit,
+    pub(super) last_error: Option<ClientError>,
+    pub(super) coalescing: BatchCoalescingLimit,
     /// Batches that were merged into others and that the scheduler has not collected yet.
-    pub(super) joined: Vec<Arc<BatchDeliveryHandle>>,
+    pub(super) coalesced: Vec<Arc<BatchDeliveryHandle>>,
     /// Batches waiting to be retried, in order.
-    again: VecDeque<SealedBatch>,
+    retry_queue: VecDeque<SealedBatch>,
     /// Batches rejected as out of sequence, in order. All other batches are newer.
-    refused: Vec<RejectedBatch>,
+    out_of_sequence: Vec<RejectedBatch>,
     in_flight: BTreeSet<BatchOrderKey>,
     /// The broker to which the in-flight batches were sent.
     leader: NodeId,
@@ -123,13 +123,13 @@ pub(crate) struct PartitionProduceState {
     identity: Option<ProducerIdAndEpoch>,
     next_sequence: i32,
     /// Whether the broker knows the producer: a batch was written under `identity`, and no attempt has failed since.
-    is_known: bool,
+    is_producer_known: bool,
     /// The newest written batch, and the offset that follows it.
-    newest: Option<(BatchOrderKey, Option<Offset>)>,
+    newest_written: Option<(BatchOrderKey, Option<Offset>)>,
     /// The newest sequenced batch that has failed. Cleared once a newer batch is written.
-    gap: Option<BatchOrderKey>,
+    sequence_gap: Option<BatchOrderKey>,
     /// The oldest batch of this epoch from which invalid records were removed, and the error for records that fail as a result.
-    hole: Option<(BatchOrderKey, ClientError)>,
+    removed_records: Option<(BatchOrderKey, ClientError)>,
     /// The newest batch that was ever sent.
     last_sent: BatchOrderKey,
     /// The largest batch size that the topic is known to accept.
@@ -138,7 +138,7 @@ pub(crate) struct PartitionProduceState {
     size_probe: Option<BatchOrderKey>,
 }
 
-/// The inputs to [`PartitionProduceState::next`].
+/// The inputs to [`PartitionProduceState::next_action`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchDrainContext {
     /// The time on the monotonic clock.
@@ -171,23 +171,23 @@ impl PartitionProduceState {
     pub(super) fn new(queue: Arc<UnsentBatchQueue>) -> PartitionProduceState {
         PartitionProduceState {
             queue,
-            active: false,
+            is_active: false,
             not_before: Duration::ZERO,
-            written_at: Duration::ZERO,
-            trouble: None,
-            joining: BatchCoalescingLimit::default(),
-            joined: Vec::new(),
-            again: VecDeque::new(),
-            refused: Vec::new(),
+            last_written_at: Duration::ZERO,
+            last_error: None,
+            coalescing: BatchCoalescingLimit::default(),
+            coalesced: Vec::new(),
+            retry_queue: VecDeque::new(),
+            out_of_sequence: Vec::new(),
             in_flight: BTreeSet::new(),
             leader: -1,
             next_order: 0,
             identity: None,
             next_sequence: 0,
-            is_known: false,
-            newest: None,
-            gap: None,
-            hole: None,
+            is_producer_known: false,
+            newest_written: None,
+            sequence_gap: None,
+            removed_records: None,
             last_sent: (0, 0),
             accepted_bytes: ALWAYS_ACCEPTED_BYTES,
             size_probe: None,
@@ -201,17 +201,17 @@ impl PartitionProduceState {
 
     /// Returns whether every batch that was sent has been written or has failed.
     pub(super) fn is_idle(&self) -> bool {
-        self.again.is_empty() && self.refused.is_empty() && self.in_flight.is_empty()
+        self.retry_queue.is_empty() && self.out_of_sequence.is_empty() && self.in_flight.is_empty()
     }
 
     /// Returns whether the partition can continue only under a new epoch.
     pub(super) fn needs_epoch(&self) -> bool {
-        self.has_gap() && self.again.is_empty() && self.in_flight.is_empty()
+        self.has_gap() && self.retry_queue.is_empty() && self.in_flight.is_empty()
     }
 
     /// Returns whether the next sequence number may differ from the one the broker expects.
     pub(super) fn has_gap(&self) -> bool {
-        self.gap.is_some() || self.hole.is_some() || !self.refused.is_empty()
+        self.sequence_gap.is_some() || self.removed_records.is_some() || !self.out_of_sequence.is_empty()
     }
 
     /// Returns the producer id and epoch under which the partition's batches are sequenced.
@@ -220,7 +220,7 @@ impl PartitionProduceState {
     }
 
     /// Returns the next batch to send.
-    pub(super) fn next(&mut self, context: &BatchDrainContext) -> PartitionSendAction {
+    pub(super) fn next_action(&mut self, context: &BatchDrainContext) -> PartitionSendAction {
         if context.now < self.not_before {
             return PartitionSendAction::Later(Some(self.not_before));
         }
@@ -230,11 +230,11 @@ impl PartitionProduceState {
         }
         self.leader = context.leader;
 
-        if let Some(first) = self.again.front() {
+        if let Some(first) = self.retry_queue.front() {
             if self.in_flight.first().is_some_and(|oldest| *oldest < first.order) {
                 return PartitionSendAction::Later(None);
             }
-            if let Some(mut sealed) = self.again.pop_front() {
+            if let Some(mut sealed) = self.retry_queue.pop_front() {
                 sealed.attempts += 1;
                 self.last_sent = self.last_sent.max(sealed.order);
                 self.in_flight.insert(sealed.order);
@@ -248,7 +248,7 @@ impl PartitionProduceState {
         if context.idempotent {
             match context.identity {
                 None => {
-                    return match self.queue.due(context.linger, context.skips_linger) {
+                    return match self.queue.next_batch_at(context.linger, context.skips_linger) {
                         Some(due) if due <= context.now => PartitionSendAction::NeedsIdentity,
                         due => PartitionSendAction::Later(due),
                     };
@@ -260,21 +260,23 @@ impl PartitionProduceState {
                     }
                     self.identity = Some(identity);
                     self.next_sequence = 0;
-                    self.is_known = false;
+                    self.is_producer_known = false;
                 }
-                Some(_) if !self.is_known && !self.in_flight.is_empty() => return PartitionSendAction::Later(None),
+                Some(_) if !self.is_producer_known && !self.in_flight.is_empty() => {
+                    return PartitionSendAction::Later(None);
+                }
                 Some(_) if self.is_window_full() => return PartitionSendAction::Later(None),
                 Some(_) => {}
             }
         }
 
         let Some(mut waiting) = self.queue.take(context.now, context.linger, context.skips_linger) else {
-            return PartitionSendAction::Later(self.queue.due(context.linger, context.skips_linger));
+            return PartitionSendAction::Later(self.queue.next_batch_at(context.linger, context.skips_linger));
         };
-        if self.joining.size() > 0 {
-            self.joined = self.queue.join(&mut waiting, self.joining.size());
+        if self.coalescing.size() > 0 {
+            self.coalesced = self.queue.coalesce(&mut waiting, self.coalescing.size());
         }
-        self.build(waiting)
+        self.seal_batch(waiting)
     }
 
     /// Returns whether a new batch would make the broker forget the oldest batch in flight, which may need a retry.
@@ -284,9 +286,9 @@ impl PartitionProduceState {
         self.in_flight.first().is_some_and(|(oldest, _)| self.next_order - oldest >= DEDUPLICATION_WINDOW)
     }
 
-    fn build(&mut self, waiting: UnsentBatch) -> PartitionSendAction {
-        let UnsentBatch { mut builder, delivery, created, reserved, .. } = waiting;
-        let count = builder.record_count();
+    fn seal_batch(&mut self, waiting: UnsentBatch) -> PartitionSendAction {
+        let UnsentBatch { mut builder, delivery, created_at, reserved_bytes, .. } = waiting;
+        let record_count = builder.record_count();
         let uncompressed = builder.uncompressed_size();
 
         let identity = self.identity;
@@ -296,22 +298,22 @@ impl PartitionProduceState {
         }
         let bytes = match builder.build() {
             Ok(bytes) => bytes,
-            Err(error) => return PartitionSendAction::Failed(delivery, reserved, error),
+            Err(error) => return PartitionSendAction::Failed(delivery, reserved_bytes, error),
         };
-        self.queue.note_ratio(uncompressed, bytes.len());
+        self.queue.record_compression_ratio(uncompressed, bytes.len());
 
         let order = (self.next_order, 0);
         self.next_order += 1;
         self.last_sent = order;
-        self.next_sequence = increment_sequence(base_sequence, count);
+        self.next_sequence = increment_sequence(base_sequence, record_count);
         self.in_flight.insert(order);
 
         PartitionSendAction::Batch(SealedBatch {
             delivery,
             bytes,
-            count,
-            created,
-            reserved,
+            record_count,
+            created_at,
+            reserved_bytes,
             attempts: 1,
             may_be_written: false,
             order,
@@ -322,7 +324,7 @@ impl PartitionProduceState {
 
     /// Holds back newer batches while this one is in flight, if it may have to be split.
     pub(super) fn hold_if_size_is_untested(&mut self, sealed: &SealedBatch) {
-        if sealed.count > 1 && sealed.bytes.len() > self.accepted_bytes {
+        if sealed.record_count > 1 && sealed.bytes.len() > self.accepted_bytes {
             self.size_probe = self.size_probe.max(Some(sealed.order));
         }
     }
@@ -340,23 +342,27 @@ impl PartitionProduceState {
     /// counts as written only if no newer batch has overtaken it and the offsets leave room for its records. If the
     /// broker forgets the producer while responses are being lost, other producers' records in that offset range can
     /// hide the gap.
-    pub(super) fn written(&mut self, sealed: &SealedBatch, base_offset: Option<Offset>) -> Vec<(RejectedBatch, bool)> {
+    pub(super) fn on_batch_written(
+        &mut self,
+        sealed: &SealedBatch,
+        base_offset: Option<Offset>,
+    ) -> Vec<(RejectedBatch, bool)> {
         self.accepted_bytes = self.accepted_bytes.max(sealed.bytes.len());
-        if !sealed.is_numbered() {
+        if !sealed.has_sequence() {
             return Vec::new();
         }
 
-        self.is_known |= sealed.identity == self.identity;
-        self.gap = self.gap.filter(|gap| *gap > sealed.order);
-        let (previous_order, previous_end) = self.newest.unzip();
-        let end_offset = base_offset.map(|offset| offset.saturating_add(sealed.count.into()));
-        self.newest = self.newest.max(Some((sealed.order, end_offset)));
+        self.is_producer_known |= sealed.identity == self.identity;
+        self.sequence_gap = self.sequence_gap.filter(|gap| *gap > sealed.order);
+        let (previous_order, previous_end) = self.newest_written.unzip();
+        let end_offset = base_offset.map(|offset| offset.saturating_add(sealed.record_count.into()));
+        self.newest_written = self.newest_written.max(Some((sealed.order, end_offset)));
 
-        let rejected_records: i64 = self.refused.iter().map(|(older, _)| i64::from(older.count)).sum();
+        let rejected_records: i64 = self.out_of_sequence.iter().map(|(older, _)| i64::from(older.record_count)).sum();
         let rejected_records_fit =
             previous_end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= rejected_records);
-        let mut outcomes = Vec::with_capacity(self.refused.len());
-        for (older, error) in self.refused.drain(..) {
+        let mut outcomes = Vec::with_capacity(self.out_of_sequence.len());
+        for (older, error) in self.out_of_sequence.drain(..) {
             let is_written = older.may_be_written && rejected_records_fit && Some(older.order) > previous_order;
             outcomes.push(((older, error), is_written));
         }
@@ -366,42 +372,43 @@ impl PartitionProduceState {
     /// Returns whether no older batch is in flight or waiting for a retry.
     pub(super) fn is_oldest(&self, sealed: &SealedBatch) -> bool {
         let is_newer = |order: Option<&BatchOrderKey>| order.is_none_or(|order| *order > sealed.order);
-        is_newer(self.in_flight.first()) && is_newer(self.again.front().map(|first| &first.order))
+        is_newer(self.in_flight.first()) && is_newer(self.retry_queue.front().map(|first| &first.order))
     }
 
     /// Queues a batch to be sent again.
-    pub(super) fn repeat(&mut self, sealed: SealedBatch) {
-        let at = self.again.partition_point(|other| other.order < sealed.order);
-        self.again.insert(at, sealed);
-        self.is_known = false;
+    pub(super) fn queue_retry(&mut self, sealed: SealedBatch) {
+        let at = self.retry_queue.partition_point(|other| other.order < sealed.order);
+        self.retry_queue.insert(at, sealed);
+        self.is_producer_known = false;
     }
 
     /// Sets aside the oldest batch, which the broker rejected as out of sequence.
-    pub(super) fn refuse(&mut self, sealed: SealedBatch, error: ClientError) {
-        self.refused.push((sealed, error));
+    pub(super) fn set_aside_out_of_sequence(&mut self, sealed: SealedBatch, error: ClientError) {
+        self.out_of_sequence.push((sealed, error));
     }
 
     /// Records that a batch has failed, which may leave a gap in the log's sequence numbers.
-    pub(super) fn failed(&mut self, sealed: &SealedBatch) {
-        if sealed.is_numbered() {
-            self.gap = self.gap.max(Some(sealed.order));
+    pub(super) fn on_batch_failed(&mut self, sealed: &SealedBatch) {
+        if sealed.has_sequence() {
+            self.sequence_gap = self.sequence_gap.max(Some(sealed.order));
         }
     }
 
     /// Switches to a new producer id or epoch, once no batch is in flight or waiting for a retry. Renumbers the
     /// rejected batches, except for those that may be in the log or were overtaken by a newer batch, which are
     /// returned.
-    pub(super) fn restart(&mut self, identity: ProducerIdAndEpoch) -> Vec<RejectedBatch> {
-        debug_assert!(self.again.is_empty() && self.in_flight.is_empty());
+    pub(super) fn reset_sequence(&mut self, identity: ProducerIdAndEpoch) -> Vec<RejectedBatch> {
+        debug_assert!(self.retry_queue.is_empty() && self.in_flight.is_empty());
         self.identity = Some(identity);
         self.next_sequence = 0;
-        self.is_known = false;
-        self.gap = None;
-        self.hole = None;
+        self.is_producer_known = false;
+        self.sequence_gap = None;
+        self.removed_records = None;
 
-        let newest = self.newest.map(|(order, _)| order);
+        let newest = self.newest_written.map(|(order, _)| order);
         let must_fail = |(sealed, _): &RejectedBatch| sealed.may_be_written || Some(sealed.order) < newest;
-        let (failed, absent): (Vec<_>, Vec<_>) = std::mem::take(&mut self.refused).into_iter().partition(must_fail);
+        let (failed, absent): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.out_of_sequence).into_iter().partition(must_fail);
 
         for (mut sealed, _) in absent {
             // Parsing cannot fail, because this producer built the batch.
@@ -410,8 +417,8 @@ impl PartitionProduceState {
             }
             sealed.identity = Some(identity);
             sealed.base_sequence = self.next_sequence;
-            self.next_sequence = increment_sequence(self.next_sequence, sealed.count);
-            self.again.push_back(sealed);
+            self.next_sequence = increment_sequence(self.next_sequence, sealed.record_count);
+            self.retry_queue.push_back(sealed);
         }
         failed
     }
@@ -419,51 +426,51 @@ impl PartitionProduceState {
     /// Takes the batches that were sent, are not in flight, and were created before `oldest`.
     pub(super) fn take_older(&mut self, oldest: Duration) -> Vec<SealedBatch> {
         let mut old = Vec::new();
-        while self.refused.first().is_some_and(|(sealed, _)| sealed.created < oldest) {
-            old.push(self.refused.remove(0).0);
+        while self.out_of_sequence.first().is_some_and(|(sealed, _)| sealed.created_at < oldest) {
+            old.push(self.out_of_sequence.remove(0).0);
         }
-        while self.again.front().is_some_and(|sealed| sealed.created < oldest) {
-            old.extend(self.again.pop_front());
+        while self.retry_queue.front().is_some_and(|sealed| sealed.created_at < oldest) {
+            old.extend(self.retry_queue.pop_front());
         }
-        old.iter().for_each(|sealed| self.failed(sealed));
+        old.iter().for_each(|sealed| self.on_batch_failed(sealed));
         old
     }
 
     /// Returns when the oldest batch that is not in flight was created.
-    pub(super) fn oldest(&self) -> Option<Duration> {
-        let refused = self.refused.first().map(|(sealed, _)| sealed.created);
-        let retried = self.again.front().map(|sealed| sealed.created);
-        refused.into_iter().chain(retried).chain(self.queue.oldest()).min()
+    pub(super) fn oldest_created_at(&self) -> Option<Duration> {
+        let refused = self.out_of_sequence.first().map(|(sealed, _)| sealed.created_at);
+        let retried = self.retry_queue.front().map(|sealed| sealed.created_at);
+        refused.into_iter().chain(retried).chain(self.queue.oldest_created_at()).min()
     }
 
     /// Returns whether the valid records of a rejected batch can be resent without duplicating or reordering them.
     pub(super) fn can_resend(&self, sealed: &SealedBatch) -> bool {
-        !sealed.may_be_written && (sealed.is_numbered() || sealed.order == self.last_sent)
+        !sealed.may_be_written && (sealed.has_sequence() || sealed.order == self.last_sent)
     }
 
     /// Records that this batch will not be resent with its sequence numbers, because it contains invalid records.
-    pub(super) fn note_hole(&mut self, sealed: &SealedBatch, error: ClientError) {
-        if sealed.is_numbered() && self.hole_before(sealed).is_none() {
-            self.hole = Some((sealed.order, error));
+    pub(super) fn note_removed_records(&mut self, sealed: &SealedBatch, error: ClientError) {
+        if sealed.has_sequence() && self.removal_error_before(sealed).is_none() {
+            self.removed_records = Some((sealed.order, error));
         }
     }
 
     /// Returns the reason for a hole in the sequence at or before this batch.
-    pub(super) fn hole_before(&self, sealed: &SealedBatch) -> Option<&ClientError> {
-        let (order, error) = self.hole.as_ref()?;
+    pub(super) fn removal_error_before(&self, sealed: &SealedBatch) -> Option<&ClientError> {
+        let (order, error) = self.removed_records.as_ref()?;
         (*order <= sealed.order).then_some(error)
     }
 
-    /// Sets aside the batches behind a hole for the next epoch. Call this before [`PartitionProduceState::next`]: a broker that does not
-    /// know the producer would accept them out of order.
-    pub(super) fn set_aside_behind_hole(&mut self) {
-        while let Some(first) = self.again.front()
+    /// Sets aside the batches behind a hole for the next epoch. Call this before
+    /// [`PartitionProduceState::next_action`]: a broker that does not know the producer would accept them out of order.
+    pub(super) fn set_aside_after_removal(&mut self) {
+        while let Some(first) = self.retry_queue.front()
             && !first.may_be_written
             && self.in_flight.first().is_none_or(|oldest| *oldest > first.order)
-            && let Some(error) = self.hole_before(first).cloned()
-            && let Some(sealed) = self.again.pop_front()
+            && let Some(error) = self.removal_error_before(first).cloned()
+            && let Some(sealed) = self.retry_queue.pop_front()
         {
-            self.refused.push((sealed, error));
+            self.out_of_sequence.push((sealed, error));
         }
     }
 }
@@ -473,7 +480,7 @@ impl SealedBatch {
     /// takes over the reserved memory.
     pub(super) fn split(&self, cut: BatchSplitPoint, options: BatchOptions) -> Result<[SealedBatch; 2], BatchError> {
         let first_count = cut.count() as i32;
-        let counts = [first_count, self.count - first_count];
+        let counts = [first_count, self.record_count - first_count];
         let sequences = [self.base_sequence, increment_sequence(self.base_sequence, first_count)];
         let mut builders = sequences.map(|base_sequence| {
             let producer = match self.identity {
@@ -499,8 +506,8 @@ impl SealedBatch {
         Ok([0, 1].map(|part| SealedBatch {
             delivery: deliveries[part].clone(),
             bytes: bytes[part].clone(),
-            count: counts[part],
-            reserved: [0, self.reserved][part],
+            record_count: counts[part],
+            reserved_bytes: [0, self.reserved_bytes][part],
             order: orders[part],
             base_sequence: sequences[part],
             ..*self

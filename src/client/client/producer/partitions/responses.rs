@@ -29,9 +29,14 @@ use crate::{ClientError, Result};
 impl ProduceBatchScheduler {
     /// Handles the response to a request, or the request's failure. With `acks=0`, an empty response is passed
     /// immediately.
-    pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, result: Result<ProduceResponse>) {
-        for InFlightBatch { slot, at: sent_at, sealed, .. } in &sent {
-            self.all[*slot].remove_in_flight(sealed);
+    pub(crate) fn on_produce_response(
+        &mut self,
+        now: Duration,
+        sent: Vec<InFlightBatch>,
+        result: Result<ProduceResponse>,
+    ) {
+        for InFlightBatch { slot, sent_at, sealed, .. } in &sent {
+            self.partitions[*slot].remove_in_flight(sealed);
             if let Ok(response) = &result {
                 self.adapt_batch_size(*slot, sealed, now.saturating_sub(*sent_at), response.throttle_time_ms > 0);
             }
@@ -40,8 +45,8 @@ impl ProduceBatchScheduler {
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
             let response = match &result {
                 Ok(_) if self.config.acks == 0 => {
-                    self.all[slot].written_at = now;
-                    self.written(slot, sealed, None, None);
+                    self.partitions[slot].last_written_at = now;
+                    self.on_batch_written(slot, sealed, None, None);
                     continue;
                 }
                 Ok(response) => response,
@@ -51,7 +56,7 @@ impl ProduceBatchScheduler {
                 }
             };
 
-            let queue = &self.all[slot].queue;
+            let queue = &self.partitions[slot].queue;
             // A response identifies topics by name or by id, depending on its version.
             let topics = response.responses.iter().filter(|topic| {
                 if topic.name.is_empty() { topic.topic_id == topic_id } else { *topic.name == *queue.topic }
@@ -60,7 +65,7 @@ impl ProduceBatchScheduler {
             match partitions.find(|partition| partition.index == queue.partition) {
                 Some(partition) => self.handle_partition_response(now, slot, sealed, partition),
                 None => {
-                    let context = format!("{}: no answer", self.all[slot].name());
+                    let context = format!("{}: no answer", self.partitions[slot].name());
                     let error = ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, context);
                     self.retry_or_fail(now, slot, sealed, error);
                 }
@@ -70,25 +75,25 @@ impl ProduceBatchScheduler {
 
     /// Adapts the size of the next batches to a response's latency.
     fn adapt_batch_size(&mut self, slot: usize, sealed: &SealedBatch, latency: Duration, is_throttled: bool) {
-        if !self.config.may_grow || self.config.acks == 0 {
+        if !self.config.may_grow_batches || self.config.acks == 0 {
             return;
         }
 
-        let memory_share = self.config.buffer_memory / 4 / self.all.len();
-        let partition = &mut self.all[slot];
-        partition.joining.answered(latency, is_throttled);
+        let memory_share = self.config.buffer_memory / 4 / self.partitions.len();
+        let partition = &mut self.partitions[slot];
+        partition.coalescing.on_response(latency, is_throttled);
 
         // Only sequence numbers keep the order if a large batch has to be split. Compressed batches hold more records anyway.
         let may_enlarge = self.config.idempotent && self.config.compression.codec() == Codec::None;
-        if may_enlarge && sealed.count > 1 && sealed.bytes.len() > self.config.batch_size / 2 {
-            partition.joining.count_full_batch();
+        if may_enlarge && sealed.record_count > 1 && sealed.bytes.len() > self.config.batch_size / 2 {
+            partition.coalescing.count_full_batch();
         }
 
-        partition.queue.busy_batch_size.store(partition.joining.busy_size().min(memory_share), Ordering::Relaxed);
-        if partition.joining.lacks_limit(|| partition.queue.has_backlog()) {
+        partition.queue.busy_batch_size.store(partition.coalescing.busy_size().min(memory_share), Ordering::Relaxed);
+        if partition.coalescing.lacks_limit(|| partition.queue.has_backlog()) {
             let topic = partition.queue.topic.clone();
-            self.set_largest_batch(&topic, 0);
-            self.results.wants_limits.push(topic);
+            self.set_max_batch_size(&topic, 0);
+            self.results.topics_needing_limits.push(topic);
         }
     }
 
@@ -104,24 +109,24 @@ impl ProduceBatchScheduler {
             // The offset of an old duplicate is not known.
             let base_offset = (result.base_offset >= 0).then_some(result.base_offset);
             let append_time = (result.log_append_time_ms >= 0).then_some(result.log_append_time_ms);
-            self.all[slot].written_at = now;
-            return self.written(slot, sealed, base_offset, append_time);
+            self.partitions[slot].last_written_at = now;
+            return self.on_batch_written(slot, sealed, base_offset, append_time);
         }
 
         let is_too_large = matches!(code, ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE);
-        if is_too_large && sealed.count > 1 {
-            self.all[slot].joining.record_too_large(sealed.bytes.len());
-            let half = BatchSplitPoint::Before(sealed.count.unsigned_abs() / 2);
-            for part in self.split(slot, sealed, half).into_iter().flatten() {
-                self.all[slot].repeat(part);
+        if is_too_large && sealed.record_count > 1 {
+            self.partitions[slot].coalescing.record_too_large(sealed.bytes.len());
+            let half = BatchSplitPoint::Before(sealed.record_count.unsigned_abs() / 2);
+            for part in self.split_batch(slot, sealed, half).into_iter().flatten() {
+                self.partitions[slot].queue_retry(part);
             }
             return;
         }
 
-        let context: Arc<str> = format!("produce to {}", self.all[slot].name()).into();
+        let context: Arc<str> = format!("produce to {}", self.partitions[slot].name()).into();
         let mut record_errors = BTreeMap::new();
         for record_error in &result.record_errors {
-            if (0..sealed.count).contains(&record_error.batch_index) {
+            if (0..sealed.record_count).contains(&record_error.batch_index) {
                 let message = record_error.batch_index_error_message.as_deref().or(result.error_message.as_deref());
                 record_errors.insert(
                     record_error.batch_index.unsigned_abs(),
@@ -157,20 +162,20 @@ impl ProduceBatchScheduler {
         record_errors: BatchRecordErrors,
     ) {
         if self.config.transactional.is_none() {
-            self.all[slot].note_hole(&sealed, collateral.clone());
+            self.partitions[slot].note_removed_records(&sealed, collateral.clone());
         }
 
-        if self.config.transactional.is_some() || !self.all[slot].can_resend(&sealed) {
+        if self.config.transactional.is_some() || !self.partitions[slot].can_resend(&sealed) {
             let error = if sealed.may_be_written { with_unknown_outcome(&collateral) } else { collateral };
-            return self.give_up(slot, sealed, error, record_errors);
+            return self.fail_batch(slot, sealed, error, record_errors);
         }
-        if record_errors.len() == sealed.count as usize {
-            return self.give_up(slot, sealed, collateral, record_errors);
+        if record_errors.len() == sealed.record_count as usize {
+            return self.fail_batch(slot, sealed, collateral, record_errors);
         }
 
         let (indexes, errors): (Vec<_>, Vec<_>) = record_errors.iter().cloned().unzip();
-        if let Some([invalid, valid]) = self.split(slot, sealed, BatchSplitPoint::Indexes(indexes)) {
-            self.give_up(slot, invalid, collateral, (0..).zip(errors).collect());
+        if let Some([invalid, valid]) = self.split_batch(slot, sealed, BatchSplitPoint::Indexes(indexes)) {
+            self.fail_batch(slot, invalid, collateral, (0..).zip(errors).collect());
             self.resend(slot, valid);
         }
     }
@@ -178,27 +183,33 @@ impl ProduceBatchScheduler {
     /// Queues a batch that was rejected because of other records. This needs no backoff and does not count as a retry.
     fn resend(&mut self, slot: usize, mut sealed: SealedBatch) {
         sealed.attempts = sealed.attempts.saturating_sub(1);
-        self.all[slot].repeat(sealed);
+        self.partitions[slot].queue_retry(sealed);
     }
 
-    fn written(&mut self, slot: usize, sealed: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
-        for ((older, error), is_written) in self.all[slot].written(&sealed, base_offset) {
+    fn on_batch_written(
+        &mut self,
+        slot: usize,
+        sealed: SealedBatch,
+        base_offset: Option<i64>,
+        append_time: Option<Timestamp>,
+    ) {
+        for ((older, error), is_written) in self.partitions[slot].on_batch_written(&sealed, base_offset) {
             if is_written {
-                self.results.written(older, None, None);
+                self.results.on_batch_written(older, None, None);
             } else {
-                self.fail_refused(older, error);
+                self.fail_out_of_sequence(older, error);
             }
         }
 
-        let partition = &mut self.all[slot];
-        if partition.trouble.take().is_some() {
-            self.results.troubles.push((partition.name(), None));
+        let partition = &mut self.partitions[slot];
+        if partition.last_error.take().is_some() {
+            self.results.status_changes.push((partition.name(), None));
         }
-        self.results.written(sealed, base_offset, append_time);
+        self.results.on_batch_written(sealed, base_offset, append_time);
     }
 
     /// Splits a batch in two, or fails it if the parts cannot be built.
-    fn split(&mut self, slot: usize, sealed: SealedBatch, cut: BatchSplitPoint) -> Option<[SealedBatch; 2]> {
+    fn split_batch(&mut self, slot: usize, sealed: SealedBatch, cut: BatchSplitPoint) -> Option<[SealedBatch; 2]> {
         let options = BatchOptions {
             compression: self.config.compression,
             transactional: self.config.transactional.is_some(),
@@ -212,8 +223,8 @@ impl ProduceBatchScheduler {
                 Some(parts)
             }
             Err(cause) => {
-                let error = ClientError::invalid(format!("{}: {cause}", self.all[slot].name()));
-                self.give_up(slot, sealed, error, Arc::new([]));
+                let error = ClientError::invalid(format!("{}: {cause}", self.partitions[slot].name()));
+                self.fail_batch(slot, sealed, error, Arc::new([]));
                 None
             }
         }
@@ -224,10 +235,10 @@ impl ProduceBatchScheduler {
         self.results.wants_metadata |= error.wants_metadata();
         sealed.may_be_written |= is_inconclusive(&error);
 
-        let in_time = now < self.expires_at(slot, sealed.created);
-        let partition = &mut self.all[slot];
+        let in_time = now < self.expires_at(slot, sealed.created_at);
+        let partition = &mut self.partitions[slot];
         let is_out_of_sequence = self.config.idempotent && is_out_of_sequence(&error);
-        if is_out_of_sequence && let Some(cause) = partition.hole_before(&sealed) {
+        if is_out_of_sequence && let Some(cause) = partition.removal_error_before(&sealed) {
             if !sealed.may_be_written {
                 return self.resend(slot, sealed);
             }
@@ -243,40 +254,40 @@ impl ProduceBatchScheduler {
         };
         let has_attempts = i64::from(sealed.attempts) <= i64::from(self.config.retries);
         if !may_retry || !in_time || !has_attempts {
-            return self.give_up(slot, sealed, error, Arc::new([]));
+            return self.fail_batch(slot, sealed, error, Arc::new([]));
         }
 
         tracing::debug!(%error, attempts = sealed.attempts, "a batch was not written");
         if error.code().is_some() {
-            self.results.troubles.push((partition.name(), Some(error.clone())));
+            self.results.status_changes.push((partition.name(), Some(error.clone())));
         }
-        partition.trouble = Some(error.clone());
+        partition.last_error = Some(error.clone());
 
         if is_out_of_sequence && is_oldest {
-            partition.refuse(sealed, error);
+            partition.set_aside_out_of_sequence(sealed, error);
             self.has_gaps = true;
             return;
         }
-        partition.not_before = now + self.config.retry.spread(sealed.attempts, self.jitter.draw());
-        partition.repeat(sealed);
+        partition.not_before = now + self.config.retry.with_jitter(sealed.attempts, self.jitter.next_value());
+        partition.queue_retry(sealed);
     }
 
-    fn give_up(&mut self, slot: usize, sealed: SealedBatch, error: ClientError, culprits: BatchRecordErrors) {
-        self.all[slot].failed(&sealed);
+    fn fail_batch(&mut self, slot: usize, sealed: SealedBatch, error: ClientError, culprits: BatchRecordErrors) {
+        self.partitions[slot].on_batch_failed(&sealed);
         self.has_gaps = true;
         let outcome = BatchDeliveryOutcome::Failed { error, culprits };
-        self.results.done.push(CompletedBatch {
+        self.results.completed.push(CompletedBatch {
             delivery: sealed.delivery,
-            reserved: sealed.reserved,
+            reserved_bytes: sealed.reserved_bytes,
             outcome,
             was_sent: true,
         });
     }
 
     /// Fails a batch that was set aside and cannot be renumbered.
-    pub(super) fn fail_refused(&mut self, sealed: SealedBatch, error: ClientError) {
+    pub(super) fn fail_out_of_sequence(&mut self, sealed: SealedBatch, error: ClientError) {
         let error = if sealed.may_be_written { with_unknown_outcome(&error) } else { error };
-        self.results.fail(sealed.delivery, sealed.reserved, error, true);
+        self.results.fail(sealed.delivery, sealed.reserved_bytes, error, true);
     }
 }
 
@@ -295,11 +306,11 @@ fn with_unknown_outcome(error: &ClientError) -> ClientError {
 }
 
 impl super::BatchSchedulerOutput {
-    fn written(&mut self, sealed: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
+    fn on_batch_written(&mut self, sealed: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
         let outcome = BatchDeliveryOutcome::Written { base_offset, append_time };
-        self.done.push(CompletedBatch {
+        self.completed.push(CompletedBatch {
             delivery: sealed.delivery,
-            reserved: sealed.reserved,
+            reserved_bytes: sealed.reserved_bytes,
             outcome,
             was_sent: true,
         });

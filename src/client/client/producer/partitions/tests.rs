@@ -37,7 +37,7 @@ impl Bench {
         let clock = ManualClock::new(1_000_000);
         let accumulator = RecordAccumulator::new(config.clone(), clock.clone(), 1);
         accumulator.set_partitions(&"t".into(), Uuid::ZERO, 1);
-        let view = MetadataSnapshot::default().merged(&metadata(&MetadataRequest::default(), 1), true);
+        let view = MetadataSnapshot::default().merged_with(&metadata(&MetadataRequest::default(), 1), true);
         let mut bench = Bench { clock, accumulator, partitions: ProduceBatchScheduler::new(config, 1), view };
         bench.partitions.identity = Some(ProducerIdAndEpoch { id: 42, epoch: 0 });
         bench
@@ -49,7 +49,7 @@ impl Bench {
 
     fn advance_ms(&mut self, millis: u64) {
         self.clock.advance(Duration::from_millis(millis));
-        self.partitions.expire(self.clock.monotonic(), |_, _| None);
+        self.partitions.expire_batches(self.clock.monotonic(), |_, _| None);
         self.deliver();
     }
 
@@ -65,9 +65,9 @@ impl Bench {
 
     /// Returns the next request to any broker.
     fn next(&mut self) -> Option<(NodeId, Vec<InFlightBatch>)> {
-        self.partitions.collect(self.accumulator.take_listed());
+        self.partitions.activate_ready_queues(self.accumulator.take_ready_queues());
         let turn = ProducerSendContext { now: self.now(), view: &self.view, skips_linger: false };
-        let next = self.partitions.requests(&turn, |_| true, |_, _| true).pop();
+        let next = self.partitions.next_requests(&turn, |_| true, |_, _| true).pop();
         self.deliver();
         next
     }
@@ -109,21 +109,21 @@ impl Bench {
         let topic =
             TopicProduceResponse { name: "t".into(), partition_responses: vec![partition], ..Default::default() };
         let response = ProduceResponse { responses: vec![topic], ..Default::default() };
-        self.partitions.answered(self.now(), sent, Ok(response));
+        self.partitions.on_produce_response(self.now(), sent, Ok(response));
         self.deliver();
     }
 
     fn lose(&mut self, sent: Vec<InFlightBatch>) {
         let error = ClientError::disconnected(&"fake:9092".into(), "the connection broke");
-        self.partitions.answered(self.now(), sent, Err(error));
+        self.partitions.on_produce_response(self.now(), sent, Err(error));
         self.deliver();
     }
 
     fn deliver(&mut self) {
         let results = self.partitions.take_results();
-        results.wants_limits.iter().for_each(|topic| self.partitions.set_largest_batch(topic, 1_000_000));
-        for done in results.done {
-            self.accumulator.release(&done.delivery, done.reserved);
+        results.topics_needing_limits.iter().for_each(|topic| self.partitions.set_max_batch_size(topic, 1_000_000));
+        for done in results.completed {
+            self.accumulator.release_batch(&done.delivery, done.reserved_bytes);
             done.delivery.complete(done.outcome);
         }
     }
@@ -158,7 +158,7 @@ const OUT_OF_ORDER: ErrorCode = ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER;
 /// the offsets, and returns the size of each batch.
 fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize> {
     let mut bench = Bench::new(&[("batch.size", "16384"), ("delivery.timeout.ms", "600000")]);
-    bench.partitions.config.may_grow = may_grow;
+    bench.partitions.config.may_grow_batches = may_grow;
     let deliveries: Vec<RecordDeliveryFuture> = (0..3000).map(|number| bench.send(&format!("{number:1000}"))).collect();
     let done = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     for delivery in &deliveries {
@@ -173,7 +173,7 @@ fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize>
         bench.advance_ms(millis);
         sizes.push(sent[0].sealed.bytes.len());
         let result = if sizes.len() == too_large { Err(ErrorCode::MESSAGE_TOO_LARGE) } else { Ok(end.into()) };
-        end += if result.is_ok() { sent[0].sealed.count } else { 0 };
+        end += if result.is_ok() { sent[0].sealed.record_count } else { 0 };
         bench.answer(sent, result);
     }
     assert!(deliveries.iter().map(offset).eq((0..3000).map(Some)));
@@ -378,7 +378,7 @@ fn leader_change_waits_for_in_flight_batches() {
     bench.send("2");
     let mut response = metadata(&MetadataRequest::default(), 1);
     (response.topics[0].partitions[0].leader_id, response.topics[0].partitions[0].leader_epoch) = (2, 2);
-    bench.view = bench.view.merged(&response, true);
+    bench.view = bench.view.merged_with(&response, true);
     assert!(bench.next().is_none());
     bench.lose(sent);
     assert_eq!(bench.next_after_backoff().1, (0, 1, "1".to_owned()));
@@ -391,7 +391,7 @@ fn responses_are_matched_by_name_for_topics_without_ids() {
     let mut response = metadata(&MetadataRequest::default(), 1);
     response.topics[0].topic_id = Uuid::ZERO;
     response.topics.push(MetadataResponseTopic { name: Some("u".into()), ..response.topics[0].clone() });
-    bench.view = MetadataSnapshot::default().merged(&response, true);
+    bench.view = MetadataSnapshot::default().merged_with(&response, true);
     let deliveries = ["t", "u"].map(|topic| {
         let record = ProducerRecord { topic, partition: Some(0), value: Some(b"v"), ..ProducerRecord::default() };
         bench.accumulator.append(&record, || None).unwrap()
@@ -402,7 +402,7 @@ fn responses_are_matched_by_name_for_topics_without_ids() {
         TopicProduceResponse { name: name.into(), partition_responses: vec![partition], ..Default::default() }
     };
     let responses = [("u", 7), ("t", 3)].map(topic).to_vec();
-    bench.partitions.answered(bench.now(), sent, Ok(ProduceResponse { responses, ..Default::default() }));
+    bench.partitions.on_produce_response(bench.now(), sent, Ok(ProduceResponse { responses, ..Default::default() }));
     bench.deliver();
     assert_eq!(deliveries.each_ref().map(offset), [Some(3), Some(7)]);
 }
@@ -428,7 +428,7 @@ fn fail_waiting_with_keeps_sent_fails_only_unsent_batches() {
     let request = bench.all().remove(0);
     bench.lose(request);
     let unsent = bench.send("1");
-    bench.partitions.collect(bench.accumulator.take_listed());
+    bench.partitions.activate_ready_queues(bench.accumulator.take_ready_queues());
     bench.partitions.fail_waiting(&ClientError::invalid("aborted"), true);
     bench.partitions.set_identity(None);
     bench.deliver();
@@ -471,7 +471,7 @@ fn invalid_records_and_faults_cause_no_loss_duplication_or_reordering() {
 fn busy_partition_batches_grow_unless_batch_size_is_set() {
     for (may_grow, expected) in [(true, 119), (false, 16)] {
         let mut bench = Bench::new(&[("batch.size", "16384"), ("linger.ms", "5")]);
-        bench.partitions.config.may_grow = may_grow;
+        bench.partitions.config.may_grow_batches = may_grow;
         let mut largest = 0;
         for number in 0..1500 {
             bench.send(&format!("{number:1000}"));
@@ -492,7 +492,7 @@ fn a_partition_whose_last_batch_was_acknowledged_needs_no_connection() {
     bench.answer(sent, Ok(0));
 
     let turn = ProducerSendContext { now: bench.now(), view: &bench.view, skips_linger: false };
-    let requests = bench.partitions.requests(&turn, |node| panic!("asked for broker {node}"), |_, _| true);
+    let requests = bench.partitions.next_requests(&turn, |node| panic!("asked for broker {node}"), |_, _| true);
 
     assert!(requests.is_empty());
 }

@@ -26,7 +26,7 @@ async fn send_all(clock: &ManualClock, bulk: &mut BulkProducer<'_>, values: &[St
             while_time_passes(clock, clock.sleep(Duration::from_millis(1))).await;
         }
         if number % 7 == 0 {
-            bulk.harvest();
+            bulk.collect_completed();
         }
     }
 }

@@ -94,6 +94,6 @@ async fn closing_fails_the_records_that_are_still_queued() {
     let reports = Reports::default();
     send_numbered(&backlog, &reports, 0, "missing").unwrap();
     while_time_passes(&clock, backlog.close(Duration::from_millis(10))).await;
-    while_time_passes(&clock, backlog.empty()).await;
+    while_time_passes(&clock, backlog.wait_until_empty()).await;
     assert!(matches!(&reports.lock()[..], [(0, given_up)] if given_up.result().unwrap().is_err()), "{reports:?}");
 }

@@ -8,8 +8,8 @@
 //! | TxnOffsetCommit | the coordinator of the group | up to version 4 |
 //! | EndTxn | the transaction coordinator | up to version 4 |
 //!
-//! Fields that a broker's version does not support are omitted ([`TxnRequest::fit`]). InitProducerId then does not
-//! identify the current producer (before Kafka 2.5), and TxnOffsetCommit does not identify the group member.
+//! Fields that a broker's version does not support are omitted ([`TxnRequest::downgrade_to`]). InitProducerId then does
+//! not identify the current producer (before Kafka 2.5), and TxnOffsetCommit does not identify the group member.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -67,7 +67,7 @@ pub enum TxnResponse {
 #[derive(Debug, Clone, PartialEq)]
 pub struct VersionedTxnRequest {
     pub request: TxnRequest,
-    pub most: i16,
+    pub max_version: i16,
 }
 
 impl TxnRequest {
@@ -84,7 +84,7 @@ impl TxnRequest {
     }
 
     /// Clears the fields that `version` does not support.
-    pub fn fit(&mut self, version: i16) {
+    pub fn downgrade_to(&mut self, version: i16) {
         match self {
             TxnRequest::Init(init) if version < NAMES_PRODUCER => {
                 init.producer_id = -1;
@@ -142,7 +142,7 @@ impl TxnRequestFactory<'_> {
             client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
             ..Default::default()
         };
-        VersionedTxnRequest { request: TxnRequest::Features(request), most: i16::MAX }
+        VersionedTxnRequest { request: TxnRequest::Features(request), max_version: i16::MAX }
     }
 
     pub(super) fn init(
@@ -156,7 +156,7 @@ impl TxnRequestFactory<'_> {
             producer_id: current.map_or(-1, |current| current.id),
             producer_epoch: current.map_or(-1, |current| current.epoch),
         };
-        VersionedTxnRequest { request: TxnRequest::Init(request), most: i16::MAX }
+        VersionedTxnRequest { request: TxnRequest::Init(request), max_version: i16::MAX }
     }
 
     pub(super) fn add_partitions(&self, partitions: &BTreeSet<TopicPartition>) -> VersionedTxnRequest {
@@ -174,7 +174,7 @@ impl TxnRequestFactory<'_> {
             v3_and_below_topics: topics.collect(),
             ..Default::default()
         };
-        VersionedTxnRequest { request: TxnRequest::AddPartitions(request), most: OLD_ADD }
+        VersionedTxnRequest { request: TxnRequest::AddPartitions(request), max_version: OLD_ADD }
     }
 
     pub(super) fn add_offsets(&self, group: &str) -> VersionedTxnRequest {
@@ -184,7 +184,7 @@ impl TxnRequestFactory<'_> {
             producer_epoch: self.identity.epoch,
             group_id: group.into(),
         };
-        VersionedTxnRequest { request: TxnRequest::AddOffsets(request), most: i16::MAX }
+        VersionedTxnRequest { request: TxnRequest::AddOffsets(request), max_version: i16::MAX }
     }
 
     pub(super) fn commit_offsets(
@@ -217,8 +217,8 @@ impl TxnRequestFactory<'_> {
             group_instance_id: committer.instance_id.as_deref().map(Str::from),
             topics: topics.collect(),
         };
-        let most = if self.raises_epoch { COMMIT_BY_NAME } else { OLD_COMMIT };
-        VersionedTxnRequest { request: TxnRequest::CommitOffsets(request), most }
+        let max_version = if self.raises_epoch { COMMIT_BY_NAME } else { OLD_COMMIT };
+        VersionedTxnRequest { request: TxnRequest::CommitOffsets(request), max_version }
     }
 
     pub(super) fn end(&self, committed: bool) -> VersionedTxnRequest {
@@ -230,7 +230,7 @@ impl TxnRequestFactory<'_> {
         };
         VersionedTxnRequest {
             request: TxnRequest::End(request),
-            most: if self.raises_epoch { i16::MAX } else { OLD_END },
+            max_version: if self.raises_epoch { i16::MAX } else { OLD_END },
         }
     }
 }

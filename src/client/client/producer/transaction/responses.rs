@@ -29,33 +29,33 @@ const OLD_EPOCH: [ErrorCode; 3] =
     [ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::PRODUCER_FENCED, ErrorCode::INVALID_TXN_STATE];
 
 impl TxnStateMachine {
-    /// Handles the response to the request from [`TxnStateMachine::next_call`], or the request's failure.
-    pub(crate) fn answered(&mut self, now: Duration, result: Result<TxnResponse>) {
-        let Some((step, sent_at)) = self.sent.take() else { return };
+    /// Handles the response to the request from [`TxnStateMachine::next_request`], or the request's failure.
+    pub(crate) fn on_response(&mut self, now: Duration, result: Result<TxnResponse>) {
+        let Some((step, sent_at)) = self.in_flight.take() else { return };
         let has_response = result.is_ok();
         let result = result.and_then(|response| match response.error() {
             ErrorCode::NONE => Ok(response),
             code => {
-                let error = ClientError::kafka(code, self.context(&step, code)).for_request(api_of(&step));
-                Err(offsets::explained(error))
+                let error = ClientError::kafka(code, self.describe_request(&step, code)).for_request(api_of(&step));
+                Err(offsets::with_commit_advice(error))
             }
         });
 
         match result {
             Ok(response) => {
                 self.reset_backoff();
-                self.succeeded(step, sent_at, response);
+                self.on_success(step, sent_at, response);
             }
             Err(error) => {
                 if is_inconclusive(&error) {
-                    self.note_stray(&step, sent_at);
+                    self.note_possible_late_request(&step, sent_at);
                 }
                 if error.retriable() {
                     self.back_off(&step, now, error);
                 } else {
                     self.reset_backoff();
-                    let error = self.explained(error, now);
-                    self.refused(step, error, has_response);
+                    let error = self.with_timeout_hint(error, now);
+                    self.on_rejection(step, error, has_response);
                 }
             }
         }
@@ -64,7 +64,7 @@ impl TxnStateMachine {
     }
 
     /// Describes the request for an error message, including its topics or group after an authorization failure.
-    fn context(&self, step: &InFlightTxnRequest, code: ErrorCode) -> String {
+    fn describe_request(&self, step: &InFlightTxnRequest, code: ErrorCode) -> String {
         let resource = match (code, step, self.current.offsets.front()) {
             (ErrorCode::TOPIC_AUTHORIZATION_FAILED, InFlightTxnRequest::AddPartitions(partitions), _) => {
                 format!(" for topic {}", topic_names(partitions.iter()))
@@ -87,33 +87,33 @@ impl TxnStateMachine {
     }
 
     fn back_off(&mut self, step: &InFlightTxnRequest, now: Duration, error: ClientError) {
-        let first = match (error.code(), step) {
+        let initial = match (error.code(), step) {
             (Some(ErrorCode::CONCURRENT_TRANSACTIONS), InFlightTxnRequest::CommitOffsets) => {
-                CONCURRENT_OFFSETS_BACKOFF.min(self.retry.first)
+                CONCURRENT_OFFSETS_BACKOFF.min(self.retry.initial)
             }
-            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), _) => CONCURRENT_TXN_BACKOFF.min(self.retry.first),
-            _ => self.retry.first,
+            (Some(ErrorCode::CONCURRENT_TRANSACTIONS), _) => CONCURRENT_TXN_BACKOFF.min(self.retry.initial),
+            _ => self.retry.initial,
         };
         self.failures += 1;
-        self.not_before = now + Backoff { first, ..self.retry }.spread(self.failures, self.jitter.draw());
+        self.not_before = now + Backoff { initial, ..self.retry }.with_jitter(self.failures, self.jitter.next_value());
         self.last_error = Some(error);
     }
 
     /// Records that the coordinator may still process a request that appeared to fail.
-    fn note_stray(&mut self, step: &InFlightTxnRequest, sent_at: Duration) {
+    fn note_possible_late_request(&mut self, step: &InFlightTxnRequest, sent_at: Duration) {
         match step {
             InFlightTxnRequest::Features | InFlightTxnRequest::Init => return,
             InFlightTxnRequest::AddPartitions(_)
             | InFlightTxnRequest::AddOffsets
             | InFlightTxnRequest::CommitOffsets => {
-                self.current.since.get_or_insert(sent_at);
+                self.current.started_at.get_or_insert(sent_at);
             }
-            InFlightTxnRequest::End { .. } => self.current.is_unclear = true,
+            InFlightTxnRequest::End { .. } => self.current.is_outcome_unknown = true,
         }
-        self.current.has_strays = true;
+        self.current.may_have_late_requests = true;
     }
 
-    fn succeeded(&mut self, step: InFlightTxnRequest, sent_at: Duration, response: TxnResponse) {
+    fn on_success(&mut self, step: InFlightTxnRequest, sent_at: Duration, response: TxnResponse) {
         match (step, response) {
             (InFlightTxnRequest::Features, TxnResponse::Features(response)) => {
                 self.raises_epoch = raises_epoch(&response);
@@ -121,24 +121,24 @@ impl TxnStateMachine {
             }
             (InFlightTxnRequest::Init, TxnResponse::Init(response)) => {
                 self.identity = Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
-                self.is_stale = false;
+                self.needs_new_epoch = false;
                 self.knows_protocol = false;
             }
             (InFlightTxnRequest::AddPartitions(partitions), _) => {
-                self.current.since.get_or_insert(sent_at);
-                self.current.to_add.retain(|partition| !partitions.contains(partition));
-                self.current.added.extend(partitions);
+                self.current.started_at.get_or_insert(sent_at);
+                self.current.partitions_to_add.retain(|partition| !partitions.contains(partition));
+                self.current.added_partitions.extend(partitions);
             }
             (InFlightTxnRequest::AddOffsets, _) => {
-                self.current.since.get_or_insert(sent_at);
+                self.current.started_at.get_or_insert(sent_at);
                 if let Some(first) = self.current.offsets.front_mut() {
-                    first.is_added = true;
+                    first.is_group_added = true;
                 }
             }
             (InFlightTxnRequest::CommitOffsets, _) => {
-                self.current.since.get_or_insert(sent_at);
+                self.current.started_at.get_or_insert(sent_at);
                 if let Some(first) = self.current.offsets.pop_front() {
-                    self.done(first.waiting, Ok(()));
+                    self.complete_operation(first.operation, Ok(()));
                 }
             }
             (InFlightTxnRequest::End { .. }, TxnResponse::End(response)) => {
@@ -146,12 +146,12 @@ impl TxnStateMachine {
                     self.identity =
                         Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
                 }
-                self.to_settle = None;
+                self.unresolved_commit_flag = None;
                 match self.phase {
-                    TransactionPhase::Ending { committed: true, .. } if self.current.is_examined => {
+                    TransactionPhase::Ending { committed: true, .. } if self.current.is_probing_timeout => {
                         self.on_timeout_confirmed()
                     }
-                    _ => self.ended(),
+                    _ => self.on_transaction_ended(),
                 }
             }
             (step, response) => debug_assert!(false, "{response:?} does not answer {step:?}"),
@@ -159,11 +159,11 @@ impl TxnStateMachine {
     }
 
     /// Handles a non-retriable error. `has_response` is set if the error came from a broker's response.
-    fn refused(&mut self, step: InFlightTxnRequest, error: ClientError, has_response: bool) {
+    fn on_rejection(&mut self, step: InFlightTxnRequest, error: ClientError, has_response: bool) {
         let is_fenced = matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH));
         match step {
             // A transaction that has written nothing cannot have timed out.
-            InFlightTxnRequest::CommitOffsets if is_fenced && self.current.since.is_none() => self.fence(),
+            InFlightTxnRequest::CommitOffsets if is_fenced && self.current.started_at.is_none() => self.fence(),
             InFlightTxnRequest::CommitOffsets => self.fail(error),
             InFlightTxnRequest::End { committed: true }
                 if self.raises_epoch
@@ -171,93 +171,93 @@ impl TxnStateMachine {
                     && is_old_epoch(&error) =>
             {
                 self.fail(error);
-                self.examine();
+                self.probe_for_timeout();
             }
             _ if is_fenced => self.fence(),
             InFlightTxnRequest::AddPartitions(_) | InFlightTxnRequest::AddOffsets => {
-                self.is_stale |= is_forgotten(&error);
+                self.needs_new_epoch |= is_forgotten(&error);
                 self.fail(error);
             }
-            InFlightTxnRequest::Features | InFlightTxnRequest::Init => self.call_failed(error),
-            InFlightTxnRequest::End { committed } => self.end_refused(committed, error, has_response),
+            InFlightTxnRequest::Features | InFlightTxnRequest::Init => self.fail_waiting_call(error),
+            InFlightTxnRequest::End { committed } => self.on_end_txn_rejected(committed, error, has_response),
         }
     }
 
-    fn end_refused(&mut self, committed: bool, error: ClientError, has_response: bool) {
+    fn on_end_txn_rejected(&mut self, committed: bool, error: ClientError, has_response: bool) {
         match self.phase {
             TransactionPhase::Ending { committed: true, .. } => {
                 let is_unclear = if has_response {
                     error.code() == Some(ErrorCode::UNKNOWN_SERVER_ERROR)
                 } else {
-                    self.current.is_unclear
+                    self.current.is_outcome_unknown
                 };
-                if is_unclear { self.call_failed(error) } else { self.commit_refused(error) }
+                if is_unclear { self.fail_waiting_call(error) } else { self.on_commit_rejected(error) }
             }
             TransactionPhase::Ending { .. } | TransactionPhase::Beginning(_) if has_ended(&error) => {
-                self.to_settle = None;
+                self.unresolved_commit_flag = None;
                 if is_forgotten(&error) {
-                    self.is_stale = true;
+                    self.needs_new_epoch = true;
                 } else if self.raises_epoch {
                     // The transaction has ended, but the new epoch is unknown. If it was committed, repeating the
                     // commit returns the epoch.
                     if matches!(self.phase, TransactionPhase::Beginning(_)) && !committed {
-                        self.to_settle = Some(true);
+                        self.unresolved_commit_flag = Some(true);
                     } else {
-                        self.is_stale = true;
+                        self.needs_new_epoch = true;
                     }
                 }
-                self.ended();
+                self.on_transaction_ended();
             }
-            _ => self.call_failed(error),
+            _ => self.fail_waiting_call(error),
         }
     }
 
     /// With `transaction.version` 2, turns the EndTxn of a transaction that failed with a stale epoch into an abort,
     /// whose result distinguishes a timeout from being fenced. Returns whether EndTxn will abort for this reason.
-    pub(super) fn examine(&mut self) -> bool {
+    pub(super) fn probe_for_timeout(&mut self) -> bool {
         let is_epoch = self.current.failure.as_ref().is_some_and(is_old_epoch);
-        self.current.is_examined |= is_epoch && self.raises_epoch && self.current.since.is_some();
-        self.current.is_examined
+        self.current.is_probing_timeout |= is_epoch && self.raises_epoch && self.current.started_at.is_some();
+        self.current.is_probing_timeout
     }
 
-    /// Handles the success of the abort requested by `examine`: the producer was not fenced, so the transaction timed
-    /// out.
+    /// Handles the success of the abort requested by `probe_for_timeout`: the producer was not fenced, so the
+    /// transaction timed out.
     fn on_timeout_confirmed(&mut self) {
-        self.current.is_late = true;
-        self.current.is_examined = false;
-        self.current.since = None;
-        match self.waiting() {
+        self.current.has_timed_out = true;
+        self.current.is_probing_timeout = false;
+        self.current.started_at = None;
+        match self.new_operation() {
             Some(waiting) => {
                 self.phase = TransactionPhase::Open;
-                let error = self.abortable();
-                self.done(waiting, Err(error));
+                let error = self.abortable_error();
+                self.complete_operation(waiting, Err(error));
             }
             None => self.phase = TransactionPhase::Ended { committed: false },
         }
     }
 
     /// Fails the waiting call. A transaction that was ending stays in that phase, so the call can be retried.
-    fn call_failed(&mut self, error: ClientError) {
-        let Some(waiting) = self.waiting() else { return };
+    fn fail_waiting_call(&mut self, error: ClientError) {
+        let Some(waiting) = self.new_operation() else { return };
         match &mut self.phase {
             TransactionPhase::Ending { waiting, .. } => *waiting = None,
             _ => self.phase = TransactionPhase::Idle,
         }
-        self.done(waiting, Err(error));
+        self.complete_operation(waiting, Err(error));
     }
 
     /// Handles a rejected commit, after which the transaction can only be aborted.
-    fn commit_refused(&mut self, error: ClientError) {
-        let Some(waiting) = self.waiting() else { return };
+    fn on_commit_rejected(&mut self, error: ClientError) {
+        let Some(waiting) = self.new_operation() else { return };
         self.phase = TransactionPhase::Open;
-        self.current.is_examined = false;
+        self.current.is_probing_timeout = false;
         self.fail(error.clone());
-        self.done(waiting, Err(error));
+        self.complete_operation(waiting, Err(error));
     }
 
     /// Marks the producer as fenced, which is permanent.
     fn fence(&mut self) {
-        let cause = if self.current.is_late && !self.raises_epoch {
+        let cause = if self.current.has_timed_out && !self.raises_epoch {
             self.timeout_message()
         } else {
             "another producer or an administrator has taken over its transactional.id".to_owned()
@@ -267,11 +267,11 @@ impl TxnStateMachine {
         let error = ClientError::with_message(ErrorCode::PRODUCER_FENCED, context, Some(&advice));
 
         self.fail(error.clone());
-        if let Some(waiting) = self.waiting() {
-            self.done(waiting, Err(error.clone()));
+        if let Some(waiting) = self.new_operation() {
+            self.complete_operation(waiting, Err(error.clone()));
         }
         self.phase = TransactionPhase::Idle;
-        self.fatal = Some(error);
+        self.fatal_error = Some(error);
     }
 
     fn timeout_message(&self) -> String {
@@ -279,23 +279,23 @@ impl TxnStateMachine {
     }
 
     /// Adds an explanation to a stale-epoch error if the transaction has exceeded its timeout.
-    pub(super) fn explained(&mut self, mut error: ClientError, now: Duration) -> ClientError {
+    pub(super) fn with_timeout_hint(&mut self, mut error: ClientError, now: Duration) -> ClientError {
         let timeout = Duration::from_millis(self.timeout_ms.max(0).unsigned_abs().into());
-        let is_late = self.current.since.is_some_and(|since| now >= since + timeout);
+        let is_late = self.current.started_at.is_some_and(|since| now >= since + timeout);
         if let ClientError::Kafka { code, message, .. } = &mut error
             && is_late
             && OLD_EPOCH.contains(code)
         {
-            self.current.is_late = true;
+            self.current.has_timed_out = true;
             *message = Some(format!("{}, so the broker has aborted it", self.timeout_message()).into());
         }
         error
     }
 
     /// Returns the error for committing a transaction that can only be aborted.
-    pub(super) fn abortable(&self) -> ClientError {
+    pub(super) fn abortable_error(&self) -> ClientError {
         let cause = match &self.current.failure {
-            Some(failure) if !self.current.is_late => failure.to_string(),
+            Some(failure) if !self.current.has_timed_out => failure.to_string(),
             _ => self.timeout_message(),
         };
         let advice = format!("{cause}; nothing is committed: abort the transaction, and send its records again");

@@ -40,25 +40,25 @@ impl Program {
 
     /// Returns the next request, after its backoff.
     fn next(&mut self) -> Option<TxnRequest> {
-        let mut call = self.transaction.next_call(self.now);
-        if call.is_none() && self.transaction.sent.is_none() && self.transaction.due().is_some() {
+        let mut call = self.transaction.next_request(self.now);
+        if call.is_none() && self.transaction.in_flight.is_none() && self.transaction.due_request().is_some() {
             self.now += Duration::from_secs(1);
-            call = self.transaction.next_call(self.now);
+            call = self.transaction.next_request(self.now);
         }
         call.map(|call| call.request)
     }
 
     fn answer(&mut self, response: TxnResponse) {
-        self.transaction.answered(self.now, Ok(response));
+        self.transaction.on_response(self.now, Ok(response));
     }
 
     fn lose(&mut self) {
         let error = ClientError::disconnected(&"fake:9092".into(), "the connection broke");
-        self.transaction.answered(self.now, Err(error));
+        self.transaction.on_response(self.now, Err(error));
     }
 
     fn refuse(&mut self, code: ErrorCode) {
-        let response = match self.transaction.sent.as_ref().unwrap().0 {
+        let response = match self.transaction.in_flight.as_ref().unwrap().0 {
             InFlightTxnRequest::Features => {
                 TxnResponse::Features(ApiVersionsResponse { error_code: code, ..Default::default() })
             }
@@ -153,7 +153,7 @@ impl Program {
             assert_eq!(self.serve(), [ApiKey::AddPartitionsToTxn]);
             assert!(self.transaction.may_write(&partition(0)));
         }
-        self.transaction.batch_sent(self.now);
+        self.transaction.on_batch_sent(self.now);
     }
 
     fn end(&mut self, committed: bool) -> Result<()> {
@@ -182,7 +182,7 @@ fn end_txn_returns_epoch_for_next_transaction() {
     let mut program = Program::new(2);
     assert_eq!(program.begin(), INIT);
     assert!(program.transaction.may_write(&partition(0)), "the first record adds its partition");
-    program.transaction.batch_sent(program.now);
+    program.transaction.on_batch_sent(program.now);
     program.end(true).unwrap();
     assert!(program.begin().is_empty());
     assert_eq!(program.transaction.identity(), Some(ProducerIdAndEpoch { id: 42, epoch: 1 }));
@@ -246,8 +246,8 @@ fn transaction_with_failed_record_cannot_commit() {
     for level in [0, 2] {
         let mut program = Program::new(level);
         program.write();
-        program.transaction.record_failed(lost_login(), false, program.now);
-        assert!(!program.transaction.accepts());
+        program.transaction.on_record_failed(lost_login(), false, program.now);
+        assert!(!program.transaction.accepts_records());
         let error = program.end(true).unwrap_err();
         assert_eq!(error.code(), Some(ErrorCode::TRANSACTION_ABORTABLE));
         assert!(error.to_string().contains("nothing is committed"), "{error}");
@@ -261,7 +261,7 @@ fn transaction_with_failed_record_cannot_commit() {
 fn possibly_delayed_batch_forces_epoch_bump() {
     let mut program = Program::new(1);
     program.write();
-    program.transaction.record_failed(ClientError::timeout("delivery", Duration::ZERO), true, program.now);
+    program.transaction.on_record_failed(ClientError::timeout("delivery", Duration::ZERO), true, program.now);
     program.end(false).unwrap();
     program.begin();
     assert_eq!(program.transaction.identity(), Some(ProducerIdAndEpoch { id: 42, epoch: 1 }));
@@ -284,7 +284,7 @@ fn commit_error_reports_transaction_timeout() {
         assert!(text.contains("longer than transaction.timeout.ms (60000 ms)") && !text.contains("another"), "{text}");
         // With the older protocol, the epoch of the aborted transaction is not known.
         assert_eq!(program.end(false).is_ok(), level == 2);
-        assert_eq!(program.transaction.fatal.is_some(), level == 0);
+        assert_eq!(program.transaction.fatal_error.is_some(), level == 0);
     }
 }
 
@@ -294,7 +294,7 @@ fn record_error_reports_transaction_timeout() {
     program.write();
     program.now += Duration::from_secs(61);
     let error = ClientError::kafka(ErrorCode::INVALID_PRODUCER_EPOCH, "produce to t-0");
-    let error = program.transaction.record_failed(error, true, program.now).to_string();
+    let error = program.transaction.on_record_failed(error, true, program.now).to_string();
     assert!(error.contains("the transaction was open for longer than"), "{error}");
     assert!(program.end(true).unwrap_err().to_string().contains("longer than"));
 }
@@ -361,14 +361,14 @@ fn a_commit_includes_all_offsets_or_fails() {
         let mut program = Program::new(level);
         let offsets = TxnOffsets::from([(partition(0), strandline_network::offsets::CommittedOffset::new(7))]);
         program.begin();
-        program.transaction.send_offsets(&ConsumerGroupMetadata::anyone("g"), &offsets, program.now);
+        program.transaction.send_offsets(&ConsumerGroupMetadata::non_member("g"), &offsets, program.now);
         let committed = program.transaction.end(true, program.now);
         let expected = [ApiKey::AddOffsetsToTxn, ApiKey::TxnOffsetCommit, ApiKey::EndTxn];
         assert_eq!(program.serve(), expected[usize::from(level == 2)..]);
         program.result(committed).unwrap().unwrap();
 
         program.write();
-        let sent = program.transaction.send_offsets(&ConsumerGroupMetadata::anyone("g"), &offsets, program.now);
+        let sent = program.transaction.send_offsets(&ConsumerGroupMetadata::non_member("g"), &offsets, program.now);
         while !matches!(program.next(), Some(TxnRequest::CommitOffsets(_))) {
             program.accept(&TxnRequest::AddOffsets(Default::default()));
         }
@@ -401,15 +401,15 @@ fn older_brokers_can_read_all_requests() {
             program.transaction.begin(program.now);
             let mut is_open = false;
             loop {
-                if program.transaction.accepts() && !std::mem::replace(&mut is_open, true) {
+                if program.transaction.accepts_records() && !std::mem::replace(&mut is_open, true) {
                     program.transaction.may_write(&partition(0));
                     program.transaction.send_offsets(&committer, &[(partition(0), offset.clone())].into(), program.now);
                 }
-                let Some(call) = program.transaction.next_call(program.now) else {
+                let Some(call) = program.transaction.next_request(program.now) else {
                     if !program.transaction.is_committable() {
                         break;
                     }
-                    program.transaction.record_failed(lost_login(), true, program.now);
+                    program.transaction.on_record_failed(lost_login(), true, program.now);
                     program.transaction.end(false, program.now);
                     continue;
                 };
@@ -417,8 +417,8 @@ fn older_brokers_can_read_all_requests() {
                 let key = request.key();
                 let apis = [ApiKey::InitProducerId, ApiKey::AddPartitionsToTxn, ApiKey::AddOffsetsToTxn];
                 let apis = [&apis[..], &[ApiKey::TxnOffsetCommit, ApiKey::EndTxn, ApiKey::ApiVersions]].concat();
-                let version = versions[apis.iter().position(|api| *api == key).unwrap()].min(call.most);
-                request.fit(version);
+                let version = versions[apis.iter().position(|api| *api == key).unwrap()].min(call.max_version);
+                request.downgrade_to(version);
                 let encoded = match &request {
                     TxnRequest::Features(request) => encode_request(request, version, 1, None),
                     TxnRequest::Init(request) => encode_request(request, version, 1, None),

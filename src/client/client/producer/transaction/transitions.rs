@@ -10,14 +10,14 @@ use super::{
 use crate::ClientError;
 
 impl TxnStateMachine {
-    /// Returns the request to send now, if any. Its response must be passed to [`TxnStateMachine::answered`].
-    pub(crate) fn next_call(&mut self, now: Duration) -> Option<VersionedTxnRequest> {
-        self.expire(now);
-        if self.sent.is_some() || now < self.not_before {
+    /// Returns the request to send now, if any. Its response must be passed to [`TxnStateMachine::on_response`].
+    pub(crate) fn next_request(&mut self, now: Duration) -> Option<VersionedTxnRequest> {
+        self.expire_calls(now);
+        if self.in_flight.is_some() || now < self.not_before {
             return None;
         }
 
-        let step = self.due()?;
+        let step = self.due_request()?;
         let identity = self.identity.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
         let factory = TxnRequestFactory { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
         let call = match &step {
@@ -32,42 +32,43 @@ impl TxnStateMachine {
             InFlightTxnRequest::End { committed } => factory.end(*committed),
         };
 
-        self.sent = Some((step, now));
+        self.in_flight = Some((step, now));
         Some(call)
     }
 
-    /// Returns the deadline for the next call to [`TxnStateMachine::next_call`].
+    /// Returns the deadline for the next call to [`TxnStateMachine::next_request`].
     pub(crate) fn wake_at(&self) -> Option<Duration> {
-        let next = (self.sent.is_none() && self.due().is_some()).then_some(self.not_before);
-        let offsets = self.current.offsets.iter().map(|offsets| offsets.waiting.deadline);
-        self.waiting().map(|waiting| waiting.deadline).into_iter().chain(next).chain(offsets).min()
+        let next = (self.in_flight.is_none() && self.due_request().is_some()).then_some(self.not_before);
+        let offsets = self.current.offsets.iter().map(|offsets| offsets.operation.deadline);
+        self.new_operation().map(|waiting| waiting.deadline).into_iter().chain(next).chain(offsets).min()
     }
 
     /// Returns the next request.
-    pub(super) fn due(&self) -> Option<InFlightTxnRequest> {
+    pub(super) fn due_request(&self) -> Option<InFlightTxnRequest> {
         match self.phase {
-            TransactionPhase::Beginning(_) => self.preparation(),
-            TransactionPhase::Open if !self.current.to_add.is_empty() => {
-                Some(InFlightTxnRequest::AddPartitions(self.current.to_add.clone()))
+            TransactionPhase::Beginning(_) => self.preparatory_request(),
+            TransactionPhase::Open if !self.current.partitions_to_add.is_empty() => {
+                Some(InFlightTxnRequest::AddPartitions(self.current.partitions_to_add.clone()))
             }
             TransactionPhase::Open | TransactionPhase::Ending { waiting: Some(_), .. }
                 if !self.current.offsets.is_empty() =>
             {
-                let is_added = self.raises_epoch || self.current.offsets.front().is_some_and(|first| first.is_added);
+                let is_added =
+                    self.raises_epoch || self.current.offsets.front().is_some_and(|first| first.is_group_added);
                 Some(if is_added { InFlightTxnRequest::CommitOffsets } else { InFlightTxnRequest::AddOffsets })
             }
             TransactionPhase::Ending { committed, waiting: Some(_) } => {
-                Some(InFlightTxnRequest::End { committed: committed && !self.current.is_examined })
+                Some(InFlightTxnRequest::End { committed: committed && !self.current.is_probing_timeout })
             }
             _ => None,
         }
     }
 
     /// Returns the next request needed before a transaction can begin, or `None` if it can begin now.
-    fn preparation(&self) -> Option<InFlightTxnRequest> {
-        match self.to_settle {
+    fn preparatory_request(&self) -> Option<InFlightTxnRequest> {
+        match self.unresolved_commit_flag {
             Some(committed) => Some(InFlightTxnRequest::End { committed }),
-            None if self.identity.is_some() && !self.is_stale => None,
+            None if self.identity.is_some() && !self.needs_new_epoch => None,
             None if !self.knows_protocol => Some(InFlightTxnRequest::Features),
             None => Some(InFlightTxnRequest::Init),
         }
@@ -75,43 +76,43 @@ impl TxnStateMachine {
 
     /// Makes the transitions that need no request.
     pub(super) fn advance(&mut self) {
-        if self.sent.is_some() {
+        if self.in_flight.is_some() {
             return;
         }
 
         match self.phase {
-            TransactionPhase::Beginning(waiting) if self.preparation().is_none() => {
+            TransactionPhase::Beginning(waiting) if self.preparatory_request().is_none() => {
                 self.phase = TransactionPhase::Open;
                 self.current = CurrentTransaction::default();
-                self.done(waiting, Ok(()));
+                self.complete_operation(waiting, Ok(()));
             }
             TransactionPhase::Ending { committed: true, waiting: Some(waiting) }
-                if self.current.failure.is_some() && !self.current.is_examined =>
+                if self.current.failure.is_some() && !self.current.is_probing_timeout =>
             {
                 self.phase = TransactionPhase::Open;
-                let error = self.abortable();
-                self.done(waiting, Err(error));
+                let error = self.abortable_error();
+                self.complete_operation(waiting, Err(error));
             }
-            TransactionPhase::Ending { .. } if self.current.since.is_none() && self.current.offsets.is_empty() => {
-                self.ended()
+            TransactionPhase::Ending { .. } if self.current.started_at.is_none() && self.current.offsets.is_empty() => {
+                self.on_transaction_ended()
             }
             _ => {}
         }
     }
 
     /// Handles the end of the transaction.
-    pub(super) fn ended(&mut self) {
+    pub(super) fn on_transaction_ended(&mut self) {
         if let TransactionPhase::Ending { committed, waiting } = self.phase {
-            if self.current.has_strays && !self.raises_epoch {
-                self.to_settle = Some(false);
-                self.is_stale = true;
+            if self.current.may_have_late_requests && !self.raises_epoch {
+                self.unresolved_commit_flag = Some(false);
+                self.needs_new_epoch = true;
             }
 
             self.current = CurrentTransaction::default();
             match waiting {
                 Some(waiting) => {
                     self.phase = TransactionPhase::Idle;
-                    self.done(waiting, Ok(()));
+                    self.complete_operation(waiting, Ok(()));
                 }
                 None => self.phase = TransactionPhase::Ended { committed },
             }
@@ -119,22 +120,22 @@ impl TxnStateMachine {
     }
 
     /// Fails the calls that have timed out.
-    fn expire(&mut self, now: Duration) {
+    fn expire_calls(&mut self, now: Duration) {
         let late = |waiting: &PendingTxnOperation| waiting.deadline <= now;
-        if self.current.offsets.front().is_some_and(|first| late(&first.waiting)) {
-            let error = self.out_of_time();
+        if self.current.offsets.front().is_some_and(|first| late(&first.operation)) {
+            let error = self.timeout_error();
             self.fail(error);
         }
-        let Some(waiting) = self.waiting().filter(late) else { return };
-        let error = self.out_of_time();
+        let Some(waiting) = self.new_operation().filter(late) else { return };
+        let error = self.timeout_error();
         match &mut self.phase {
             TransactionPhase::Ending { waiting, .. } => *waiting = None,
             _ => self.phase = TransactionPhase::Idle,
         }
-        self.done(waiting, Err(error));
+        self.complete_operation(waiting, Err(error));
     }
 
-    fn out_of_time(&self) -> ClientError {
+    fn timeout_error(&self) -> ClientError {
         let timeout = || ClientError::timeout(format!("the request for transactional.id {}", self.id), self.max_block);
         self.last_error.clone().unwrap_or_else(timeout)
     }

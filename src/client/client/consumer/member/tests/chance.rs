@@ -344,7 +344,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
         self.now = next.unwrap_or(self.now).max(self.now + Duration::from_millis(1));
         let due: Vec<_> = self.answers.extract_if(.., |(at, ..)| *at <= self.now).collect();
         for (_, ticket, answer) in due {
-            let step = self.member.answered(ticket, answer, self.now);
+            let step = self.member.on_response(ticket, answer, self.now);
             self.take(step);
         }
         if self.wake_at.is_some_and(|at| at <= self.now) {
@@ -368,7 +368,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
         let names: Vec<_> = self.owned.iter().cloned().collect();
         let mut committer = self.member.committer();
         for _ in 0..3 {
-            if self.member.removal().is_some() || names.is_empty() {
+            if self.member.removal_error().is_some() || names.is_empty() {
                 return;
             }
             let code = self.coordinator.commit(&committer);
@@ -382,7 +382,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
             }
             let error = ClientError::kafka(code, "commit");
             let names = names.iter().collect::<Vec<_>>();
-            let (verdict, step) = self.member.commit_refused(&committer, &names, error, self.now);
+            let (verdict, step) = self.member.on_commit_rejected(&committer, &names, error, self.now);
             self.take(step);
             match verdict {
                 CommitErrorAction::Repeat(current) => committer = current,
@@ -469,8 +469,8 @@ impl<M: GroupMembership> GroupMembership for FaultyMember<M> {
         self.0.send(ticket)
     }
 
-    fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
-        self.0.answered(ticket, answer, now)
+    fn on_response(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
+        self.0.on_response(ticket, answer, now)
     }
 
     fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects {
@@ -482,25 +482,25 @@ impl<M: GroupMembership> GroupMembership for FaultyMember<M> {
     }
 
     fn committer(&self) -> ConsumerGroupMetadata {
-        if self.1 == InjectedBug::ForgetsItself && self.0.removal().is_some() {
-            ConsumerGroupMetadata::anyone("g")
+        if self.1 == InjectedBug::ForgetsItself && self.0.removal_error().is_some() {
+            ConsumerGroupMetadata::non_member("g")
         } else {
             self.0.committer()
         }
     }
 
-    fn removal(&self) -> Option<ClientError> {
-        self.0.removal().filter(|_| self.1 != InjectedBug::ForgetsItself)
+    fn removal_error(&self) -> Option<ClientError> {
+        self.0.removal_error().filter(|_| self.1 != InjectedBug::ForgetsItself)
     }
 
-    fn commit_refused(
+    fn on_commit_rejected(
         &mut self,
         committer: &ConsumerGroupMetadata,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
     ) -> (CommitErrorAction, GroupMemberEffects) {
-        self.0.commit_refused(committer, partitions, error, now)
+        self.0.on_commit_rejected(committer, partitions, error, now)
     }
 }
 

@@ -183,7 +183,7 @@ fn sticky_member_reports_revoked_partitions_when_rejoining() {
     member.poll();
     let (_, request) = member.join();
     let read = read_subscription(PartitionAssignor::Sticky, "m", None, request.protocols[0].metadata.clone()).unwrap();
-    assert_eq!((read.owned, read.previous), (vec![], (names("t", &[1]), 1)));
+    assert_eq!((read.owned, read.previous_assignment), (vec![], (names("t", &[1]), 1)));
 }
 
 #[test]
@@ -264,13 +264,13 @@ fn join_is_resent_after_lost_response() {
     assert_eq!(&*again.member_id, "coop");
     member.answer(lost, Ok(GroupMemberResponse::Join(joined("coop", 9))));
     assert_eq!(member.commits_as(), ("coop".to_owned(), 2));
-    assert!(member.member.removal().is_none());
+    assert!(member.member.removal_error().is_none());
 }
 
 #[test]
 fn poll_timeout_leaves_group_but_keeps_commit_identity() {
     let mut member = settled(&[("max.poll.interval.ms", "10000")]);
-    while member.member.removal().is_none() {
+    while member.member.removal_error().is_none() {
         assert!(member.now < Duration::from_secs(1_011));
         if member.requests.is_empty() {
             member.wake();
@@ -280,20 +280,20 @@ fn poll_timeout_leaves_group_but_keeps_commit_identity() {
     }
     assert_eq!(member.leaves(ErrorCode::NONE), "m");
     assert_eq!(member.commits_as(), ("m".to_owned(), 1));
-    let error = member.member.removal().unwrap().to_string();
+    let error = member.member.removal_error().unwrap().to_string();
     assert!(error.contains("max.poll.interval.ms (10000 ms)") && error.contains("max.poll.records"), "{error}");
     assert_eq!(member.poll(), [RebalanceEvent::Lost(names("t", &[0, 1]))]);
-    assert!(member.requests.is_empty() && member.member.removal().is_some());
+    assert!(member.requests.is_empty() && member.member.removal_error().is_some());
     member.poll();
     assert_eq!(&*member.joins("n", 4).member_id, "");
-    assert_eq!((member.commits_as(), member.member.removal().is_none()), (("n".to_owned(), 4), true));
+    assert_eq!((member.commits_as(), member.member.removal_error().is_none()), (("n".to_owned(), 4), true));
 }
 
 #[test]
 fn removed_member_loses_partitions_in_any_state() {
     let removed = |mut member: Member, id: &str| {
         assert_eq!(member.commits_as().1, 1);
-        assert!(member.member.removal().is_some());
+        assert!(member.member.removal_error().is_some());
         assert_eq!(member.poll(), [RebalanceEvent::Lost(names("t", &[0, 1]))]);
         member.poll();
         let (_, request) = member.join();
@@ -391,7 +391,7 @@ fn leave_is_retried_when_coordinator_moves() {
 fn static_member_sends_no_leave_group() {
     let mut member = settled(&[("group.instance.id", "one"), ("max.poll.interval.ms", "1000")]);
     member.wake();
-    assert!(member.requests.is_empty() && member.member.removal().is_some());
+    assert!(member.requests.is_empty() && member.member.removal_error().is_some());
     assert_eq!(member.poll(), [RebalanceEvent::Lost(names("t", &[0, 1]))]);
     member.poll();
     let request = member.joins("m", 1);
@@ -412,11 +412,11 @@ fn a_replaced_static_member_gets_an_error() {
 fn unauthorized_heartbeats_keep_membership_until_session_timeout() {
     let mut member = settled(&[]);
     member.beats(ErrorCode::GROUP_AUTHORIZATION_FAILED);
-    assert!(member.poll().is_empty() && member.member.removal().is_none());
+    assert!(member.poll().is_empty() && member.member.removal_error().is_none());
     assert_eq!(member.beats(ErrorCode::NONE), 1);
     // By the end of the session timeout, the coordinator has removed the member.
     let began = member.now;
-    while member.member.removal().is_none() {
+    while member.member.removal_error().is_none() {
         member.beats(ErrorCode::GROUP_AUTHORIZATION_FAILED);
     }
     assert!(member.now - began >= Duration::from_secs(45));
@@ -457,7 +457,7 @@ fn commit_during_cooperative_rebalance_retries_in_new_generation() {
         CommitErrorAction::RepeatLater
     ));
     member.syncs(&[0, 1]);
-    assert!(member.member.removal().is_none());
+    assert!(member.member.removal_error().is_none());
 }
 
 #[test]
@@ -473,7 +473,7 @@ fn eager_member_does_not_retry_commit_in_later_generation() {
     // Another member may have read the partition in between.
     let error = refusal(member.refuse_commit(&committer, &[0], ErrorCode::ILLEGAL_GENERATION));
     assert!(error.contains("max.poll.interval.ms"), "{error}");
-    assert!(member.member.removal().is_none());
+    assert!(member.member.removal_error().is_none());
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn unauthorized_heartbeats_keep_membership_until_session_timeout() {
         assert_eq!((request.member_epoch, owned(&request)), (3, Some(vec![0, 1])));
         assert!(member.poll().is_empty());
         // By the end of the session timeout, the coordinator has removed the member.
-        while member.member.removal().is_none() {
+        while member.member.removal_error().is_none() {
             member.is_refused(code);
         }
         assert!(member.try_poll().is_err());
@@ -148,12 +148,12 @@ fn fenced_member_rejoins_immediately_with_same_id() {
         member.is_refused(code);
         assert!(member.requests.is_empty(), "the caller still reads the partitions");
         assert_eq!(member.commits_as(), ("id".to_owned(), 3));
-        assert!(member.member.removal().unwrap().to_string().contains("max.poll.interval.ms"));
+        assert!(member.member.removal_error().unwrap().to_string().contains("max.poll.interval.ms"));
         let now = member.now;
         assert_eq!(member.poll(), [RebalanceEvent::Lost(names("t", &[0, 1]))]);
         let request = member.beats(5, Some(&[0]));
         assert_eq!((&*request.member_id, request.member_epoch, owned(&request)), ("id", 0, Some(vec![])));
-        assert_eq!((member.now, member.member.removal().is_none()), (now, true));
+        assert_eq!((member.now, member.member.removal_error().is_none()), (now, true));
     }
 }
 
@@ -210,7 +210,7 @@ fn poll_timeout_leaves_group_but_keeps_commit_identity() {
     assert_eq!(member.beats(-1, None).member_epoch, -1);
     assert_eq!(member.now, Duration::from_secs(1_007));
     assert_eq!(member.commits_as(), ("id".to_owned(), 3));
-    let error = member.member.removal().unwrap().to_string();
+    let error = member.member.removal_error().unwrap().to_string();
     assert!(error.contains("max.poll.interval.ms (7000 ms)"), "{error}");
     assert_eq!(member.wake_at, None, "it joins again with the next poll");
     assert_eq!(member.poll(), [RebalanceEvent::Lost(names("t", &[0, 1]))]);

@@ -114,7 +114,7 @@ pub(super) fn run(seed: u64, scenario: Scenario) {
 
 impl Simulation {
     fn one_of(&mut self, count: usize) -> usize {
-        (self.jitter.draw() * count as f64) as usize
+        (self.jitter.next_value() * count as f64) as usize
     }
 
     fn step(&mut self) {
@@ -160,7 +160,7 @@ impl Simulation {
         let partition = &mut response.topics[0].partitions[0];
         let epoch = self.bench.view.leader("t", 0).unwrap().1 + 1;
         (partition.leader_id, partition.leader_epoch) = (self.leader, epoch);
-        self.bench.view = self.bench.view.merged(&response, true);
+        self.bench.view = self.bench.view.merged_with(&response, true);
     }
 
     fn break_connection(&mut self) {
