@@ -22,7 +22,9 @@ pub fn read<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> {
     // another thread.
     let mut json = Reader::with(text, Strictness::Python);
     let mut names = RECENT.try_lock();
-    value(py, &mut json, &mut names.as_deref_mut(), 0).filter(|_| json.end().is_some())
+    let parsed = value(py, &mut json, &mut names.as_deref_mut(), 0)?;
+    json.end()?;
+    Some(parsed)
 }
 
 fn value<'py>(
@@ -31,7 +33,12 @@ fn value<'py>(
     names: &mut Option<&mut Names>,
     depth: usize,
 ) -> Option<Bound<'py, PyAny>> {
-    Some(match json.peek().filter(|_| depth <= MAX_DEPTH)? {
+    let first_byte = json.peek()?;
+    if depth > MAX_DEPTH {
+        return None;
+    }
+
+    Some(match first_byte {
         b'"' => PyString::from_bytes(py, &json.string()?).ok()?.into_any(),
         b'{' => {
             let fields = PyDict::new(py);
@@ -75,8 +82,9 @@ fn other_number<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> 
 
 #[inline]
 fn name<'py>(py: Python<'py>, text: &[u8], names: &mut Option<&mut Names>) -> Option<Bound<'py, PyString>> {
-    let Some(names) = names.as_mut().filter(|_| text.len() <= MAX_CACHED_NAME_LEN) else {
-        return PyString::from_bytes(py, text).ok();
+    let names = match names {
+        Some(names) if text.len() <= MAX_CACHED_NAME_LEN => names,
+        _ => return PyString::from_bytes(py, text).ok(),
     };
 
     let hash = text.iter().fold(0usize, |hash, byte| hash.wrapping_mul(33).wrapping_add(usize::from(*byte)));

@@ -261,6 +261,7 @@ impl Table {
         let Table { inner, topic, rows, mut schemas, existing_records, pace, has_default_key_format } = self;
         let registry =
             || inner.source.registry().ok_or_else(|| ArrowProduceError::Invalid("there is no registry".to_owned()));
+
         let Read { batches, options, values } = match rows {
             Rows::Read(read) => read,
             Rows::Scan(scan, spec) => Python::attach(|py| Read::with_widened_types(&scan.into_bound(py), &spec))?,
@@ -282,15 +283,18 @@ impl Table {
                 })?
             }
         };
+
         let producer = inner.sender();
         let columns = batches.schema();
         let mut batches = thread.interruptible(batches).peekable();
+
         let mut declared = [None, None];
-        for (at, schema) in schemas.iter().enumerate() {
-            declared[at] = match schema {
-                Schema::Declared(own) => Some(own.clone()),
-                Schema::OfTopic(kind) if at == 0 => {
-                    let latest = thread.wait(DeclaredSchema::latest(registry()?, &topic, true, *kind))??;
+        for (index, schema) in schemas.iter().enumerate() {
+            let is_key = index == 0;
+            declared[index] = match schema {
+                Schema::Declared(schema) => Some(schema.clone()),
+                Schema::OfTopic(kind) if is_key => {
+                    let latest = thread.wait(DeclaredSchema::latest(registry()?, &topic, is_key, *kind))??;
                     let missing_schema_message =
                         || format!("topic {topic} has no {kind} schema for its keys: pass key_schema=");
                     Some(Arc::new(latest.ok_or_else(|| ArrowProduceError::Invalid(missing_schema_message()))?))
@@ -298,15 +302,19 @@ impl Table {
                 _ => None,
             };
         }
+
         let mut plan = ArrowProducePlan::declared(&columns, &options, declared.clone())?;
         if let Some((values, has_timestamp)) = values {
             plan = plan.with_values(values, has_timestamp);
         }
-        for (own, is_key) in declared.iter().zip([true, false]) {
-            if let Some(own) = own.as_ref().filter(|schema| schema.needs_id()) {
-                thread.wait(own.register(registry()?, &topic, is_key))??;
+        for (schema, is_key) in declared.iter().zip([true, false]) {
+            if let Some(schema) = schema
+                && schema.needs_id()
+            {
+                thread.wait(schema.register(registry()?, &topic, is_key))??;
             }
         }
+
         if let (Schema::OfTopic(kind), Some(existing_records)) = (&schemas[1], existing_records) {
             // Peek, so that an error in the first batch is left for the sender to report.
             let mut first = None;
@@ -316,6 +324,7 @@ impl Table {
             })?;
             plan = thread.wait(plan.inferred(*kind, &columns, first.as_ref(), registry()?, &existing_records))??;
         }
+
         let topic = thread
             .wait(Box::pin(producer.partitions(&topic, producer.config().max_block)))?
             .map_err(ArrowProduceError::from)?;
@@ -334,9 +343,13 @@ impl Table {
         if has_default_key_format {
             warnings.extend(uuid_key_warning(&columns, &options));
         }
+
         let report = sender.into_report();
         let now = producer.network().connector().clock.monotonic();
-        let summary = report.summary(topic.name.clone()).filter(|_| producer.failures().allow_summary(now));
+        let summary = match report.summary(topic.name.clone()) {
+            Some(summary) if producer.failures().allow_summary(now) => Some(summary),
+            _ => None,
+        };
         Ok((summary, report, oldest, warnings))
     }
 }
@@ -526,9 +539,9 @@ fn encode_object_rows(
 
     let used = Vec::from_iter(other_columns.options.used());
     let left_out = Vec::from_iter(given.used());
-    let kept = declared.fields().filter(|_| coercion == TypeCoercion::Exact).unwrap_or_default();
-    let is_alone = matches!(given.value, KeyOrValueColumnMapping::Column(_));
     let is_declared = coercion == TypeCoercion::Exact;
+    let kept = if is_declared { declared.fields().unwrap_or_default() } else { Vec::new() };
+    let is_alone = matches!(given.value, KeyOrValueColumnMapping::Column(_));
     let split = names::declared::split
         .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {

@@ -119,7 +119,8 @@ impl MessageRecipient {
         }
 
         let loops = self.loops.lock().as_ref().map(|loops| loops.clone_ref(py));
-        if let Some(loops) = loops.filter(|_| self.has_polled.load(Ordering::Relaxed))
+        if let Some(loops) = loops
+            && self.has_polled.load(Ordering::Relaxed)
             && names::closing::has_stopped_early.call(py, (loops,))?.is_truthy()?
         {
             return Ok(false);

@@ -106,7 +106,9 @@ pub fn _after_fork() {
 #[pyfunction]
 pub fn _at_exit(py: Python<'_>) {
     handlers::end_interrupted_waits(py);
-    if let Some(process) = process().filter(|_| !is_ending()) {
+    if let Some(process) = process()
+        && !is_ending()
+    {
         let errors = match process.open_resources.begin_close(py, closing::CloseCause::Exit) {
             Ok(callbacks) => callbacks.into_iter().filter_map(|callback| callback.run(py).err()).collect(),
             Err(error) => vec![error],
@@ -117,7 +119,10 @@ pub fn _at_exit(py: Python<'_>) {
 
     IS_EXIT_THREAD.set(true);
     let is_first = !ENDING.swap(true, Ordering::SeqCst);
-    let Some(process) = process().filter(|_| is_first) else { return };
+    if !is_first {
+        return;
+    }
+    let Some(process) = process() else { return };
 
     py.detach(|| {
         process.handle.block_on(process.open_resources.close(EXIT_CLOSE));

@@ -68,8 +68,13 @@ impl ClusterSource {
         let was_held = lease.release().await?;
 
         // Like `Cluster.close`, the first call reports a failure of this client's own brokers.
-        let failure = self.brokers.as_ref().filter(|_| was_held).and_then(|brokers| brokers.local.failure());
-        failure.map(UncleanStopError).map_or(Ok(()), Err)
+        if was_held
+            && let Some(brokers) = &self.brokers
+            && let Some(failure) = brokers.local.failure()
+        {
+            return Err(UncleanStopError(failure));
+        }
+        Ok(())
     }
 }
 

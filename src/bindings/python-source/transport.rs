@@ -37,7 +37,10 @@ impl Transport for SourceTransport {
     }
 
     fn explain_silence(&self) -> Option<String> {
-        self.lease.as_ref().filter(|_| self.process_id == std::process::id())?.explain_silence()
+        if self.process_id != std::process::id() {
+            return None;
+        }
+        self.lease.as_ref()?.explain_silence()
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {

@@ -74,11 +74,11 @@ impl ClusterHealth {
         for BrokerHealth { id, address, response } in &self.brokers {
             let reported = response.iter().flatten().flat_map(|diagnostics| &diagnostics.problems);
             problems.extend(reported.map(|problem| {
-                let text = match controller.filter(|_| *problem.cause == *"no-quorum") {
-                    Some(other) => {
+                let text = match controller {
+                    Some(other) if *problem.cause == *"no-quorum" => {
                         format!("{}. The node is cut off, because controller {other} has a majority", problem.text)
                     }
-                    None => problem.text.to_string(),
+                    _ => problem.text.to_string(),
                 };
                 HealthProblem { node: *id, cause: problem.cause.to_string(), is_severe: problem.is_severe, text }
             }));
@@ -117,8 +117,12 @@ impl ClusterHealth {
             Ok(diagnostics) => diagnostics.as_ref().is_none_or(|diagnostics| diagnostics.is_current),
             Err(_) => false,
         });
+        if has_current {
+            return None;
+        }
+
         let youngest = self.health_reports().map(|diagnostics| diagnostics.metadata_age_ms.unsigned_abs()).min();
-        youngest.filter(|_| !has_current).map(Duration::from_millis)
+        youngest.map(Duration::from_millis)
     }
 
     /// Returns a client bootstrapped from the broker with the freshest metadata, if any broker is stale or timed out.

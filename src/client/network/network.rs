@@ -159,7 +159,11 @@ impl NetworkClient {
 
     /// Returns a hint about the user's missing permission if `code` is a topic authorization failure.
     fn permission_hint(&self, code: ErrorCode) -> Option<String> {
-        let user = self.user().filter(|_| code == ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
+        if code != ErrorCode::TOPIC_AUTHORIZATION_FAILED {
+            return None;
+        }
+
+        let user = self.user()?;
         Some(format!(
             "user {user} needs a permission on the topic: READ to consume, WRITE to produce, or CREATE to create it"
         ))

@@ -115,9 +115,12 @@ impl Drain {
         let options = self.moves.options();
         let report = with_progress(admin, &options, admin.drain(&self.brokers, self.keep_vote, &options)).await?;
         self.moves.write(&report, output, json)?;
+        if json || self.moves.dry_run {
+            return Ok(());
+        }
 
         let may_stop = |id: &&NodeId| !self.keep_vote && !report.voters.contains(id);
-        for id in self.brokers.iter().filter(may_stop).filter(|_| !json && !self.moves.dry_run) {
+        for id in self.brokers.iter().filter(may_stop) {
             writeln!(
                 output,
                 "Broker {id} is empty. To remove it, stop it and run `strandline cluster unregister {id}`."

@@ -21,7 +21,7 @@ pub(super) fn unescape(text: &str) -> Result<Vec<u8>, String> {
             Some('\\') => b'\\',
             Some('x') => {
                 let hex: String = chars.by_ref().take(2).collect();
-                let byte = (hex.len() == 2).then(|| u8::from_str_radix(&hex, 16).ok()).flatten();
+                let byte = if hex.len() == 2 { u8::from_str_radix(&hex, 16).ok() } else { None };
                 byte.ok_or_else(|| format!("\\x{hex} in {text:?}: it must be \\x and two hex digits"))?
             }
             other => {

@@ -152,7 +152,9 @@ impl Load {
                 let rows = rows.map_err(|error| file_error(error.to_string()))?;
 
                 let table = || self.prepare_table(with_index(read().map_err(file_error)?, rows));
-                declared.as_ref().map(|_| self.check_rows(table()?, &declared, status)).transpose()?;
+                if declared.is_some() {
+                    self.check_rows(table()?, &declared, status)?;
+                }
                 let oldest = self.oldest_timestamp(table, status)?;
                 self.send(table()?, rows as u64, declared, oldest, status)
             }

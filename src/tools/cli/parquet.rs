@@ -83,7 +83,10 @@ fn loaded_field(field: &FieldRef, leaves: &mut std::slice::Iter<'_, ColumnDescPt
     });
     let field = field.as_ref().clone().with_data_type(kind);
 
-    let Some(leaf) = is_leaf.then(|| leaves.next()).flatten() else { return Arc::new(field) };
+    if !is_leaf {
+        return Arc::new(field);
+    }
+    let Some(leaf) = leaves.next() else { return Arc::new(field) };
     let extension = "ARROW:extension:name";
     Arc::new(match leaf.self_type().get_basic_info().logical_type_ref() {
         Some(LogicalType::Date) => field.with_data_type(DataType::Date32),

@@ -372,8 +372,8 @@ impl Lines {
     /// # Errors
     /// The line contains several JSON objects separated by bare CRs.
     fn record<'a>(&mut self, line: &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
-        let cr = *self.has_crlf.get_or_insert(line.ends_with(b"\r"));
-        let line = line.strip_suffix(b"\r").filter(|_| cr).unwrap_or(line);
+        let has_crlf = *self.has_crlf.get_or_insert(line.ends_with(b"\r"));
+        let line = if has_crlf { line.strip_suffix(b"\r").unwrap_or(line) } else { line };
         match line.trim_ascii() {
             [] if self.is_json == Some(true) => return Ok(None),
             [] => {}

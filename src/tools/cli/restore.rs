@@ -188,7 +188,9 @@ impl Verify {
         let references = manifest.references(fs.as_ref(), &root)?;
         manifest.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
         references.iter().for_each(|reference| eprintln!("strandline: {reference}"));
-        if let Some(url) = self.store.as_ref().filter(|_| !references.is_empty()) {
+        if let Some(url) = &self.store
+            && !references.is_empty()
+        {
             let files = RemoteSegmentStore::new(Store::open(url, &store_options(&self.options)?)?);
             connect::run_outside(|connector| Ok(connector.runtime.block_on(check_references(&files, &references))?))?;
         }

@@ -106,7 +106,9 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
     let mut salvaged = 0;
     for (id, log) in logs {
         log.report.notes.iter().for_each(|note| eprintln!("strandline: {id}: {note}"));
-        if let Some(offset) = log.unserved_from.filter(|_| id.topic != METADATA_TOPIC) {
+        if let Some(offset) = log.unserved_from
+            && id.topic != METADATA_TOPIC
+        {
             problems.push(format!(
                 "{id} in {} has records that a broker will not serve, starting at offset {offset}: restore a backup, or start \
                  the broker to move them to *.set-aside files",

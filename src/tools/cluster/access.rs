@@ -130,8 +130,13 @@ impl ClusterAccess {
     /// Returns the client certificate and key of `user`, or `None` if the listener does not require client
     /// certificates. `user` defaults to the cluster's internal user.
     pub fn certificate(&self, protocol: SecurityProtocol, user: Option<&str>) -> Option<(&str, &Secret)> {
-        let found = self.client_certificates.iter().find(|(name, ..)| name == user.unwrap_or(OWN_USER));
-        found.filter(|_| protocol == SecurityProtocol::Ssl).map(|(_, certificate, key)| (certificate.as_str(), key))
+        if protocol != SecurityProtocol::Ssl {
+            return None;
+        }
+
+        let user = user.unwrap_or(OWN_USER);
+        let (_, certificate, key) = self.client_certificates.iter().find(|(name, ..)| name == user)?;
+        Some((certificate.as_str(), key))
     }
 
     fn require_client_certificates(
@@ -200,14 +205,18 @@ impl ClusterAccess {
         if protocol != SecurityProtocol::Plaintext {
             set("security.protocol", protocol.name());
         }
-        if let Some(authority) = self.ca_certificate.as_ref().filter(|_| protocol.has_tls()) {
+        if protocol.has_tls()
+            && let Some(authority) = &self.ca_certificate
+        {
             set("ssl.truststore.certificates", authority);
         }
         if let Some((certificate, key)) = self.certificate(protocol, user.map(|(user, _)| user)) {
             set("ssl.keystore.certificate.chain", certificate);
             set("ssl.keystore.key", key.reveal());
         }
-        if let Some((user, password)) = user.filter(|_| protocol.has_login()) {
+        if protocol.has_login()
+            && let Some((user, password)) = user
+        {
             set("sasl.mechanism", "PLAIN");
             set("sasl.username", user);
             set("sasl.password", password.reveal());

@@ -151,15 +151,16 @@ impl HttpServer {
         let router = router(&Arc::downgrade(broker)).merge(pages).layer(isolation);
         tracing::info!(node = broker.node().id, at = %self.address, "serving metrics and health checks over HTTP");
 
-        let ending = shutdown.clone();
-        let ended = shutdown.clone();
+        let server_shutdown = shutdown.clone();
+        let drain_shutdown = shutdown.clone();
         let handle = self.runtime.handle.clone();
         let _entered = handle.enter();
         shutdown.spawn(async move {
             let _runtime = self.runtime;
-            let serving = http::serve(self.listener, clock.clone(), router, async move { ending.begun().await });
+            let serving =
+                http::serve(self.listener, clock.clone(), router, async move { server_shutdown.begun().await });
             let drain_timeout = async {
-                ended.begun().await;
+                drain_shutdown.begun().await;
                 clock.sleep(DRAIN_TIMEOUT).await;
             };
             tokio::select! {

@@ -288,7 +288,10 @@ impl LocalCluster {
         }
 
         let voter = |(broker, directory_id): (&Bound, &Uuid)| {
-            let HostPort { host, port } = broker.controller_address().filter(|_| roster.voters.contains(&broker.id))?;
+            if !roster.voters.contains(&broker.id) {
+                return None;
+            }
+            let HostPort { host, port } = broker.controller_address()?;
             Some(QuorumNode { id: broker.id, directory_id: *directory_id, host, port })
         };
         let voters = |bound: &[Bound]| Ok(bound.iter().zip(&directories.ids).filter_map(voter).collect());
@@ -495,8 +498,10 @@ impl LocalCluster {
     /// Returns why the whole cluster has failed: a panic or a lost data directory left no broker running.
     pub fn failure(&self) -> Option<String> {
         if !self.is_in_bucket() {
-            let panic = self.panic_cause().filter(|_| !self.members.iter().any(|member| member.state().is_up()));
-            return panic.or_else(|| self.directory_loss());
+            return match self.panic_cause() {
+                Some(cause) if !self.members.iter().any(|member| member.state().is_up()) => Some(cause),
+                _ => self.directory_loss(),
+            };
         }
         match self.members.first().state() {
             BrokerState::Died { reason } => Some(reason),

@@ -142,10 +142,12 @@ impl LocalCluster {
         let mut count = quorum.voters.iter().filter(|voter| Some(voter.id) != leaving).count();
 
         for observer in quorum.observers.iter().filter(|observer| Some(observer.id) != leaving) {
+            if count >= target_count {
+                continue;
+            }
+
             let running = self.member(observer.id).ok().filter(|member| member.state() == BrokerState::Running);
-            let Some(HostPort { host, port }) =
-                running.and_then(|member| member.controller_address.clone()).filter(|_| count < target_count)
-            else {
+            let Some(HostPort { host, port }) = running.and_then(|member| member.controller_address.clone()) else {
                 continue;
             };
 

@@ -234,7 +234,7 @@ impl BoundBroker {
         };
         // Omit an implicit controller listener, which gets a new port at each startup.
         let has_controllers = bound(&self.properties, ListenerRole::Controller).is_ok_and(|specs| !specs.is_empty());
-        let controllers = self.controller_listener.iter().filter(|_| has_controllers);
+        let controllers = if has_controllers { self.controller_listener.as_ref() } else { None };
         self.client_listeners.iter().chain(controllers).map(endpoint).collect::<Vec<_>>().join(",")
     }
 

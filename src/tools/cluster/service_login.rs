@@ -39,9 +39,10 @@ impl ServiceLogin {
         let inter_broker = listener::inter_broker(values)?;
         listeners.sort_by_key(|listener| (!listener.protocol.has_login(), listener.endpoint.name == inter_broker));
         let is_open = listeners.iter().any(|listener| !requires_login(values, listener));
-        let Some(preferred) = listeners.first().filter(|_| !is_open && !requires_login(values, spec)) else {
+        if is_open || requires_login(values, spec) {
             return Ok(ServiceLogin::Optional);
-        };
+        }
+        let Some(preferred) = listeners.first() else { return Ok(ServiceLogin::Optional) };
 
         let advice =
             format!("start its value with {}:// to use that listener's authentication", preferred.endpoint.name);

@@ -120,8 +120,11 @@ impl ServiceServer {
         settings: &BrokerSettings,
         properties: &ConfigValues,
     ) -> Result<Option<ServiceServer>, StartError> {
-        let spec = service.listener(properties)?;
-        let Some(spec) = spec.filter(|_| listener::has_role(properties, "broker")) else { return Ok(None) };
+        let Some(spec) = service.listener(properties)? else { return Ok(None) };
+        if !listener::has_role(properties, "broker") {
+            return Ok(None);
+        }
+
         let security =
             ListenerSecurity::from_config(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
 

@@ -382,9 +382,15 @@ impl LocalCluster {
             Some(broker) => broker.node().values(),
             None => self.members.first().settings.values().ok()?.into(),
         };
-        let url = values.get(key::OBJECT_STORE_URL).filter(|_| values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE))?;
+        if !values.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE) {
+            return None;
+        }
+
+        let url = values.get(key::OBJECT_STORE_URL)?;
         // An in-memory store is accessible only to its own broker.
-        (!url.starts_with("memory:")).then_some(())?;
+        if url.starts_with("memory:") {
+            return None;
+        }
         Some((url, values.get(key::OBJECT_STORE_OPTIONS).unwrap_or_default()))
     }
 }

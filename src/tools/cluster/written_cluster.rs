@@ -72,12 +72,12 @@ impl<'a> WrittenCluster<'a> {
     pub fn read(fs: &'a dyn FileSystem, dir: &'a Path) -> Result<WrittenCluster<'a>, InitError> {
         let mut cluster = WrittenCluster { fs, dir, nodes: Vec::new(), client_config_files: Vec::new() };
         for entry in fs.list(dir).map_err(|cause| format!("{}: {cause}", dir.display()))? {
-            match entry.name.strip_prefix("node-").and_then(|id| id.parse().ok()).filter(|_| entry.is_dir) {
-                Some(id) => {
+            match entry.name.strip_prefix("node-").and_then(|id| id.parse().ok()) {
+                Some(id) if entry.is_dir => {
                     cluster.nodes.push(WrittenNode::read(id, &dir.join(&entry.name).join("server.properties"))?)
                 }
-                None if entry.name.ends_with(".properties") => cluster.client_config_files.push(entry.name),
-                None => {}
+                _ if entry.name.ends_with(".properties") => cluster.client_config_files.push(entry.name),
+                _ => {}
             }
         }
 

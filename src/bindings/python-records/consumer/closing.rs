@@ -72,7 +72,11 @@ impl Inner {
         self.buffer.lock().record_completion(is_finished);
 
         let callbacks = self.callbacks.lock().clone();
-        let Some(callback) = callbacks.revoke.as_ref().filter(|_| self.is_revoke_due()) else { return Ok(None) };
+        let Some(callback) = &callbacks.revoke else { return Ok(None) };
+        if !self.is_revoke_due() {
+            return Ok(None);
+        }
+
         self.revoking.send_replace(Revoking::Running);
         let partitions: Vec<_> = std::mem::take(&mut self.buffer.lock().announced_partitions).into_iter().collect();
 
@@ -177,7 +181,8 @@ impl Close for Inner {
             };
 
             let is_undecided = self.buffer.lock().is_undecided();
-            if let Some(group) = reader.config().group_id.as_ref().filter(|_| is_undecided)
+            if is_undecided
+                && let Some(group) = &reader.config().group_id
                 && reader.config().auto_commit.is_some()
             {
                 let error_message = format!(

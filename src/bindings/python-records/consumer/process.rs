@@ -107,9 +107,9 @@ impl Inner {
         py: Python<'_>,
         offsets: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Option<HashMap<TopicPartition, CommittedOffset>>> {
-        match self.processor(py).filter(|_| offsets.is_none()) {
-            Some(processor) => shared::offsets(Some(&processor.call_method0("offsets")?)),
-            None => shared::offsets(offsets),
+        match self.processor(py) {
+            Some(processor) if offsets.is_none() => shared::offsets(Some(&processor.call_method0("offsets")?)),
+            _ => shared::offsets(offsets),
         }
     }
 

@@ -85,9 +85,10 @@ pub fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {
 pub fn duration(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Duration> {
     let duration = Duration::try_from_secs_f64(seconds(name, value)?).ok();
     let lacks_unit = value.cast::<PyString>().is_ok_and(|text| units::millis(&text.to_string_lossy()).is_none());
-    duration
-        .filter(|_| !lacks_unit && !value.is_instance_of::<PyBool>())
-        .ok_or_else(|| invalid_argument(name, value, DURATION))
+    match duration {
+        Some(duration) if !lacks_unit && !value.is_instance_of::<PyBool>() => Ok(duration),
+        _ => Err(invalid_argument(name, value, DURATION)),
+    }
 }
 
 /// Returns a size in bytes, truncating any fraction.
@@ -276,8 +277,11 @@ fn one_or_many<'py, T>(
 
     // Reject mappings, because iterating over one would silently ignore its values.
     let is_list = !value.is_instance_of::<PyString>() && value.cast::<PyMapping>().is_err();
-    let items = value.try_iter().ok().filter(|_| is_list);
-    let items = items.ok_or_else(|| invalid_argument(name, value, &format!("{expected}, or a list of those")))?;
+    let items = match value.try_iter() {
+        Ok(items) if is_list => items,
+        _ => return Err(invalid_argument(name, value, &format!("{expected}, or a list of those"))),
+    };
+
     let name = format!("an item of {name}");
     items.map(|item| convert(&name, &item?)).collect()
 }

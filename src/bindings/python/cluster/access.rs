@@ -68,7 +68,9 @@ pub(crate) fn registry_config<'py>(
         let path = write_certificate(data_dir, certificate, key)?;
         config.set_item("ssl.certificate.location", path.to_string_lossy())?;
     }
-    if let Some(authority) = access.ca_certificate.as_ref().filter(|_| access.protocol.has_tls()) {
+    if access.protocol.has_tls()
+        && let Some(authority) = &access.ca_certificate
+    {
         let path = write_client_file(data_dir, "schema-registry-authority.pem", authority)?;
         config.set_item("ssl.ca.location", path.to_string_lossy())?;
     }
@@ -89,12 +91,12 @@ pub(crate) fn client_config<'py>(
     style: &str,
 ) -> PyResult<Bound<'py, PyDict>> {
     let user = login(access, user)?;
-    let login = user.filter(|_| listener.has_login());
+    let login = if listener.has_login() { user } else { None };
     let certificate = access.certificate(listener, user.map(|(name, _)| name));
 
     let config = PyDict::new(py);
     let protocol = listener.name();
-    let authority = access.ca_certificate.as_deref().filter(|_| listener.has_tls());
+    let authority = if listener.has_tls() { access.ca_certificate.as_deref() } else { None };
 
     match style {
         "strandline" => {

@@ -262,7 +262,9 @@ impl Cluster {
 
         let (data_dir, temporary) = startup::choose_data_dir(&mut settings, data_dir)?;
         let url = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir));
-        if let Some(url) = url.filter(|_| brokers > 1) {
+        if brokers > 1
+            && let Some(url) = url
+        {
             return Err(errors::invalid(bucket::only_one_broker(url)));
         }
         let is_in_bucket = settings.is_in_bucket();

@@ -101,7 +101,9 @@ impl PlannedReplicaPlacement {
     ) -> BTreeMap<usize, (usize, usize)> {
         let mut reached = BTreeMap::new();
         let mut next = VecDeque::from([(from, 1)]);
-        while let Some((giver, steps)) = next.pop_front().filter(|_| reached.len() + 1 < self.open_brokers.len()) {
+        while reached.len() + 1 < self.open_brokers.len()
+            && let Some((giver, steps)) = next.pop_front()
+        {
             for (taker, partitions) in &mut offers[giver] {
                 if *taker != from
                     && !reached.contains_key(taker)

@@ -106,12 +106,13 @@ impl PlannedReplicaPlacement {
         let mut has_moved = false;
         while let Some((amount, max_size)) = next_transfer(self) {
             // Moving replicas of this size balances the replica counts along with the bytes.
-            let ideal =
+            let ideal_size =
                 amount / limit.transfer_amount(&counts, self.replica_counts[from], self.replica_counts[to]).max(1);
-            let at_least = candidates.range((ideal, 0, 0)..).next().filter(|(size, ..)| *size <= max_size);
+            let at_least = candidates.range((ideal_size, 0, 0)..).next().filter(|(size, ..)| *size <= max_size);
             let Some(&best) = at_least.or_else(|| candidates.range(..(max_size + 1, 0, 0)).next_back()) else { break };
             candidates.remove(&best);
-            self.move_replica(best.2, from, to);
+            let (.., partition) = best;
+            self.move_replica(partition, from, to);
             has_moved = true;
         }
         has_moved

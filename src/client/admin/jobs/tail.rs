@@ -234,7 +234,10 @@ mod tests {
                     _ => {
                         let marker = EndTxnMarker { committed: event == 5, coordinator_epoch: 0 };
                         log.push(&marker.build(0, 7, 0).unwrap());
-                        committed = open.take().filter(|_| event == 5).or(committed);
+                        let ended = open.take();
+                        if marker.committed {
+                            committed = ended.or(committed);
+                        }
                     }
                 }
                 let (tail, _) = log.search();

@@ -157,7 +157,7 @@ impl Consumer {
         topics.sort();
         topics.dedup();
 
-        let group = self.config.group_id.clone().filter(|_| self.subscription.is_shared());
+        let group = if self.subscription.is_shared() { self.config.group_id.clone() } else { None };
         let connector = self.network.connector().clone();
         let config = self.network.config().clone();
 

@@ -28,7 +28,7 @@ use crate::{ClientError, Result};
 /// The first version of OffsetForLeaderEpoch that consumers may send.
 const MIN_CONSUMER_VERSION: i16 = 3;
 
-/// A partition whose position is being looked up, and the position's stamp when the lookup started.
+/// A partition whose position is being looked up, and the position's seek generation when the lookup started.
 type FetchPositionLookup = (TopicPartition, u64);
 
 /// A position to be validated against the leader's log.
@@ -101,8 +101,8 @@ impl Fetcher {
 
         self.network.spawn(async move {
             lookup.await;
-            for (name, stamp) in &lookups {
-                if let Some(partition) = fetcher.assignment.lock().get_if_unchanged(name, *stamp) {
+            for (name, seek_generation) in &lookups {
+                if let Some(partition) = fetcher.assignment.lock().get_if_unchanged(name, *seek_generation) {
                     partition.is_looking_up_position = false;
                 }
             }
@@ -118,9 +118,9 @@ impl Fetcher {
         lookup: &FetchPositionLookup,
         change: impl FnOnce(&mut AssignedPartition) -> Result<()>,
     ) {
-        let (name, stamp) = lookup;
+        let (name, seek_generation) = lookup;
         let mut assignment = self.assignment.lock();
-        let Some(partition) = assignment.get_if_unchanged(name, *stamp) else { return };
+        let Some(partition) = assignment.get_if_unchanged(name, *seek_generation) else { return };
         if let Err(error) = change(partition) {
             self.postpone_lookup(partition);
             assignment.fail(name, error);
@@ -133,9 +133,9 @@ impl Fetcher {
     }
 
     /// Schedules a retry of a failed lookup, and reports a non-retriable error to the caller.
-    fn on_lookup_failed(&self, sought: &FetchPositionLookup, error: ClientError) {
-        tracing::debug!(partition = %sought.0, %error, "could not find the position in a partition");
-        self.update_if_unchanged(sought, |partition| {
+    fn on_lookup_failed(&self, lookup: &FetchPositionLookup, error: ClientError) {
+        tracing::debug!(partition = %lookup.0, %error, "could not find the position in a partition");
+        self.update_if_unchanged(lookup, |partition| {
             if error.retriable() {
                 self.postpone_lookup(partition);
                 return Ok(());
@@ -154,16 +154,16 @@ impl Fetcher {
         let committed = match committed {
             Ok(committed) => committed,
             Err(error) => {
-                for sought in &unknown {
-                    self.on_lookup_failed(sought, error.clone());
+                for lookup in &unknown {
+                    self.on_lookup_failed(lookup, error.clone());
                 }
                 return;
             }
         };
 
         let now = self.network.connector().clock.now();
-        for sought in &unknown {
-            self.update_if_unchanged(sought, |partition| match committed.get(&sought.0) {
+        for lookup in &unknown {
+            self.update_if_unchanged(lookup, |partition| match committed.get(&lookup.0) {
                 Some(committed) => {
                     partition.leader_epoch = committed.leader_epoch;
                     partition.on_position_found(committed.offset, committed.leader_epoch);
@@ -183,17 +183,17 @@ impl Fetcher {
         }
 
         let wanted: Vec<_> = resets.iter().map(|((name, _), timestamp)| (name.clone(), *timestamp)).collect();
-        let stamps: HashMap<_, _> = resets.into_iter().map(|(sought, _)| sought).collect();
+        let seek_generations: HashMap<_, _> = resets.into_iter().map(|(lookup, _)| lookup).collect();
         let mut needs_refresh = false;
         offsets::list_offsets_each(&self.network, &wanted, self.config.read_committed, |results| {
             for (name, result) in results {
-                let Some(stamp) = stamps.get(&name) else { continue };
+                let Some(seek_generation) = seek_generations.get(&name) else { continue };
                 let subject = name.to_string();
-                let sought = (name, *stamp);
+                let lookup = (name, *seek_generation);
                 match result {
                     Ok(listed) => {
                         self.network.connection_errors().record_recovery(&subject);
-                        self.update_if_unchanged(&sought, |partition| {
+                        self.update_if_unchanged(&lookup, |partition| {
                             partition.on_position_found(listed.offset, listed.leader_epoch);
                             partition.is_looking_up_position = false;
                             Ok(())
@@ -204,7 +204,7 @@ impl Fetcher {
                         if error.code().is_some() {
                             self.network.record_error(&subject, &error);
                         }
-                        self.on_lookup_failed(&sought, error);
+                        self.on_lookup_failed(&lookup, error);
                     }
                 }
             }
@@ -220,9 +220,9 @@ impl Fetcher {
     }
 
     /// Checks with each leader that its log still contains the records that were read.
-    async fn validate_positions(self, doubtful: Vec<UnvalidatedFetchPosition>) {
+    async fn validate_positions(self, unvalidated: Vec<UnvalidatedFetchPosition>) {
         let mut by_leader: HashMap<NodeId, Vec<UnvalidatedFetchPosition>> = HashMap::new();
-        for position in doubtful {
+        for position in unvalidated {
             by_leader.entry(position.leader).or_default().push(position);
         }
         join_all(by_leader.into_iter().map(|(leader, requested)| self.validate_with_leader(leader, requested))).await;

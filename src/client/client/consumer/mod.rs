@@ -308,6 +308,11 @@ impl Consumer {
         self.network.supervisor().failure().map_or(Ok(()), |cause| Err(ClientError::panicked(&cause)))
     }
 
+    /// Returns the group membership, unless the partitions are assigned manually.
+    fn active_group(&self) -> Option<&GroupMembershipDriver> {
+        if self.subscription.is_shared() { self.group.as_ref() } else { None }
+    }
+
     /// Returns the subscribed topics; for a pattern, the topics that match now.
     pub fn subscription(&self) -> BTreeSet<String> {
         BTreeSet::clone(&self.subscription.topics(&self.network.view()))
@@ -335,7 +340,7 @@ impl Consumer {
                 ));
             }
 
-            let member = self.group.as_ref().filter(|_| self.subscription.is_shared());
+            let member = self.active_group();
             let _poll_guard = member.map(|group| ConsumerPollGuard::begin(&group.shared));
             let max_records = max_records.unwrap_or(self.config.max_poll_records).max(1);
             let deadline = self.now() + timeout;
@@ -401,7 +406,7 @@ impl Consumer {
     pub fn poll_events(&mut self) -> Result<Vec<RebalanceEvent>> {
         self.check_open()?;
         self.fetcher.metrics.record_poll();
-        let Some(group) = self.group.as_ref().filter(|_| self.subscription.is_shared()) else { return Ok(Vec::new()) };
+        let Some(group) = self.active_group() else { return Ok(Vec::new()) };
         let _poll_guard = ConsumerPollGuard::begin(&group.shared);
         self.advance_membership()
     }

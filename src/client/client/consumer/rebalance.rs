@@ -109,11 +109,13 @@ impl Consumer {
     fn refresh_metadata(&self, view: &MetadataSnapshot, topics: &BTreeSet<String>) {
         let has_missing_topics =
             view.brokers.is_empty() || topics.iter().any(|topic| !view.topics.contains_key(topic.as_str()));
-        for topic in topics.iter().filter(|_| has_missing_topics) {
-            let subject = format!("topic {topic}");
-            match view.errors.get(topic.as_str()) {
-                Some(code) => self.network.record_error(&subject, &ClientError::kafka(*code, subject.as_str())),
-                None => self.network.connection_errors().record_recovery(&subject),
+        if has_missing_topics {
+            for topic in topics {
+                let subject = format!("topic {topic}");
+                match view.errors.get(topic.as_str()) {
+                    Some(code) => self.network.record_error(&subject, &ClientError::kafka(*code, subject.as_str())),
+                    None => self.network.connection_errors().record_recovery(&subject),
+                }
             }
         }
 

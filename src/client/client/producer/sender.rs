@@ -326,8 +326,8 @@ impl ProducerSender {
             for result in topic.partition_responses.iter().filter(|result| result.current_leader.leader_id >= 0) {
                 let view = self.network.view();
                 // Topics are identified by id or by name, depending on the version.
-                let known = view.topic_name(topic.topic_id).filter(|_| topic.name.is_empty());
-                let name = known.map_or(&*topic.name, |name| name);
+                let name_from_id = if topic.name.is_empty() { view.topic_name(topic.topic_id) } else { None };
+                let name = name_from_id.map_or(&*topic.name, |name| name);
 
                 let leader = &result.current_leader;
                 let endpoint = response.node_endpoints.iter().find(|node| node.node_id == leader.leader_id);

@@ -217,16 +217,17 @@ impl TxnStateMachine {
 
     /// Returns the producer id and epoch for new batches; `None` if no new batch may be sent.
     pub(crate) fn identity(&self) -> Option<ProducerIdAndEpoch> {
-        self.identity.filter(|_| self.is_committable())
+        if self.is_committable() { self.identity } else { None }
     }
 
     /// Returns the error with which the transaction's waiting batches must fail, if any.
     pub(crate) fn failure(&self) -> Option<ClientError> {
-        let record_error = self.current.failure.clone().filter(|_| self.current.is_failed_by_record);
-        self.fatal_error
-            .clone()
-            .or(record_error.map(responses::for_other_records))
-            .or_else(|| self.current.failure.clone())
+        if let Some(error) = &self.fatal_error {
+            return Some(error.clone());
+        }
+
+        let error = self.current.failure.clone()?;
+        Some(if self.current.is_failed_by_record { responses::for_other_records(error) } else { error })
     }
 
     /// Returns whether batches that were already sent are still retried after a failure, until their outcome is known.

@@ -89,7 +89,10 @@ async fn wait_for_next_step(
             changed = revisions.changed() => changed,
         };
         // An error means that the queue was dropped.
-        let Some(inner) = weak.upgrade().filter(|_| changed.is_ok()) else { return false };
+        if changed.is_err() {
+            return false;
+        }
+        let Some(inner) = weak.upgrade() else { return false };
 
         let state = inner.state.lock();
         let should_rejoin = (member.epoch == 0 || member.is_unsubscribed) && state.demand.is_urgent();
@@ -145,9 +148,10 @@ impl ShareConsumerInner {
         }
 
         let has_all_leaders = self.read_from_leaders().await?;
-        let wake_at = over_at
-            .filter(|_| !is_busy)
-            .map_or(member.next_heartbeat_at, |over_at| over_at.min(member.next_heartbeat_at));
+        let wake_at = match over_at {
+            Some(over_at) if !is_busy => over_at.min(member.next_heartbeat_at),
+            _ => member.next_heartbeat_at,
+        };
         let delay = wake_at.saturating_sub(clock.monotonic());
         Ok(if has_all_leaders { delay } else { delay.min(LEADER_REFRESH_INTERVAL) })
     }
@@ -177,7 +181,8 @@ impl ShareConsumerInner {
             }
         }
 
-        let topics = self.config.topics.iter().filter(|_| !unsubscribes).map(|name| Str::from(name.as_str()));
+        let subscribed_topics = if unsubscribes { &BTreeSet::new() } else { &self.config.topics };
+        let topics = subscribed_topics.iter().map(|name| Str::from(name.as_str()));
         let sends_subscription = member.epoch == 0 || unsubscribes != member.is_unsubscribed;
         let request = ShareGroupHeartbeatRequest {
             group_id: Str::from(self.config.group_id.as_str()),

@@ -190,8 +190,8 @@ impl ShareReader {
         if let Some(reports) = final_reports {
             return Ok(ShareReaderStep::CloseSession(reports));
         }
-        let renew_at =
-            state.locks.next_renewal(node).filter(|_| supports_renewal && self.acknowledge_request.is_none());
+        let can_renew = supports_renewal && self.acknowledge_request.is_none();
+        let renew_at = if can_renew { state.locks.next_renewal(node) } else { None };
         Ok(ShareReaderStep::Wait(renew_at.into_iter().chain(give_back_at).min()))
     }
 }

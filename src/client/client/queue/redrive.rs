@@ -272,7 +272,7 @@ async fn send_back(
             .enumerate()
             .filter(|(index, header)| *index < own_header_count || !header.key.starts_with(PREFIX));
         let headers: Vec<Header<'_>> = kept.map(|(_, header)| header).collect();
-        let key = letter.key.filter(|_| header(letter, "keyless").is_none());
+        let key = if header(letter, "keyless").is_some() { None } else { letter.key };
         send_copy(producer, group, &partition, key, letter.value, &headers).await?;
     }
     Ok(has_copy)

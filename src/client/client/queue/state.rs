@@ -126,7 +126,9 @@ impl ShareConsumerState {
         let limit = self.limit();
         if self.is_over() {
             self.hand_back(|_| true);
-        } else if let Some(suspect) = self.is_isolating().then(|| self.split_first()).flatten() {
+        } else if self.is_isolating()
+            && let Some(suspect) = self.split_first()
+        {
             self.hand_back(|ready| ready.delivery_count < limit);
             self.prefetched.push_front(suspect);
         } else if !self.suspects.is_empty() && !self.demand.is_urgent() {

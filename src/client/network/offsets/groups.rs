@@ -283,7 +283,7 @@ pub fn commit_request(
         group_id: committer.group.as_str().into(),
         generation_id_or_member_epoch: committer.generation,
         member_id: committer.member_id.as_str().into(),
-        group_instance_id: committer.instance_id.as_deref().filter(|_| version >= 7).map(Str::from),
+        group_instance_id: if version >= 7 { committer.instance_id.as_deref().map(Str::from) } else { None },
         topics: topics.collect(),
         ..Default::default()
     }

@@ -173,7 +173,7 @@ async fn send(
         let view = network.view();
         let no_leader = |fetch: &PartitionFetch| {
             // A cached error may be outdated, so it counts only after a refresh.
-            let code = view.leader_or_error(&fetch.partition).err().filter(|_| request.failures > 0);
+            let code = if request.failures > 0 { view.leader_or_error(&fetch.partition).err() } else { None };
             Err(ClientError::fetch_failed(code.unwrap_or(ErrorCode::LEADER_NOT_AVAILABLE), &fetch.partition, None))
         };
         return partitions.iter().map(no_leader).collect();

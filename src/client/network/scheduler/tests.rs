@@ -126,8 +126,10 @@ fn every_offset_is_delivered_once_despite_gaps_and_failures() {
                 break;
             } else {
                 let mut outcome = log.respond(in_flight.swap_remove(random.random_range(0..in_flight.len())));
-                for result in outcome.results.iter_mut().filter(|_| random.random_bool(0.1)) {
-                    *result = Err(ClientError::kafka(ErrorCode::NOT_LEADER_OR_FOLLOWER, "fetch"));
+                for result in &mut outcome.results {
+                    if random.random_bool(0.1) {
+                        *result = Err(ClientError::kafka(ErrorCode::NOT_LEADER_OR_FOLLOWER, "fetch"));
+                    }
                 }
                 planner.complete(outcome);
             }

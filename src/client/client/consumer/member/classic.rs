@@ -165,7 +165,7 @@ impl ClassicMember {
 
         let heartbeat_at = (self.generation >= 0 && self.heartbeat_ticket.is_none()).then_some(self.next_heartbeat_at);
         let join_at = if let RebalanceProgress::Again(at) = self.rebalance { Some(at) } else { None };
-        let poll_deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
+        let poll_deadline = if self.is_active() { self.common.poll_deadline(now) } else { None };
         let waiting = self.pending_leaves.iter().filter(|leave| leave.ticket.is_none() && leave.member_id.is_ok());
         let leave_at = waiting.map(|leave| leave.next_attempt_at).min();
         self.common.take_effects(earliest([heartbeat_at, join_at, poll_deadline, leave_at]))
@@ -201,7 +201,7 @@ impl ClassicMember {
             id: self.member_id.clone(),
             instance_id: settings.instance_id.clone(),
             topics: self.topics.clone(),
-            owned: self.owned.keys().filter(|_| is_known).cloned().collect(),
+            owned: if is_known { self.owned.keys().cloned().collect() } else { Vec::new() },
             generation: if is_known { self.generation } else { -1 },
             previous_assignment: self.previous_assignment.clone(),
         };

@@ -174,7 +174,7 @@ impl ConsumerMember {
         self.send_leave(now);
 
         let heartbeat_at = (self.is_active() && self.heartbeat.is_none()).then_some(self.next_heartbeat_at);
-        let poll_deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
+        let poll_deadline = if self.is_active() { self.common.poll_deadline(now) } else { None };
         let leave_at = match self.phase {
             GroupMemberPhase::Leaving { ticket: None, at, .. } if self.heartbeat.is_none() => Some(at),
             _ => None,
@@ -204,7 +204,7 @@ impl ConsumerMember {
             rebalance_timeout_ms: if is_complete { settings.max_poll_interval_ms() } else { -1 },
             subscribed_topic_names: topics.map(|topics| topics.iter().map(|name| name.as_str().into()).collect()),
             subscribed_topic_regex: None,
-            server_assignor: settings.remote_assignor.as_deref().filter(|_| is_complete).map(Str::from),
+            server_assignor: if is_complete { settings.remote_assignor.as_deref().map(Str::from) } else { None },
             topic_partitions: owned.map(by_topic),
         };
 

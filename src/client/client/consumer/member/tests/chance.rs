@@ -490,7 +490,7 @@ impl<M: GroupMembership> GroupMembership for FaultyMember<M> {
     }
 
     fn removal_error(&self) -> Option<ClientError> {
-        self.0.removal_error().filter(|_| self.1 != InjectedBug::ForgetsItself)
+        if self.1 == InjectedBug::ForgetsItself { None } else { self.0.removal_error() }
     }
 
     fn on_commit_rejected(
