@@ -273,7 +273,7 @@ fn each_broker_advertises_itself_as_controller_and_forwards() {
     run(async {
         let fixture = ClusterFixture::new().await;
         let admin = fixture.admin();
-        admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
+        admin.network().refresh(MetadataRequestScope::All).await.unwrap();
         let controller_of = async |id| {
             let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
             admin.network().call(id, &request).await.unwrap().controller_id
@@ -301,7 +301,7 @@ fn a_former_controller_forwards_requests() {
         let first = fixture.controller();
         let others: BTreeSet<NodeId> = fixture.cluster.ids().into_iter().filter(|id| *id != first).collect();
         let admin = fixture.admin();
-        admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
+        admin.network().refresh(MetadataRequestScope::All).await.unwrap();
         let connection = admin.network().connection(first).await.unwrap();
         fixture.cluster.change_links(|links| links.partition(&[BTreeSet::from([first]), others])).await;
         let topic =
@@ -329,7 +329,7 @@ fn deletion_succeeds_if_the_controller_dies_between_its_commit_and_its_response(
         let others: Vec<NodeId> = fixture.cluster.ids().into_iter().filter(|id| *id != controller).collect();
         let [forwarder, isolated] = others.try_into().unwrap();
         let admin = fixture.admin();
-        admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
+        admin.network().refresh(MetadataRequestScope::All).await.unwrap();
         let connection = admin.network().connection(forwarder).await.unwrap();
 
         // The controller delays its response while it waits for the isolated broker to apply the deletion.
@@ -369,7 +369,7 @@ fn create_topics_waits_for_every_reachable_broker() {
         assert_eq!(again[0].1.as_ref().unwrap_err().code(), Some(ErrorCode::TOPIC_ALREADY_EXISTS));
         // Topic creation must neither wait for nor query a paused broker, even if the client is already connected to
         // it.
-        admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
+        admin.network().refresh(MetadataRequestScope::All).await.unwrap();
         let paused = fixture.cluster.ids().into_iter().find(|id| *id != fixture.controller()).unwrap();
         admin.network().connection(paused).await.unwrap();
         fixture.cluster.pause_broker(paused).unwrap();
@@ -446,7 +446,7 @@ fn all_brokers_know_a_topic_when_create_topics_responds() {
         let admin = fixture.admin();
         for number in 0..60 {
             let name = format!("tide-{number}");
-            let made = admin.create_topics(&[NewTopic::new(&name, 1)], false).await.unwrap();
+            let made = admin.create_topics(&[NewTopic::new(&name, 1)]).await.unwrap();
             assert!(made.iter().all(|(_, made)| made.is_ok()), "{made:?}");
             for broker in fixture.cluster.running() {
                 let known = broker.controller().read(|image| image.topic(&name).is_some());
@@ -465,7 +465,7 @@ fn new_topic_can_have_replicas_on_an_offline_broker() {
         fixture.cluster.kill_broker(gone).await.unwrap();
         let admin = fixture.admin();
         let topic = NewTopic { replication_factor: Some(3), ..NewTopic::new("tide", 3) };
-        let made = admin.create_topics(&[topic], false).await.unwrap();
+        let made = admin.create_topics(&[topic]).await.unwrap();
         assert!(made.iter().all(|(_, made)| made.is_ok()), "{made:?}");
         admin.close();
         fixture.cluster.start_broker(gone).await.unwrap();

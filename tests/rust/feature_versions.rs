@@ -14,7 +14,7 @@ const ELIGIBLE: &str = "eligible.leader.replicas.version";
 
 async fn update(fixture: &ClusterFixture, level: i16, upgrade_type: i8, version: i16) -> UpdateFeaturesResponse {
     let admin = fixture.admin();
-    admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
+    admin.network().refresh(MetadataRequestScope::All).await.unwrap();
     let controller = fixture.controller();
     let other = fixture.cluster.ids().into_iter().find(|id| *id != controller).unwrap();
     let connection = admin.network().connection(other).await.unwrap();
@@ -33,7 +33,7 @@ async fn update(fixture: &ClusterFixture, level: i16, upgrade_type: i8, version:
 /// Returns the features that the controller reports.
 async fn api_versions(fixture: &ClusterFixture) -> ApiVersionsResponse {
     let admin = fixture.admin();
-    admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
+    admin.network().refresh(MetadataRequestScope::All).await.unwrap();
     let connection = admin.network().connection(fixture.controller()).await.unwrap();
     let request = ApiVersionsRequest {
         client_software_name: "tests".into(),

@@ -128,7 +128,7 @@ fn admin_client_retries_throttled_topic_creation() {
         });
         // The first topic exhausts the quota, so the broker initially rejects the second.
         let topics = [NewTopic::new("large", 65), NewTopic::new("next", 1)];
-        let created = fixture.admin().create_topics(&topics, false).await.unwrap();
+        let created = fixture.admin().create_topics(&topics).await.unwrap();
         assert!(created.iter().all(|(_, result)| result.is_ok()), "{created:?}");
     });
 }

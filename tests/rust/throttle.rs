@@ -59,7 +59,7 @@ impl Throttled {
 
     async fn configure(&self, changes: &[(ConfigResource, Vec<ConfigChange>)]) {
         let admin = self.fixture.admin();
-        for (_, changed) in admin.alter_configs(changes, false).await.unwrap() {
+        for (_, changed) in admin.alter_configs(changes).await.unwrap() {
             changed.unwrap();
         }
         admin.close();

@@ -319,7 +319,7 @@ async fn read(fixture: &ClusterFixture, topic: &str, count: usize) -> Vec<String
 
 async fn coordinator(fixture: &ClusterFixture) -> NodeId {
     let admin = fixture.admin();
-    admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
+    admin.network().refresh(MetadataRequestScope::All).await.unwrap();
     let request = FindCoordinatorRequest { key_type: 1, coordinator_keys: vec![ID.into()], ..Default::default() };
     let found = admin.network().call(fixture.cluster.ids()[0], &request).await.unwrap();
     admin.close();

@@ -156,9 +156,13 @@ impl<T: Send> Drop for Notifier<T> {
 }
 
 impl<T: Send + 'static> RunningFuture<T> {
-    /// Spawns `future` on behalf of this thread's event loop. If `run_to_completion` is set, dropping the result does
-    /// not abort the future.
-    pub fn start(
+    /// Spawns `future` on behalf of this thread's event loop. Dropping the result aborts the future.
+    pub fn start(py: Python<'_>, future: impl Future<Output = T> + Send + 'static) -> PyResult<RunningFuture<T>> {
+        RunningFuture::start_with(py, future, false)
+    }
+
+    /// Like [`RunningFuture::start`], but if `run_to_completion` is set, dropping the result does not abort the future.
+    pub fn start_with(
         py: Python<'_>,
         future: impl Future<Output = T> + Send + 'static,
         run_to_completion: bool,

@@ -106,7 +106,7 @@ impl AsyncCallState {
         }
 
         if let Some(call) = self.call.take() {
-            let started = self.running.insert(RunningFuture::start(py, call.future, call.is_uncancellable)?);
+            let started = self.running.insert(RunningFuture::start_with(py, call.future, call.is_uncancellable)?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         }
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use strandline_common::ids::{Timestamp, TopicPartition};
-use strandline_network::offsets::{ListedOffset, list_offsets_each};
+use strandline_network::offsets::{IsolationLevel, ListedOffset, list_offsets_each};
 
 use super::Admin;
 
@@ -12,16 +12,15 @@ impl Admin {
     /// Like [`Admin::list_offsets`], but makes a single attempt and returns whichever offsets arrive before `within`
     /// elapses.
     ///
-    /// Partitions without a leader are omitted. The topics' metadata must already be cached. With `read_committed`, a
-    /// partition's end offset is its last stable offset.
+    /// Partitions without a leader are omitted. The topics' metadata must already be cached.
     pub async fn list_offsets_best_effort(
         &self,
         wanted: &[(TopicPartition, Timestamp)],
-        read_committed: bool,
+        isolation: IsolationLevel,
         within: Duration,
     ) -> HashMap<TopicPartition, ListedOffset> {
         let mut found = HashMap::with_capacity(wanted.len());
-        let lookup = list_offsets_each(&self.network, wanted, read_committed, |results| {
+        let lookup = list_offsets_each(&self.network, wanted, isolation.is_read_committed(), |results| {
             found.extend(results.into_iter().filter_map(|(partition, result)| Some((partition, result.ok()?))));
         });
         tokio::select! {

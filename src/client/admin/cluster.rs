@@ -76,10 +76,9 @@ impl Admin {
     /// # Errors
     /// Fails if the request fails.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription> {
-        let view = offsets::retrying(&self.network, self.timeout, || {
-            self.network.refresh(MetadataRequestScope::Topics(&[]), false)
-        })
-        .await?;
+        let view =
+            offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataRequestScope::Topics(&[])))
+                .await?;
         let mut brokers: Vec<_> = view.brokers.values().cloned().collect();
         brokers.sort_by_key(|broker| broker.id);
         Ok(ClusterDescription { id: view.cluster_id.clone(), controller: view.controller, brokers })

@@ -134,6 +134,17 @@ impl Admin {
     pub fn describe_configs<'a>(
         &'a self,
         resources: &'a [ConfigResource],
+    ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, Vec<ConfigEntry>>>> {
+        self.describe_configs_with_documentation(resources, false)
+    }
+
+    /// Like [`Admin::describe_configs`], but includes each config's description if `documentation` is set.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::describe_configs`].
+    pub fn describe_configs_with_documentation<'a>(
+        &'a self,
+        resources: &'a [ConfigResource],
         documentation: bool,
     ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, Vec<ConfigEntry>>>> {
         Box::pin(async move {
@@ -205,12 +216,22 @@ impl Admin {
         ))
     }
 
-    /// Alters configs incrementally, leaving all other configs unchanged. With `validate_only`, the broker validates
-    /// the changes without applying them.
+    /// Alters configs incrementally, leaving all other configs unchanged.
     ///
     /// # Errors
     /// Fails if a request fails. Per-resource errors are returned in the result.
     pub fn alter_configs<'a>(
+        &'a self,
+        changes: &'a [(ConfigResource, Vec<ConfigChange>)],
+    ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, ()>>> {
+        self.alter_or_validate_configs(changes, false)
+    }
+
+    /// Like [`Admin::alter_configs`], but only validates the changes if `validate_only` is set.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::alter_configs`].
+    pub fn alter_or_validate_configs<'a>(
         &'a self,
         changes: &'a [(ConfigResource, Vec<ConfigChange>)],
         validate_only: bool,

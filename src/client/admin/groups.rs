@@ -192,7 +192,7 @@ impl Admin {
         group: &str,
         partitions: Option<&[TopicPartition]>,
     ) -> Result<HashMap<TopicPartition, CommittedOffset>> {
-        offsets::committed(&self.network, group, partitions, false, self.timeout).await
+        offsets::committed(&self.network, group, partitions, offsets::PendingOffsets::Ignore, self.timeout).await
     }
 
     /// Sets a group's committed offsets, or a share group's start offsets. The group must have no members.

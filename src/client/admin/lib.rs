@@ -72,7 +72,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
 use strandline_connection::{ClientError, ConnectionFactory, Result};
 use strandline_network::NetworkClient;
 use strandline_network::config::NetworkConfig;
-use strandline_network::offsets::{self, ListedOffset};
+use strandline_network::offsets::{self, IsolationLevel, ListedOffset};
 
 /// Maximum number of concurrent requests for calls that send one request per item.
 const MAX_CONCURRENT_REQUESTS: usize = 64;
@@ -132,7 +132,7 @@ impl Admin {
         &self,
         wanted: &HashMap<TopicPartition, Timestamp>,
     ) -> Result<HashMap<TopicPartition, ListedOffset>> {
-        offsets::list_offsets(&self.network, wanted, false, self.timeout).await
+        offsets::list_offsets(&self.network, wanted, IsolationLevel::ReadUncommitted, self.timeout).await
     }
 
     /// Closes all connections.
@@ -165,7 +165,7 @@ impl Admin {
         if self.network.any_connection().await?.version(ApiKey::DescribeQuorum).is_ok() {
             return Ok(None);
         }
-        Ok(self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?.controller)
+        Ok(self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[])).await?.controller)
     }
 
     /// Like [`Admin::call_once`], with retries.
@@ -211,7 +211,7 @@ impl Admin {
         ask: impl Fn(NodeId) -> F,
     ) -> Result<Vec<T>> {
         offsets::retrying(&self.network, self.timeout, || async {
-            let view = self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?;
+            let view = self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[])).await?;
             let mut all = Vec::new();
             for node in view.brokers.keys() {
                 all.extend(ask(*node).await?);
@@ -225,7 +225,7 @@ impl Admin {
     async fn call_broker<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         offsets::retrying(&self.network, self.timeout, || async {
             if !self.network.view().brokers.contains_key(&node) {
-                self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?;
+                self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[])).await?;
             }
             self.network.call(node, request).await
         })

@@ -53,14 +53,14 @@ impl Admin {
     /// # Errors
     /// BROKER_NOT_AVAILABLE if the broker is down, because only the broker itself can change its configs. Also fails if
     /// the request fails.
-    pub async fn cordon(&self, id: NodeId, is_cordoned: bool) -> Result<()> {
+    pub async fn set_cordoned(&self, id: NodeId, is_cordoned: bool) -> Result<()> {
         self.with_running_brokers(|| async move {
             if !self.running_brokers().await?.contains(&id) {
                 return Err(ClientError::kafka(ErrorCode::BROKER_NOT_AVAILABLE, format!("{CORDONED} of broker {id}")));
             }
             // Uncordon by setting an empty list, which also overrides a cordon in the broker's static config.
             let change = ConfigChange::Set(CORDONED.to_owned(), if is_cordoned { "*" } else { "" }.to_owned());
-            let results = self.alter_configs(&[(ConfigResource::Broker(Some(id)), vec![change])], false).await?;
+            let results = self.alter_configs(&[(ConfigResource::Broker(Some(id)), vec![change])]).await?;
             results.into_iter().try_for_each(|(_, result)| result)
         })
         .await
@@ -68,7 +68,7 @@ impl Admin {
 
     /// Cordons a broker. Returns a note instead of failing if the broker is down or does not support cordoning.
     pub(super) async fn cordon_if_possible(&self, id: NodeId) -> Result<Option<String>> {
-        let Err(error) = self.cordon(id, true).await else { return Ok(None) };
+        let Err(error) = self.set_cordoned(id, true).await else { return Ok(None) };
         let why = match error.code() {
             Some(ErrorCode::BROKER_NOT_AVAILABLE) => "it is down".to_owned(),
             Some(ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST) => error.to_string(),
@@ -132,7 +132,7 @@ impl Admin {
     /// fails.
     pub async fn unregister(&self, id: NodeId) -> Result<()> {
         let reject = |reason: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {reason}")));
-        let topics = self.list_topics(true).await?;
+        let topics = self.list_all_topics().await?;
         let replicas = topics
             .iter()
             .flat_map(|topic| &topic.partitions)

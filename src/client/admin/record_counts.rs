@@ -135,6 +135,13 @@ impl CachedRecordCounts {
     }
 }
 
+/// Whether a count must finish by a deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CountMode {
+    WithDeadline,
+    WithoutDeadline,
+}
+
 /// The limits of one call.
 #[derive(Debug, Clone, Copy)]
 struct CountLimits {
@@ -333,20 +340,20 @@ impl Admin {
 
     /// Like [`Admin::count_records`], but also reports which counts are exact.
     pub async fn estimate_records(&self, ranges: &[OffsetRange], within: Duration) -> Vec<RecordCount> {
-        self.count_ranges(ranges, within, true).await
+        self.count_ranges(ranges, within, CountMode::WithDeadline).await
     }
 
     /// Like [`Admin::count_records`], but waits for slow transfers. It only gives up on a leader that is unresponsive
     /// for `timeout`.
     pub async fn count_records_without_deadline(&self, ranges: &[OffsetRange], timeout: Duration) -> Vec<i64> {
-        self.count_ranges(ranges, timeout, false).await.iter().map(|count| count.records).collect()
+        self.count_ranges(ranges, timeout, CountMode::WithoutDeadline).await.iter().map(|count| count.records).collect()
     }
 
     /// Discards the kept results of the compacted topics among `unverified`. Leaves only the topics whose cleanup policy
     /// is unknown in the set.
     async fn discard_compacted_counts(&self, unverified: &mut BTreeSet<String>) {
         let resources: Vec<_> = unverified.iter().cloned().map(ConfigResource::Topic).collect();
-        for (resource, configs) in self.describe_configs(&resources, false).await.unwrap_or_default() {
+        for (resource, configs) in self.describe_configs(&resources).await.unwrap_or_default() {
             let (ConfigResource::Topic(topic), Ok(configs)) = (resource, configs) else { continue };
             let policy = configs.iter().find(|config| config.name == "cleanup.policy");
             let Some(policy) = policy.and_then(|config| config.value.as_deref()) else { continue };
@@ -357,7 +364,8 @@ impl Admin {
         }
     }
 
-    async fn count_ranges(&self, ranges: &[OffsetRange], within: Duration, has_deadline: bool) -> Vec<RecordCount> {
+    async fn count_ranges(&self, ranges: &[OffsetRange], within: Duration, mode: CountMode) -> Vec<RecordCount> {
+        let has_deadline = mode == CountMode::WithDeadline;
         let view = self.network.view();
         let key = |(partition, start, _): &OffsetRange| (view.topic_id(&partition.topic), partition.clone(), *start);
         let is_countable = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));

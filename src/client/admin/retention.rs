@@ -27,7 +27,7 @@ impl Admin {
     /// Returns a topic's retention, or `None` if its configs cannot be read, for example without permission.
     pub fn topic_retention<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Option<TopicRetention>> {
         Box::pin(async move {
-            let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await.ok()?;
+            let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())]).await.ok()?;
             let configs = described.into_iter().next()?.1.ok()?;
             let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
 

@@ -138,7 +138,7 @@ impl Admin {
         let mut names: Vec<std::sync::Arc<str>> = jobs.keys().map(|name| name.topic.as_str().into()).collect();
         names.sort_unstable();
         names.dedup();
-        let Ok(view) = self.network.refresh(MetadataRequestScope::Topics(&names), false).await else { return };
+        let Ok(view) = self.network.refresh(MetadataRequestScope::Topics(&names)).await else { return };
 
         let mut leaders: BTreeMap<NodeId, BTreeMap<String, Vec<i32>>> = BTreeMap::new();
         for name in jobs.keys() {

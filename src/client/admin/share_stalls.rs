@@ -86,7 +86,7 @@ impl Admin {
     /// Returns the group's [`MAX_LOCKS`], or Kafka's default if the broker does not report it to this user.
     async fn max_record_locks(&self, id: &str) -> i64 {
         let resources = [ConfigResource::Group(id.to_owned())];
-        let Ok(described) = self.describe_configs(&resources, false).await else { return DEFAULT_MAX_LOCKS };
+        let Ok(described) = self.describe_configs(&resources).await else { return DEFAULT_MAX_LOCKS };
 
         let mut entries = described.into_iter().flat_map(|(_, entries)| entries.unwrap_or_default());
         let value = entries.find(|entry| entry.name == MAX_LOCKS).and_then(|entry| entry.value);

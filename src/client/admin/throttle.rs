@@ -47,7 +47,7 @@ impl Admin {
         let moving = self.list_reassignments(None).await?;
         let names: BTreeSet<&str> = targets.iter().map(|(partition, _)| partition.topic.as_str()).collect();
         let names: Vec<Arc<str>> = names.into_iter().map(Into::into).collect();
-        let view = self.network().refresh(MetadataRequestScope::Topics(&names), false).await?;
+        let view = self.network().refresh(MetadataRequestScope::Topics(&names)).await?;
 
         let current_replicas = |id: &TopicPartition| {
             view.partition(&id.topic, id.partition).map(|partition| partition.replicas.clone()).unwrap_or_default()
@@ -60,7 +60,7 @@ impl Admin {
         let rates = [LEADER_RATE, FOLLOWER_RATE].map(|key| ConfigChange::Set(key.to_owned(), rate.to_string()));
         let running = brokers.into_iter().filter(|id| view.brokers.contains_key(id));
         changes.extend(running.map(|id| (ConfigResource::Broker(Some(id)), rates.to_vec())));
-        self.alter_configs(&changes, false).await
+        self.alter_configs(&changes).await
     }
 
     /// Removes the throttles from `topics` and from all brokers. Every broker is cleared because there is no record of
@@ -69,7 +69,7 @@ impl Admin {
     /// # Errors
     /// Fails if a request fails. Per-topic and per-broker errors are returned in the result.
     pub async fn lift_throttles(&self, topics: &[String]) -> Result<PerItemResults<ConfigResource, ()>> {
-        let view = self.network().refresh(MetadataRequestScope::Topics(&[]), false).await?;
+        let view = self.network().refresh(MetadataRequestScope::Topics(&[])).await?;
         let delete = |keys: [&str; 2]| keys.map(|key| ConfigChange::Delete(key.to_owned())).to_vec();
         let brokers: BTreeSet<NodeId> = view.brokers.keys().copied().collect();
         let brokers =
@@ -78,7 +78,7 @@ impl Admin {
             .iter()
             .map(|name| (ConfigResource::Topic(name.clone()), delete([LEADER_REPLICAS, FOLLOWER_REPLICAS])));
         let changes: Vec<_> = brokers.chain(topics).collect();
-        self.alter_configs(&changes, false).await
+        self.alter_configs(&changes).await
     }
 
     /// Returns whether replicas of a topic are throttled.
@@ -86,7 +86,7 @@ impl Admin {
     /// # Errors
     /// Fails if the request fails or the broker returns an error for the topic.
     pub async fn is_throttled(&self, topic: &str) -> Result<bool> {
-        let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await?;
+        let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())]).await?;
         for (_, configs) in described {
             let set = |key: &str| [LEADER_REPLICAS, FOLLOWER_REPLICAS].contains(&key);
             if configs?.iter().any(|config| set(&config.name) && !config.is_default()) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join, try_join_all};
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_network::offsets::IsolationLevel;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
 
@@ -56,7 +57,9 @@ impl Admin {
                 wanted.insert(TopicPartition::new(name, partition.partition_index), offsets::LATEST);
             }
         }
-        offsets::list_offsets(&self.network, &wanted, false, READINESS_TIMEOUT).await.map(drop)
+        offsets::list_offsets(&self.network, &wanted, IsolationLevel::ReadUncommitted, READINESS_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     /// Waits until a broker lists the topics with all their leaders, and returns them.

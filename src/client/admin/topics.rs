@@ -55,11 +55,23 @@ pub struct CreatedTopic {
 }
 
 impl Admin {
-    /// Creates topics. With `validate_only`, the broker validates the request without creating them.
+    /// Creates topics.
     ///
     /// # Errors
     /// Fails if the request fails. Per-topic errors are returned in the result.
-    pub async fn create_topics(
+    pub async fn create_topics(&self, topics: &[NewTopic]) -> Result<PerItemResults<String, CreatedTopic>> {
+        self.create_or_validate_topics(topics, false).await
+    }
+
+    /// Like [`Admin::create_topics`], but only validates the request.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::create_topics`].
+    pub async fn validate_new_topics(&self, topics: &[NewTopic]) -> Result<PerItemResults<String, CreatedTopic>> {
+        self.create_or_validate_topics(topics, true).await
+    }
+
+    async fn create_or_validate_topics(
         &self,
         topics: &[NewTopic],
         validate_only: bool,
@@ -142,16 +154,31 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Returns all topics, sorted by name. Kafka's internal topics are included only if `internal` is set.
+    /// Returns all topics except Kafka's internal ones, sorted by name.
     ///
     /// # Errors
     /// Fails if the request fails.
-    pub fn list_topics(&self, internal: bool) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
+    pub fn list_topics(&self) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
+        self.list_topics_with_internal(false)
+    }
+
+    /// Like [`Admin::list_topics`], but includes Kafka's internal topics.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::list_topics`].
+    pub fn list_all_topics(&self) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
+        self.list_topics_with_internal(true)
+    }
+
+    /// Like [`Admin::list_topics`], but includes Kafka's internal topics if `internal` is set.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::list_topics`].
+    pub fn list_topics_with_internal(&self, internal: bool) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
         Box::pin(async move {
-            let view = offsets::retrying(&self.network, self.timeout, || {
-                self.network.refresh(MetadataRequestScope::All, false)
-            })
-            .await?;
+            let view =
+                offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataRequestScope::All))
+                    .await?;
             let mut topics: Vec<_> =
                 view.topics.values().filter(|topic| internal || !topic.internal).cloned().collect();
             topics.sort_by(|a, b| a.name.cmp(&b.name));
@@ -166,7 +193,7 @@ impl Admin {
     pub async fn describe_topics(&self, names: &[String]) -> Result<PerItemResults<String, Arc<CachedTopicMetadata>>> {
         let topics: Vec<Arc<str>> = names.iter().map(|name| Arc::from(name.as_str())).collect();
         let view = offsets::retrying(&self.network, self.timeout, || {
-            self.network.refresh(MetadataRequestScope::Topics(&topics), false)
+            self.network.refresh(MetadataRequestScope::Topics(&topics))
         })
         .await?;
 
@@ -184,34 +211,23 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Increases each topic's partition count to the given total. With `validate_only`, the broker validates the
-    /// request without applying it.
+    /// Increases each topic's partition count to the given total.
     ///
     /// # Errors
     /// Fails if the request fails. Per-topic errors are returned in the result.
-    pub async fn create_partitions(
-        &self,
-        totals: &[(String, i32)],
-        validate_only: bool,
-    ) -> Result<PerItemResults<String, ()>> {
-        self.within_quota(totals, |admin, totals| {
-            Box::pin(async move { admin.try_create_partitions(&totals, validate_only).await })
-        })
-        .await
+    pub async fn create_partitions(&self, totals: &[(String, i32)]) -> Result<PerItemResults<String, ()>> {
+        self.within_quota(totals, |admin, totals| Box::pin(async move { admin.try_create_partitions(&totals).await }))
+            .await
     }
 
-    async fn try_create_partitions(
-        &self,
-        totals: &[(String, i32)],
-        validate_only: bool,
-    ) -> Result<PerItemResults<String, ()>> {
+    async fn try_create_partitions(&self, totals: &[(String, i32)]) -> Result<PerItemResults<String, ()>> {
         let topics = totals.iter().map(|(name, count)| CreatePartitionsTopic {
             name: name.into(),
             count: *count,
             assignments: None,
         });
         let request =
-            CreatePartitionsRequest { topics: topics.collect(), timeout_ms: self.timeout_ms(), validate_only };
+            CreatePartitionsRequest { topics: topics.collect(), timeout_ms: self.timeout_ms(), validate_only: false };
         let response = self.call_with_retries(&request).await?;
 
         let results = totals.iter().map(|(name, count)| {
@@ -257,7 +273,7 @@ impl Admin {
         let mut topics: Vec<Arc<str>> = before.iter().map(|(partition, _)| Arc::from(&*partition.topic)).collect();
         topics.sort();
         topics.dedup();
-        let view = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+        let view = self.network.refresh(MetadataRequestScope::Topics(&topics)).await?;
 
         let mut retriable_error = None;
         let mut requests: HashMap<NodeId, BTreeMap<&str, Vec<DeleteRecordsPartition>>> = HashMap::new();

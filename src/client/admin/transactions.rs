@@ -235,7 +235,7 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || async {
             let context =
                 || format!("abort the transaction of producer {} in {}", hanging.producer_id, hanging.partition);
-            let view = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+            let view = self.network.refresh(MetadataRequestScope::Topics(&topics)).await?;
             let leader = view.leader(topic, *partition);
             let (leader, _) = leader.ok_or_else(|| ClientError::kafka(ErrorCode::LEADER_NOT_AVAILABLE, context()))?;
 
@@ -252,7 +252,7 @@ impl Admin {
     pub(crate) async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
         let names: Vec<Arc<str>> = topics.iter().map(|name| Arc::from(name.as_str())).collect();
         let wanted = || if names.is_empty() { MetadataRequestScope::All } else { MetadataRequestScope::Topics(&names) };
-        let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(wanted(), false)).await?;
+        let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(wanted())).await?;
         if let Some((name, code)) = names.iter().find_map(|name| Some((name, view.errors.get(name)?))) {
             return Err(ClientError::kafka(*code, format!("topic {name}")));
         }
@@ -304,7 +304,7 @@ impl Admin {
     async fn call_transaction_coordinator<R: Request>(&self, id: &str, request: &R) -> Result<R::Response> {
         let node = self.network.transaction_coordinator(id).await.map_err(|error| error.for_request(R::KEY))?;
         if !self.network.view().brokers.contains_key(&node) {
-            self.network.refresh(MetadataRequestScope::Topics(&[]), false).await?;
+            self.network.refresh(MetadataRequestScope::Topics(&[])).await?;
         }
         self.network.call(node, request).await
     }

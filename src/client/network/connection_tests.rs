@@ -203,7 +203,7 @@ async fn unresponsive_broker_is_tried_last() {
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &servers)).unwrap();
     let network = NetworkClient::new(connector, config);
     other.refuses.store(true, Ordering::SeqCst);
-    while_time_passes(&clock, network.refresh(MetadataRequestScope::All, false)).await.unwrap();
+    while_time_passes(&clock, network.refresh(MetadataRequestScope::All)).await.unwrap();
     other.refuses.store(false, Ordering::SeqCst);
     let request = HeartbeatRequest::default();
     let asking = || network.call_any(&request);

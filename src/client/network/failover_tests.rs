@@ -54,7 +54,7 @@ async fn connect_with(
     let (connector, clock) = connector(&leader);
     let config = NetworkConfig::new(&connector, &values(scope, settings)).unwrap();
     let network = NetworkClient::new(connector, config);
-    network.refresh(MetadataRequestScope::All, false).await.unwrap();
+    network.refresh(MetadataRequestScope::All).await.unwrap();
     (leader, other, network, clock)
 }
 
@@ -127,6 +127,6 @@ async fn a_responsive_leader_is_checked_only_if_it_makes_no_progress() {
 async fn slow_metadata_request_is_hedged_to_another_broker() {
     let (leader, network, clock) = connect(false).await;
     leader.on(|_: MetadataRequest, _| ScriptedResponse::Silence);
-    while_time_passes(&clock, network.refresh(MetadataRequestScope::All, false)).await.unwrap();
+    while_time_passes(&clock, network.refresh(MetadataRequestScope::All)).await.unwrap();
     assert!(clock.monotonic() < SOON);
 }

@@ -49,7 +49,7 @@ impl FetchBatchesRequest {
                 let topic = &topic;
                 async move {
                     if needs_refresh {
-                        network.refresh(MetadataRequestScope::Topics(topic), false).await?;
+                        network.refresh(MetadataRequestScope::Topics(topic)).await?;
                     }
                     self.fetch_once(network).await
                 }

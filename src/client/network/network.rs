@@ -495,11 +495,19 @@ impl NetworkClient {
         self.connection(node).await?.call(request).await
     }
 
-    /// Requests metadata and returns the new view. `create` lets the broker create missing topics.
+    /// Requests metadata and returns the new view.
     ///
     /// # Errors
     /// Connection errors, or the response's top-level error. A topic's own error is in [`MetadataSnapshot::errors`].
-    pub fn refresh<'a>(
+    pub fn refresh<'a>(&'a self, wanted: MetadataRequestScope<'a>) -> BoxFuture<'a, Result<Arc<MetadataSnapshot>>> {
+        self.refresh_with_auto_create(wanted, false)
+    }
+
+    /// Like [`NetworkClient::refresh`], but `create` lets the broker create missing topics.
+    ///
+    /// # Errors
+    /// The errors of [`NetworkClient::refresh`].
+    pub fn refresh_with_auto_create<'a>(
         &'a self,
         wanted: MetadataRequestScope<'a>,
         create: bool,
@@ -569,10 +577,12 @@ impl NetworkClient {
             let mut failures = 0;
             loop {
                 let remaining = (started_at + within).saturating_sub(clock.monotonic());
+                let scope = MetadataRequestScope::Topics(std::slice::from_ref(name));
                 let result = tokio::select! {
-                    result = self.refresh(MetadataRequestScope::Topics(std::slice::from_ref(name)), create) => result,
+                result = self.refresh_with_auto_create(scope, create) => result,
                     () = clock.sleep(remaining) => {
-                        return Err(ClientError::timeout(format!("metadata of {subject}"), within).because(self.recent_error()));
+                        let error = ClientError::timeout(format!("metadata of {subject}"), within);
+                        return Err(error.because(self.recent_error()));
                     }
                 };
 

@@ -22,8 +22,8 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 pub use self::groups::{
-    CommittedOffset, ConsumerGroupMetadata, check_committed, commit, commit_once, commit_request, committed,
-    committed_request, group_error, of_current_topics, read_committed, with_commit_advice,
+    CommittedOffset, ConsumerGroupMetadata, PendingOffsets, check_committed, commit, commit_once, commit_request,
+    committed, committed_request, group_error, of_current_topics, read_committed, with_commit_advice,
 };
 use super::connection_errors::{self, EARLY, MISSING};
 use super::network::{MetadataRequestScope, NetworkClient};
@@ -40,6 +40,27 @@ pub const EARLIEST_LOCAL: Timestamp = -4;
 pub const LATEST_TIERED: Timestamp = -5;
 /// Requests the first offset that is not in an object store yet.
 pub const EARLIEST_PENDING_UPLOAD: Timestamp = -6;
+
+/// Determines the end offset that an offset lookup returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IsolationLevel {
+    /// The end offset is the high watermark.
+    ReadUncommitted,
+    /// The end offset is the last stable offset.
+    ReadCommitted,
+}
+
+impl IsolationLevel {
+    /// Converts a config's `read_committed` flag.
+    pub fn from_read_committed(read_committed: bool) -> IsolationLevel {
+        if read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted }
+    }
+
+    /// Returns whether open transactions are excluded.
+    pub fn is_read_committed(self) -> bool {
+        self == IsolationLevel::ReadCommitted
+    }
+}
 
 /// The result of an offset lookup by timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,7 +164,7 @@ impl RetryState<'_> {
 pub fn list_offsets<'a>(
     network: &'a NetworkClient,
     wanted: &'a HashMap<TopicPartition, Timestamp>,
-    read_committed: bool,
+    isolation: IsolationLevel,
     within: Duration,
 ) -> BoxFuture<'a, Result<HashMap<TopicPartition, ListedOffset>>> {
     Box::pin(async move {
@@ -163,9 +184,9 @@ pub fn list_offsets<'a>(
             let topics = &topics;
             async move {
                 if !is_cached {
-                    network.refresh(MetadataRequestScope::Topics(topics), false).await?;
+                    network.refresh(MetadataRequestScope::Topics(topics)).await?;
                 }
-                match list_offsets_once(network, wanted, read_committed, found).await {
+                match list_offsets_once(network, wanted, isolation.is_read_committed(), found).await {
                     Err(error) if error.is_missing_topic() && clock.monotonic() >= missing_until => Ok(Err(error)),
                     result => result.map(Ok),
                 }
@@ -186,7 +207,8 @@ pub fn local_start<'a>(
     within: Duration,
 ) -> BoxFuture<'a, Result<Offset>> {
     Box::pin(async move {
-        match list_offsets(network, &HashMap::from([(partition.clone(), EARLIEST_LOCAL)]), false, within).await {
+        let wanted = HashMap::from([(partition.clone(), EARLIEST_LOCAL)]);
+        match list_offsets(network, &wanted, IsolationLevel::ReadUncommitted, within).await {
             Ok(found) => Ok(found.get(partition).map_or(0, |found| found.offset)),
             // Brokers this old have no tiered storage, so all records are local.
             Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(0),
@@ -209,7 +231,7 @@ pub fn epoch_end<'a>(
     Box::pin(async move {
         let topics = [Arc::from(partition.topic.as_str())];
         retrying(network, within, || async {
-            network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+            network.refresh(MetadataRequestScope::Topics(&topics)).await?;
             let context = || format!("the end of leader epoch {epoch} in {partition}");
             let leader = network.view().leader_or_error(partition);
             let (leader, current_leader_epoch) = leader.map_err(|code| ClientError::kafka(code, context()))?;

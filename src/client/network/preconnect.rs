@@ -32,7 +32,7 @@ pub fn for_transactions(network: &Arc<NetworkClient>, group: Option<String>) {
     let client = network.clone();
     // Ignore failures: the request that needs a connection will report them.
     network.spawn(async move {
-        if client.refresh(MetadataRequestScope::Topics(&[]), false).await.is_err() {
+        if client.refresh(MetadataRequestScope::Topics(&[])).await.is_err() {
             return;
         }
 

@@ -23,7 +23,7 @@ async fn connected() -> (Arc<FakeBroker>, Arc<NetworkClient>, Arc<ManualClock>) 
     let (connector, clock) = connector(&broker);
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
     let network = NetworkClient::new(connector, config);
-    network.refresh(MetadataRequestScope::All, false).await.unwrap();
+    network.refresh(MetadataRequestScope::All).await.unwrap();
     (broker, network, clock)
 }
 

@@ -269,7 +269,7 @@ fn tls(url: &HttpUrl, options: &[(String, String)]) -> Result<TlsClient, String>
     let (tls_configs, _) =
         ConfigValues::client(ConfigScope::Admin, tls_configs).map_err(|error| format!("{name}: {error}"))?;
     let settings = TlsSettings::from_config(&SecurityConfigReader::of_client(&tls_configs)).map_err(|error| error.0)?;
-    TlsClient::new(&settings, true).map_err(|error| error.0)
+    TlsClient::new(&settings).map_err(|error| error.0)
 }
 
 /// Parses and validates the external catalog's options.

@@ -13,7 +13,7 @@ use strandline_common::shutdown::Shutdown;
 use strandline_connection::{ResponseBuffers, TrafficCounters};
 use strandline_network::NetworkClient;
 use strandline_network::config::{Backoff, NetworkConfig, Partitioner};
-use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST, epoch_end, list_offsets};
 use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource};
 use strandline_scan::{ColumnForm, KafkaFetchSource, LocalLogSource, ScanError, ValueSchemas};
 
@@ -137,8 +137,11 @@ impl IcebergTables {
             Arc::new(KafkaFetchSource::new(network.clone(), topic, within).with_id(id).until(stop));
         let ends = async {
             let at = |timestamp| others.iter().map(move |name| (name.clone(), timestamp)).collect::<HashMap<_, _>>();
-            let starts = list_offsets(&network, &at(EARLIEST), false, within).await?;
-            Ok::<_, ClientError>((starts, list_offsets(&network, &at(LATEST), true, within).await?))
+            let starts = list_offsets(&network, &at(EARLIEST), IsolationLevel::ReadUncommitted, within).await?;
+            Ok::<_, ClientError>((
+                starts,
+                list_offsets(&network, &at(LATEST), IsolationLevel::ReadCommitted, within).await?,
+            ))
         };
         let (starts, ends) = ends.await.map_err(ScanError::from)?;
         for name in &others {

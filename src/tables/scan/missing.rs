@@ -11,7 +11,7 @@ use std::ops::Range;
 use strandline_admin::Admin;
 use strandline_admin::retention::TopicRetention;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_network::offsets::list_offsets;
+use strandline_network::offsets::{IsolationLevel, list_offsets};
 use strandline_record::batches;
 
 use crate::ScanError;
@@ -91,7 +91,7 @@ pub async fn without_old_expiries(
     }
 
     let lookups: HashMap<_, _> = expired.iter().map(|range| (range.partition.clone(), range.start_time)).collect();
-    let found = list_offsets(admin.network(), &lookups, false, admin.timeout()).await?;
+    let found = list_offsets(admin.network(), &lookups, IsolationLevel::ReadUncommitted, admin.timeout()).await?;
     expired.retain(|range| found.get(&range.partition).is_none_or(|found| found.has_deleted_match));
     Ok(expired)
 }

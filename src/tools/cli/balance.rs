@@ -84,7 +84,7 @@ impl Balance {
         if self.dry_run && !report.moves.is_empty() {
             let mut table = Table::new(&move_columns);
             moves.for_each(|row| table.row(row));
-            table.write(output, false)?;
+            table.write_text(output)?;
             writeln!(output)?;
         }
 
@@ -98,7 +98,7 @@ impl Balance {
             let leaders = change(|load| load.leaders as u64);
             table.row([json!(id), change(|load| load.bytes), replicas, leaders]);
         }
-        table.write(output, false)?;
+        table.write_text(output)?;
 
         let partitions = counted(report.moves.len() as u64, "partition", "partitions");
         match (report.moves.is_empty(), self.dry_run) {

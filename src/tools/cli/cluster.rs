@@ -118,7 +118,7 @@ impl Cluster {
                 Action::Balance(balance) => balance.act(&admin, &mut output, self.json).await?,
                 Action::Drain(drain) => drain.act(&admin, &mut output, self.json).await?,
                 Action::Uncordon { id } => {
-                    admin.cordon(*id, false).await?;
+                    admin.set_cordoned(*id, false).await?;
                     writeln!(output, "Broker {id} is uncordoned: new replicas can be assigned to it.")?;
                 }
                 Action::Unregister { id } => {
@@ -214,7 +214,7 @@ impl Status {
         let uses_zookeeper = described.as_ref().is_err_and(ClientError::is_unsupported);
         let quorum = unless_unavailable(described, &mut omissions)?;
 
-        let topics = admin.list_topics(true).await?;
+        let topics = admin.list_all_topics().await?;
         let moving = unless_unavailable(admin.list_reassignments(None).await, &mut omissions)?;
         let has_reassignments = moving.is_some();
         let moving: HashMap<&TopicPartition, &Reassignment> =
@@ -486,7 +486,7 @@ pub(super) fn to_json_objects(columns: &[&str], rows: Vec<Vec<Value>>) -> Vec<Va
 pub(super) fn write_table(output: &mut Output, columns: &[&str], rows: Vec<Vec<Value>>) -> Result<(), Failure> {
     let mut table = Table::new(columns);
     rows.into_iter().for_each(|row| table.row(row));
-    table.write(output, false)
+    table.write_text(output)
 }
 
 /// Returns `min.insync.replicas` for each replicated topic, and the first authorization or unsupported-request error.
@@ -500,7 +500,7 @@ async fn min_isrs<'a>(
 
     let mut min_isr_by_topic = BTreeMap::new();
     let mut denials = Vec::new();
-    for (resource, configs) in admin.describe_configs(&resources, false).await? {
+    for (resource, configs) in admin.describe_configs(&resources).await? {
         // Skip topics whose configs are unavailable, such as a topic that was just deleted.
         let (ConfigResource::Topic(name), Ok(Some(configs))) = (resource, unless_unavailable(configs, &mut denials))
         else {

@@ -244,7 +244,7 @@ impl Consume {
         }
 
         let names: Vec<Arc<str>> = self.topics.iter().map(|topic| topic.as_str().into()).collect();
-        let view = network.refresh(MetadataRequestScope::Topics(&names), false).await?;
+        let view = network.refresh(MetadataRequestScope::Topics(&names)).await?;
         let mut partitions = Vec::new();
         for name in &names {
             if let Some(code) = view.errors.get(name) {

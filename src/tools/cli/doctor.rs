@@ -55,7 +55,7 @@ fn write(report: &DiagnosticReport, as_json: bool) -> Result<(), Failure> {
         for finding in &report.findings {
             table.row([json!(finding.severity.name()), json!(finding.code.name()), json!(finding.text)]);
         }
-        table.write(&mut output, true)?;
+        table.write_json(&mut output)?;
     } else {
         writeln!(output, "{report}")?;
     }

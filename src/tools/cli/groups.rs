@@ -277,11 +277,11 @@ impl Groups {
         }
 
         if self.json {
-            return table.write(output, true);
+            return table.write_json(output);
         }
         let count = counted(group.members.len() as u64, "member", "members");
         writeln!(output, "Share group {}: {}, {count}", group.id, group.state)?;
-        table.write(output, false)?;
+        table.write_text(output)?;
         if group.members.is_empty() {
             return Ok(());
         }
@@ -296,7 +296,7 @@ impl Groups {
             ]);
         }
         writeln!(output)?;
-        members.write(output, false)
+        members.write_text(output)
     }
 
     async fn reset(&self, admin: &Admin, reset: &Reset, output: &mut Output) -> Result<(), Failure> {
@@ -376,7 +376,7 @@ async fn described(admin: &Admin, id: &str) -> Result<GroupDescription, Failure>
 async fn selected_partitions(admin: &Admin, topics: &[String]) -> Result<Vec<TopicPartition>, Failure> {
     let parsed: Vec<_> = topics.iter().map(|text| topic_and_partitions(text)).collect::<Result<_, _>>()?;
     let names: Vec<Arc<str>> = parsed.iter().map(|(name, _)| Arc::from(*name)).collect();
-    let view = admin.network().refresh(MetadataRequestScope::Topics(&names), false).await?;
+    let view = admin.network().refresh(MetadataRequestScope::Topics(&names)).await?;
 
     let mut partitions = Vec::new();
     for (name, chosen) in parsed {

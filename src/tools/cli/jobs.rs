@@ -118,7 +118,7 @@ impl Jobs {
         if self.json {
             let mut table = Table::new(&columns);
             table.row(values);
-            return table.write(output, true);
+            return table.write_json(output);
         }
         columns.iter().zip(values).try_for_each(|(column, value)| write_field(output, column, &value))
     }

@@ -149,7 +149,7 @@ impl Quotas {
 
                 let changes = limits.into_iter().filter(|(_, value)| value.is_some());
                 let changes: Vec<_> = changes.map(|(name, value)| (name.to_owned(), *value)).collect();
-                Ok(admin.alter_quotas(&entity.required_entity()?, &changes, false).await?)
+                Ok(admin.alter_quotas(&entity.required_entity()?, &changes).await?)
             }
             Action::Delete { entity, limits } => {
                 let entity = entity.required_entity()?;
@@ -162,7 +162,7 @@ impl Quotas {
                     };
                     removed = limits.into_iter().map(|(limit, _)| (limit, None)).collect();
                 }
-                Ok(admin.alter_quotas(&entity, &removed, false).await?)
+                Ok(admin.alter_quotas(&entity, &removed).await?)
             }
         }
     }

@@ -85,7 +85,7 @@ pub(super) fn store_options(given: &[String]) -> Result<ObjectStoreOptions, Fail
 /// Returns the broker's default retention limits for new topics, or `None` if they cannot be read.
 async fn default_retention(admin: &Admin) -> Option<BTreeMap<&'static str, i64>> {
     let broker = admin.describe_cluster().await.ok()?.brokers.first()?.id;
-    let (_, configs) = admin.describe_configs(&[ConfigResource::Broker(Some(broker))], false).await.ok()?.pop()?;
+    let (_, configs) = admin.describe_configs(&[ConfigResource::Broker(Some(broker))]).await.ok()?.pop()?;
     let configs = configs.ok()?;
     let number = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_ref()?.parse::<i64>().ok();
     let units = [("log.retention.ms", 1), ("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)];
@@ -168,7 +168,7 @@ impl Restore {
 
         let mut table = Table::new(&["topic", "partition", "start", "end", "newest", "bytes"]);
         let mut restored = HashMap::new();
-        let result = report_results(admin.create_topics(&topics, false).await?, |name, _| {
+        let result = report_results(admin.create_topics(&topics).await?, |name, _| {
             notes.get(&name).into_iter().flatten().for_each(|note| eprintln!("strandline: {note}"));
             let indexes = stored_topics.get(&name).into_iter().flat_map(|topic| topic.partitions.keys());
             restored.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));

@@ -102,7 +102,7 @@ impl RowWriter {
                 output.bytes(&file.finish()?)?;
             }
             Format::Csv if self.rows == 0 => self.write_names(output)?,
-            Format::Table => self.table.write(output, false)?,
+            Format::Table => self.table.write_text(output)?,
             Format::Csv | Format::Json => {}
         }
         Ok(self.max_rows.is_some_and(|max_rows| self.rows > max_rows))

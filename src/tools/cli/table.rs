@@ -92,7 +92,7 @@ impl Table {
         if self.rows.is_empty() { Ok(()) } else { self.write(output, json) }
     }
 
-    fn write_json(&self, output: &mut Output) -> Result<(), Failure> {
+    pub(super) fn write_json(&self, output: &mut Output) -> Result<(), Failure> {
         for row in &self.rows {
             for (index, (column, value)) in self.columns.iter().zip(row).enumerate() {
                 let open = if index == 0 { '{' } else { ',' };
@@ -103,7 +103,7 @@ impl Table {
         Ok(())
     }
 
-    fn write_text(&self, output: &mut Output) -> Result<(), Failure> {
+    pub(super) fn write_text(&self, output: &mut Output) -> Result<(), Failure> {
         let heads = &self.headings;
         let rows: Vec<Vec<String>> = self.rows.iter().map(|row| row.iter().map(cell_text).collect()).collect();
         let widths = self.widths();

@@ -8,7 +8,7 @@ use serde_json::json;
 use strandline_admin::Admin;
 use strandline_common::ids::TopicPartition;
 use strandline_common::numbers::bytes;
-use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST};
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::scan::INFERRED_FROM;
 use strandline_scan::{ColumnForm, KafkaFetchSource, ScanError, ScanOptions, TopicScan};
@@ -29,7 +29,7 @@ pub(super) async fn long_listing(
     catalog: &SchemaLookup,
     is_json: bool,
 ) -> Result<Table, Failure> {
-    let topics = admin.list_topics(internal).await?;
+    let topics = admin.list_topics_with_internal(internal).await?;
     let partitions =
         |name: &str, count: usize| (0..count as i32).map(|index| TopicPartition::new(name, index)).collect::<Vec<_>>();
     let all_partitions: Vec<_> =
@@ -38,8 +38,8 @@ pub(super) async fn long_listing(
     let [earliest, latest] = [EARLIEST, LATEST]
         .map(|timestamp| all_partitions.iter().map(|partition| (partition.clone(), timestamp)).collect::<Vec<_>>());
     let (starts, ends) = tokio::join!(
-        admin.list_offsets_best_effort(&earliest, true, LOOKUP_TIMEOUT),
-        admin.list_offsets_best_effort(&latest, true, LOOKUP_TIMEOUT)
+        admin.list_offsets_best_effort(&earliest, IsolationLevel::ReadCommitted, LOOKUP_TIMEOUT),
+        admin.list_offsets_best_effort(&latest, IsolationLevel::ReadCommitted, LOOKUP_TIMEOUT)
     );
 
     let range = |name: &TopicPartition| Some((name.clone(), starts.get(name)?.offset, ends.get(name)?.offset));

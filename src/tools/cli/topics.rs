@@ -147,7 +147,7 @@ impl Topics {
                 };
 
                 let mut table = Table::new(&["topic", "partitions", "replication_factor", "topic_id"]);
-                let mut results = admin.create_topics(&[topic], false).await?;
+                let mut results = admin.create_topics(&[topic]).await?;
                 if *if_not_exists
                     && let [(_, Err(error))] = results.as_slice()
                     && admin.already_exists(name, error).await
@@ -189,7 +189,7 @@ impl Topics {
     async fn describe(&self, admin: &Admin, names: &[String], output: &mut Output) -> Result<(), Failure> {
         let topics = fetch_topics(admin, names).await?;
         let resources: Vec<_> = topics.iter().map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
-        let configs = admin.describe_configs(&resources, false).await?;
+        let configs = admin.describe_configs(&resources).await?;
         for (index, (topic, (_, configs))) in topics.iter().zip(configs).enumerate() {
             let configs = match configs {
                 Err(error) if error.is_unavailable() => {
@@ -236,7 +236,7 @@ impl Topics {
 
             let mut table = Table::new(columns);
             rows.for_each(|row| table.row(row));
-            table.write(output, false)?;
+            table.write_text(output)?;
         }
         Ok(())
     }
@@ -278,7 +278,7 @@ impl Topics {
 
 async fn list(admin: &Admin, internal: bool) -> Result<Table, Failure> {
     let mut table = Table::new(&["topic", "partitions", "replication_factor", "topic_id"]);
-    for topic in admin.list_topics(internal).await? {
+    for topic in admin.list_topics_with_internal(internal).await? {
         let id = (!topic.id.is_zero()).then(|| topic.id.to_string());
         table.row([json!(&*topic.name), json!(topic.partitions.len()), json!(replication(&topic)), json!(id)]);
     }
@@ -299,11 +299,11 @@ async fn alter(
     }
 
     if let Some(count) = partitions {
-        report_results(admin.create_partitions(&[(name.to_owned(), count)], false).await?, |_, ()| {})?;
+        report_results(admin.create_partitions(&[(name.to_owned(), count)]).await?, |_, ()| {})?;
     }
     if !alterations.is_empty() {
         let changes = [(ConfigResource::Topic(name.to_owned()), alterations)];
-        report_results(admin.alter_configs(&changes, false).await?, |_, ()| {})?;
+        report_results(admin.alter_configs(&changes).await?, |_, ()| {})?;
     }
     Ok(())
 }
@@ -312,11 +312,11 @@ async fn alter(
 /// immediately, because waiting for it, as a producer does, would not help with a misspelled name.
 pub(super) async fn fetch_topics(admin: &Admin, names: &[String]) -> Result<Vec<Arc<CachedTopicMetadata>>, Failure> {
     if names.is_empty() {
-        return Ok(admin.list_topics(false).await?);
+        return Ok(admin.list_topics().await?);
     }
 
     let requested: Vec<Arc<str>> = names.iter().map(|name| name.as_str().into()).collect();
-    let view = admin.network().refresh(MetadataRequestScope::Topics(&requested), false).await?;
+    let view = admin.network().refresh(MetadataRequestScope::Topics(&requested)).await?;
     let found = requested.iter().map(|name| match (view.topics.get(name), view.errors.get(name)) {
         (Some(topic), None) => Ok(topic.clone()),
         (_, Some(code)) => Err(Failure::Message(format!("topic {name}: {code}"))),

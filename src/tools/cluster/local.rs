@@ -36,7 +36,7 @@ use super::links::LinkFaults;
 use super::members::{Members, Roster, check_single};
 use super::network::Network;
 use super::orders::{Bound, StartupInfo};
-use super::runner::{BrokerState, Changes, Runner};
+use super::runner::{BrokerState, Changes, Runner, StopMode};
 use super::running::StartError;
 use super::settings::BrokerSettings;
 use super::transition::ClusterTransition;
@@ -569,7 +569,7 @@ impl LocalCluster {
             return Err(LocalError::State { id, state: "is paused: resume it, or kill it" });
         }
 
-        let stopped = member.runner.stop(&member.settings, true).await;
+        let stopped = member.runner.stop(&member.settings, StopMode::HandOver).await;
         self.changes.send_replace(());
         stopped.map_err(|reason| LocalError::Stop { id, reason })?;
         self.until_known_down(id).await;
@@ -605,7 +605,7 @@ impl LocalCluster {
         let stopping = self.members.iter().map(|member| async move {
             let _guard = member.lifecycle_lock.lock().await;
             member.runner.resume();
-            let stopped = member.runner.stop(&member.settings, false).await;
+            let stopped = member.runner.stop(&member.settings, StopMode::WithAll).await;
             stopped.map_err(|reason| LocalError::Stop { id: member.id, reason })
         });
         let stopped = futures_util::future::join_all(stopping).await;

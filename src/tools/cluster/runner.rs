@@ -68,6 +68,15 @@ impl BrokerState {
 /// Notified whenever the state of a broker has changed.
 pub(super) type Changes = watch::Sender<()>;
 
+/// What a stopping broker does with its partitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StopMode {
+    /// Other brokers first take over its partitions.
+    HandOver,
+    /// All brokers stop together, so none can take over.
+    WithAll,
+}
+
 /// Manages the lifecycle of one broker.
 #[derive(Debug)]
 pub(super) enum Runner {
@@ -118,11 +127,11 @@ impl Runner {
         }
     }
 
-    /// Stops the broker. If `hand_over` is set, other brokers first take over its partitions.
-    pub(super) async fn stop(&self, settings: &BrokerSettings, hand_over: bool) -> Result<(), String> {
+    /// Stops the broker.
+    pub(super) async fn stop(&self, settings: &BrokerSettings, mode: StopMode) -> Result<(), String> {
         match self {
-            Runner::InProcess(in_process) => in_process.stop(hand_over).await,
-            Runner::Subprocess(subprocess) => subprocess.stop(settings, hand_over).await,
+            Runner::InProcess(in_process) => in_process.stop(mode).await,
+            Runner::Subprocess(subprocess) => subprocess.stop(settings, mode).await,
         }
     }
 
@@ -292,9 +301,9 @@ impl InProcess {
         Ok(bootstrap)
     }
 
-    async fn stop(&self, hand_over: bool) -> Result<(), String> {
+    async fn stop(&self, mode: StopMode) -> Result<(), String> {
         let Stage::Running(running) = self.take() else { return Ok(()) };
-        let stopped = if hand_over { running.stop().await } else { running.stop_with_all().await };
+        let stopped = if mode == StopMode::HandOver { running.stop().await } else { running.stop_with_all().await };
         stopped.map_err(|error| error.to_string())
     }
 
@@ -422,11 +431,11 @@ impl Subprocess {
         }
     }
 
-    async fn stop(&self, settings: &BrokerSettings, hand_over: bool) -> Result<(), String> {
+    async fn stop(&self, settings: &BrokerSettings, mode: StopMode) -> Result<(), String> {
         let Some(child) = self.running_child() else { return Ok(()) };
 
         let ending = async {
-            let response = if hand_over {
+            let response = if mode == StopMode::HandOver {
                 child.signal(Signal::TERM);
                 Ok(FromChild::Stopped)
             } else {

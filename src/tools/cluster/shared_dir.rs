@@ -231,7 +231,7 @@ async fn store_unlimited_retention(cluster: &LocalCluster, settings: BrokerSetti
     let admin = Admin::new(connector, &values)?;
 
     let change = ConfigChange::Set("log.retention.ms".to_owned(), "-1".to_owned());
-    let results = admin.alter_configs(&[(ConfigResource::Broker(None), vec![change])], false).await;
+    let results = admin.alter_configs(&[(ConfigResource::Broker(None), vec![change])]).await;
     admin.close();
     results?.into_iter().try_for_each(|(_, result)| result)
 }

@@ -213,7 +213,7 @@ impl LocalCluster {
         topics: &[NewTopic],
     ) -> client::Result<PerItemResults<String, CreatedTopic>> {
         self.deprioritize_unresponsive(admin.network());
-        let results = admin.create_topics(topics, false).await?;
+        let results = admin.create_topics(topics).await?;
         let created: Vec<String> =
             results.iter().filter(|(_, created)| created.is_ok()).map(|(name, _)| name.clone()).collect();
         if !created.is_empty() {

@@ -40,7 +40,7 @@ struct Disk {
 /// Handles `GET /api/brokers`.
 pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<BrokerRow>>, Problem> {
     let admin = console.admin();
-    let topics = console.with_timeout(admin.list_topics(true)).await?;
+    let topics = console.with_timeout(admin.list_all_topics()).await?;
     let view = admin.network().view();
 
     let clock = &admin.network().connector().clock;

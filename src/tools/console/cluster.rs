@@ -55,7 +55,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
     let health = console.with_timeout(admin.health()).await?;
     let source = health.freshest_client(admin);
     let source = source.as_ref().unwrap_or(admin);
-    let topics = console.with_timeout(source.list_topics(true)).await?;
+    let topics = console.with_timeout(source.list_all_topics()).await?;
     let jobs = super::jobs::available(&console).await;
     let view = source.network().view();
 

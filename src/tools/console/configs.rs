@@ -32,7 +32,8 @@ pub(super) async fn get(
     Path(name): Path<String>,
 ) -> Result<Json<Vec<ConfigRow>>, Problem> {
     let resources = [ConfigResource::Topic(name.clone())];
-    let described = console.with_timeout(console.admin().describe_configs(&resources, true)).await?.pop();
+    let described =
+        console.with_timeout(console.admin().describe_configs_with_documentation(&resources, true)).await?.pop();
     let (_, entries) = described.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
 
     let rows = entries?.into_iter().map(|entry| ConfigRow {
@@ -69,7 +70,7 @@ pub(super) async fn post(
         None => ConfigChange::Delete(change.name),
     };
     let changes = [(ConfigResource::Topic(name), vec![alteration])];
-    for (_, result) in console.with_timeout(console.admin().alter_configs(&changes, false)).await? {
+    for (_, result) in console.with_timeout(console.admin().alter_configs(&changes)).await? {
         result?;
     }
     Ok(Json(json!({})))

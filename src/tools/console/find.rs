@@ -48,7 +48,7 @@ pub(super) async fn get(
     let finder = TopicSearcher::new(&search.text, MAX_HITS)?;
     let (first_topic, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
 
-    let topics = console.with_timeout(console.admin().list_topics(false)).await?;
+    let topics = console.with_timeout(console.admin().list_topics()).await?;
     let names: Vec<Arc<str>> =
         topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first_topic).collect();
     let resume = names.first().filter(|name| ***name == *first_topic).map(|_| resume);

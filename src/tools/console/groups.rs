@@ -58,7 +58,7 @@ pub(super) async fn list(
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<GroupRow>>, Problem> {
     // Refresh the metadata first, because looking up end offsets requires each partition's leader.
-    console.with_timeout(console.admin().list_topics(true)).await?;
+    console.with_timeout(console.admin().list_all_topics()).await?;
     let mut groups = console.with_timeout(console.admin().list_groups()).await?;
     if let Some(search) = selection.search.map(|search| search.to_lowercase()) {
         groups.retain(|group| group.id.to_lowercase().contains(&search));
@@ -177,7 +177,7 @@ pub(super) async fn get(
     Params(GroupQuery { id, by_lag }): Params<GroupQuery>,
     Params(page): Params<Page>,
 ) -> Result<Json<Group>, Problem> {
-    console.with_timeout(console.admin().list_topics(true)).await?;
+    console.with_timeout(console.admin().list_all_topics()).await?;
     let (described, offsets) = describe(&console, &id).await?;
     let committed = &offsets.committed;
     let jobs = described.is_share_group().then(|| JobCounts::sum(offsets.jobs.values()));

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use strandline_admin::record_counts::OffsetRange;
 use strandline_admin::share_groups::GroupOffsets;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_network::offsets::{LATEST, MAX_TIMESTAMP};
+use strandline_network::offsets::{IsolationLevel, LATEST, MAX_TIMESTAMP};
 use strandline_network::scheduler::{FetchMode, FetchOptions, FetchRange, FetchScheduler};
 use strandline_record::batches;
 
@@ -21,7 +21,8 @@ pub(super) async fn ends(console: &Console, mut wanted: Vec<&TopicPartition>) ->
     wanted.sort_unstable();
     wanted.dedup();
     let wanted: Vec<_> = wanted.into_iter().take(MAX_PARTITIONS).map(|name| (name.clone(), LATEST)).collect();
-    let found = console.admin().list_offsets_best_effort(&wanted, false, OPTIONAL_TIMEOUT).await;
+    let found =
+        console.admin().list_offsets_best_effort(&wanted, IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT).await;
     found.into_iter().map(|(name, listed)| (name, listed.offset)).collect()
 }
 
@@ -62,7 +63,8 @@ pub(super) async fn behind(
     positions: Vec<(TopicPartition, Offset)>,
 ) -> HashMap<(String, i32), Timestamp> {
     let queries: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
-    let newest = console.admin().list_offsets_best_effort(&queries, false, OPTIONAL_TIMEOUT).await;
+    let newest =
+        console.admin().list_offsets_best_effort(&queries, IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT).await;
     let known = positions.into_iter().filter(|(name, _)| newest.contains_key(name));
     // Compaction may have removed the record at this offset, so bound each range by bytes rather than by offset.
     let first_batch = |(name, offset)| FetchRange { byte_limit: 1, ..FetchRange::new(name, offset, Offset::MAX) };

@@ -19,7 +19,7 @@ use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 use strandline_metrics::text::{ExpositionFormat, encode};
 use strandline_network::metadata::CachedTopicMetadata;
-use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST};
 
 use super::answer::Problem;
 use super::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
@@ -33,7 +33,7 @@ pub(super) fn router(console: Arc<Console>) -> Router {
 
 async fn metrics(State(console): State<Arc<Console>>, headers: HeaderMap) -> Result<Response, Problem> {
     let mut samples = MetricSamples::default();
-    let topics = console.with_timeout(console.admin().list_topics(true)).await?;
+    let topics = console.with_timeout(console.admin().list_all_topics()).await?;
     samples.add(Metric::Brokers, &[], console.admin().network().view().brokers.len());
     let ends = add_topics(&console, &topics, &mut samples).await;
     add_groups(&console, &ends, &mut samples).await?;
@@ -71,8 +71,8 @@ async fn add_topics(
     let latest = queries_at(LATEST);
     let admin = console.admin();
     let (starts, ends) = futures_util::future::join(
-        admin.list_offsets_best_effort(&earliest, false, OPTIONAL_TIMEOUT),
-        admin.list_offsets_best_effort(&latest, false, OPTIONAL_TIMEOUT),
+        admin.list_offsets_best_effort(&earliest, IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT),
+        admin.list_offsets_best_effort(&latest, IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT),
     )
     .await;
 

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use serde::Serialize;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition};
-use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;
@@ -40,7 +40,10 @@ pub(super) async fn get(
 
     let offsets = async |timestamp| {
         let queries = shown.iter().map(|(index, _)| (TopicPartition::new(&*name, *index), timestamp));
-        console.admin().list_offsets_best_effort(&queries.collect::<Vec<_>>(), false, OPTIONAL_TIMEOUT).await
+        console
+            .admin()
+            .list_offsets_best_effort(&queries.collect::<Vec<_>>(), IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT)
+            .await
     };
     let (starts, ends, sizes) = tokio::join!(offsets(EARLIEST), offsets(LATEST), Sizes::fetch(&console));
     let sizes = sizes.partitions();

@@ -14,7 +14,7 @@ use strandline_admin::jobs::StreamingJobDescription;
 use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::metadata::CachedTopicMetadata;
-use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST, ListedOffset};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;
@@ -78,7 +78,7 @@ pub(super) async fn list(
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<TopicRow>>, Problem> {
     let with_internal = query.internal.unwrap_or(false);
-    let mut topics = console.with_timeout(console.admin().list_topics(with_internal)).await?;
+    let mut topics = console.with_timeout(console.admin().list_topics_with_internal(with_internal)).await?;
 
     let jobs = super::jobs::available(&console).await;
     let job_topics: HashSet<String> = jobs.iter().flat_map(StreamingJobDescription::internal_topics).collect();
@@ -111,7 +111,7 @@ pub(super) async fn get(
     let row = rows(&console, &[topic], &sizes).await.pop();
     let row = row.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
     // Ignore errors, because the user may not have permission to read configs.
-    let configs = console.with_timeout(console.admin().describe_configs(&[ConfigResource::Topic(name)], false)).await;
+    let configs = console.with_timeout(console.admin().describe_configs(&[ConfigResource::Topic(name)])).await;
     let mirror = configs.ok().and_then(|mut described| mirror_state(&described.pop()?.1.ok()?));
     Ok(Json(TopicRow { mirror, ..row }))
 }
@@ -135,7 +135,9 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
 
     let offsets = |timestamp| {
         let queries: Vec<_> = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
-        async move { console.admin().list_offsets_best_effort(&queries, false, OPTIONAL_TIMEOUT).await }
+        async move {
+            console.admin().list_offsets_best_effort(&queries, IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT).await
+        }
     };
     let (starts, ends) = tokio::join!(offsets(EARLIEST), offsets(LATEST));
 

@@ -61,11 +61,11 @@ impl Access {
         let existing = Access::read(target).await?;
 
         for quota in self.quotas.iter().filter(|quota| !existing.quotas.contains(quota)) {
-            target.alter_quotas(&quota.entity, &[(quota.name.clone(), Some(quota.limit))], false).await?;
+            target.alter_quotas(&quota.entity, &[(quota.name.clone(), Some(quota.limit))]).await?;
         }
         for quota in previous.quotas.iter().filter(|quota| existing.quotas.contains(quota)) {
             if !self.quotas.iter().any(|kept| kept.entity == quota.entity && kept.name == quota.name) {
-                target.alter_quotas(&quota.entity, &[(quota.name.clone(), None)], false).await?;
+                target.alter_quotas(&quota.entity, &[(quota.name.clone(), None)]).await?;
             }
         }
 

@@ -207,7 +207,7 @@ impl Run {
         let topics = Vec::from_iter(topics);
         tokio::select! {
             // Errors are ignored: the network client logs an outage, and the partitions request another refresh.
-            _ = admin.network().refresh(MetadataRequestScope::Topics(&topics), false) => {}
+            _ = admin.network().refresh(MetadataRequestScope::Topics(&topics)) => {}
             // Time out, because other metadata requests queue behind this one.
             () = self.mirror.clock().sleep(CALL_TIMEOUT) => {}
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
 use strandline_connection::{ClientError, Result};
 use strandline_network::fetch::FetchBatchesRequest;
-use strandline_network::offsets::{EARLIEST, LATEST, list_offsets};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST, list_offsets};
 use strandline_network::{BrokerConnectionPurpose, NetworkClient};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use strandline_protocol::messages::offset_for_leader_epoch::{
@@ -171,7 +171,7 @@ pub(super) async fn fetch(
 pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> Answers<(Offset, Offset)> {
     let list = async |time| {
         let wanted = tickets.iter().map(|ticket| (TopicPartition::clone(&ticket.id), time)).collect();
-        list_offsets(source, &wanted, false, CALL_TIMEOUT).await
+        list_offsets(source, &wanted, IsolationLevel::ReadUncommitted, CALL_TIMEOUT).await
     };
     let starts = list(EARLIEST).await?;
     let ends = list(LATEST).await?;

@@ -14,7 +14,7 @@ use strandline_config::topic as key;
 use strandline_connection::{ClientError, Result as ClientResult};
 use strandline_network::MetadataRequestScope;
 use strandline_network::metadata::{CachedTopicMetadata, MetadataSnapshot};
-use strandline_network::offsets::{self, LATEST};
+use strandline_network::offsets::{self, IsolationLevel, LATEST};
 use strandline_protocol::ErrorCode;
 
 use super::configs::{self, Configs, Edits, LeftOut, Plan};
@@ -102,8 +102,7 @@ impl Copies {
 }
 
 async fn view_of(cluster: &Admin) -> ClientResult<Arc<MetadataSnapshot>> {
-    offsets::retrying(cluster.network(), CALL_TIMEOUT, || cluster.network().refresh(MetadataRequestScope::All, false))
-        .await
+    offsets::retrying(cluster.network(), CALL_TIMEOUT, || cluster.network().refresh(MetadataRequestScope::All)).await
 }
 
 /// Maps a failed request for a topic to the topic's state. `operation` is the permission that the request requires.
@@ -326,8 +325,7 @@ impl Mirror {
         }
 
         if !missing.partitions.is_empty() {
-            let results =
-                self.target.create_partitions(&missing.partitions, false).await.map_err(MirrorError::Target)?;
+            let results = self.target.create_partitions(&missing.partitions).await.map_err(MirrorError::Target)?;
             rejections.extend(results.into_iter().filter_map(|(name, result)| Some((name, "Alter", result.err()?))));
         }
 
@@ -343,7 +341,7 @@ impl Mirror {
     }
 
     async fn create(&self, topics: &[NewTopic]) -> Result<Vec<(String, ClientResult<()>)>, MirrorError> {
-        let results = self.target.create_topics(topics, false).await.map_err(MirrorError::Target)?;
+        let results = self.target.create_topics(topics).await.map_err(MirrorError::Target)?;
         Ok(results.into_iter().map(|(name, result)| (name, result.map(drop))).collect())
     }
 
@@ -381,7 +379,7 @@ impl Mirror {
             [(key::MIRROR_SOURCE.name(), format!("-/{}", Uuid::ZERO)), (key::MIRROR_STATE.name(), MIRRORING.into())];
         let topic =
             NewTopic { configs: own.map(|(name, value)| (name.to_owned(), value)).into(), ..NewTopic::new(name, 1) };
-        match self.target.create_topics(&[topic], true).await.map_err(MirrorError::Target)?.pop() {
+        match self.target.validate_new_topics(&[topic]).await.map_err(MirrorError::Target)?.pop() {
             Some((_, Err(error))) if error.code() == Some(ErrorCode::INVALID_CONFIG) => {
                 Err(MirrorError::Clusters(format!(
                     "the target does not support mirror topics: all its brokers must run a Strandline version that \
@@ -424,7 +422,13 @@ impl Mirror {
     ) -> Result<HashMap<TopicPartition, Offset>, MirrorError> {
         let is_committed = isolation == Isolation::ReadCommitted;
         let wanted = ids.iter().map(|id| (id.clone(), time)).collect();
-        let found = offsets::list_offsets(self.source.network(), &wanted, is_committed, CALL_TIMEOUT).await;
+        let found = offsets::list_offsets(
+            self.source.network(),
+            &wanted,
+            IsolationLevel::from_read_committed(is_committed),
+            CALL_TIMEOUT,
+        )
+        .await;
         Ok(found.map_err(MirrorError::Source)?.into_iter().map(|(id, listed)| (id, listed.offset)).collect())
     }
 }

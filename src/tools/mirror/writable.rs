@@ -97,7 +97,7 @@ async fn check_writable(target: &NetworkClient, topics: &[String]) -> Result<(),
 /// state of its partition. Topics that do not exist are omitted.
 pub(super) async fn probe_leaders(target: &NetworkClient, topics: &[String]) -> Result<Responses, ClientError> {
     let names: Vec<Arc<str>> = topics.iter().map(|name| name.as_str().into()).collect();
-    let view = target.refresh(MetadataRequestScope::Topics(&names), false).await?;
+    let view = target.refresh(MetadataRequestScope::Topics(&names)).await?;
     let topics: Vec<_> = names.iter().filter_map(|name| view.topics.get(name)).collect();
 
     let mut by_leader: BTreeMap<NodeId, Vec<Ticket>> = BTreeMap::new();

@@ -148,7 +148,7 @@ impl Access {
     async fn add_broker_configs(&mut self, admin: &Admin) -> Result<(), ClientError> {
         let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| Some(broker.id));
         let resources: Vec<ConfigResource> = [None].into_iter().chain(brokers).map(ConfigResource::Broker).collect();
-        let response = admin.describe_configs(&resources, false).await;
+        let response = admin.describe_configs(&resources).await;
         let response = response.and_then(|per_resource| per_resource.into_iter().map(|(_, configs)| configs).collect());
         let per_resource: Vec<Vec<_>> = self.unless_refused("dynamic broker configs", response)?.unwrap_or_default();
 

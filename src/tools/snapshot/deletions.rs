@@ -53,8 +53,7 @@ impl Watch {
     /// Refreshes the metadata, and returns whether a watched topic was deleted. A failed refresh counts as no deletion.
     pub(super) async fn has_deletions(&self) -> bool {
         self.deleted.has_begun()
-            || self.network.refresh(MetadataRequestScope::All, false).await.is_ok()
-                && is_any_deleted(&self.network, &self.ids)
+            || self.network.refresh(MetadataRequestScope::All).await.is_ok() && is_any_deleted(&self.network, &self.ids)
     }
 }
 

@@ -204,11 +204,11 @@ fn pairs<'a, K: Ord, V>(
 fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents, DiffError> {
     admin.network().connector().runtime.clone().block_on(async {
         let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.iter().any(|other| other == name));
-        let listed = admin.list_topics(false).await?;
+        let listed = admin.list_topics().await?;
         let listed: Vec<_> = listed.into_iter().filter(|topic| is_wanted(&topic.name)).collect();
         let resources: Vec<ConfigResource> =
             listed.iter().map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
-        let configs = admin.describe_configs(&resources, false).await?;
+        let configs = admin.describe_configs(&resources).await?;
 
         let mut topics = BTreeMap::new();
         for (topic, (_, configs)) in listed.iter().zip(configs) {

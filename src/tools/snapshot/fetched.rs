@@ -297,7 +297,7 @@ impl SnapshotWriter<'_> {
         is_first: bool,
     ) -> Result<Vec<Arc<CachedTopicMetadata>>, ClientError> {
         let mut topics = match topics {
-            None => self.block_on(self.admin.list_topics(false))?,
+            None => self.block_on(self.admin.list_topics())?,
             Some(names) => {
                 let described = self.block_on(self.admin.describe_topics(names))?;
                 let is_wanted =
@@ -340,8 +340,7 @@ impl SnapshotWriter<'_> {
 
     /// Adds a new topic with its configs to the metadata, and returns its id.
     fn add_configs(&mut self, topic: &CachedTopicMetadata) -> Result<Uuid, FetchedError> {
-        let described =
-            self.block_on(self.admin.describe_configs(&[ConfigResource::Topic(topic.name.to_string())], false))?;
+        let described = self.block_on(self.admin.describe_configs(&[ConfigResource::Topic(topic.name.to_string())]))?;
         let id = if topic.id.is_zero() { Uuid::random() } else { topic.id };
         self.copy.image.apply(&MetadataRecord::Topic(TopicRecord { name: Str::from(&*topic.name), topic_id: id }))?;
         let added = FetchedTopic { source_id: topic.id, copy_id: id, tombstone_ms: u128::MAX, has_gaps: false };

@@ -112,7 +112,7 @@ impl Groups {
 
     async fn add_configs(&mut self, admin: &Admin, id: &str) -> Result<(), ClientError> {
         // Clusters before Kafka 4.0 do not support group configs, and reject the request.
-        for (_, configs) in admin.describe_configs(&[ConfigResource::Group(id.to_owned())], false).await? {
+        for (_, configs) in admin.describe_configs(&[ConfigResource::Group(id.to_owned())]).await? {
             if configs.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::GROUP_AUTHORIZATION_FAILED)) {
                 self.notes.push(format!(
                     "the snapshot does not include the configs of group {id}: reading them requires DescribeConfigs \

@@ -44,8 +44,11 @@ impl ClientSecurity {
         tokens: Option<Arc<dyn OAuthTokenSource>>,
     ) -> Result<ClientSecurity, SecurityConfigError> {
         let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
-        let tls =
-            if protocol.has_tls() { Some(TlsClient::new(&TlsSettings::from_config(keys)?, verifies)?) } else { None };
+        let tls = if protocol.has_tls() {
+            Some(TlsClient::with_verification(&TlsSettings::from_config(keys)?, verifies)?)
+        } else {
+            None
+        };
         let login =
             if protocol.has_login() { Some(SaslClientLogin::from_config(mechanism, keys, tokens)?) } else { None };
         Ok(ClientSecurity { tls, login: login.map(Arc::new), proxy: None })
@@ -227,7 +230,7 @@ fn token_source(
     let scope = keys.get(key::SASL_OAUTHBEARER_SCOPE).or_else(|| Some(option("scope")?.reveal().to_owned()));
     let timeout_ms = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|timeout_ms| u64::try_from(timeout_ms).ok());
     Ok(Arc::new(OAuthTokenEndpoint {
-        tls: if endpoint_url.is_secure { Some(TlsClient::new(&TlsSettings::from_config(keys)?, true)?) } else { None },
+        tls: if endpoint_url.is_secure { Some(TlsClient::new(&TlsSettings::from_config(keys)?)?) } else { None },
         url: endpoint_url,
         client: (id, secret),
         scope,

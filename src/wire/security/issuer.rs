@@ -62,7 +62,7 @@ impl JwksSource {
         };
         let tls = if parsed.is_secure {
             let settings = TlsSettings::from_config(keys)?.without_identity();
-            Some(TlsClient::new(&settings, true)?)
+            Some(TlsClient::new(&settings)?)
         } else {
             None
         };

@@ -219,19 +219,27 @@ pub struct TlsClient {
 }
 
 impl TlsClient {
+    /// Creates a client that verifies the server's certificate.
+    ///
+    /// # Errors
+    /// The errors of [`TlsClient::with_verification`].
+    pub fn new(settings: &TlsSettings) -> Result<TlsClient, SecurityConfigError> {
+        TlsClient::with_verification(settings, true)
+    }
+
     /// Loads the certificates and keys that the settings refer to. If `verifies` is false, any server certificate is
     /// accepted.
     ///
     /// # Errors
     /// An error whose message names the offending config key.
-    pub fn new(settings: &TlsSettings, verifies: bool) -> Result<TlsClient, SecurityConfigError> {
+    pub fn with_verification(settings: &TlsSettings, verifies: bool) -> Result<TlsClient, SecurityConfigError> {
         let client = TlsClient::with_deferred_errors(settings.clone(), verifies);
         client.check()?;
         Ok(client)
     }
 
-    /// Like [`TlsClient::new`], but defers load errors, because a node's settings may change before it connects
-    /// ([`TlsClient::follow`]).
+    /// Like [`TlsClient::with_verification`], but defers load errors, because a node's settings may change before it
+    /// connects ([`TlsClient::follow`]).
     pub(super) fn with_deferred_errors(settings: TlsSettings, verifies: bool) -> TlsClient {
         TlsClient { config: Arc::new(ReloadingTlsConfig::new(settings, move |settings| load(settings, verifies))) }
     }

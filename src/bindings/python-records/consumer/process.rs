@@ -589,7 +589,7 @@ impl AsyncConsumer {
             }
 
             let Some(waiting) = polling.step(py)? else { return false.into_py_any(py).map(CoroutineStep::Done) };
-            let started = running.insert(RunningFuture::start(py, waiting, false)?);
+            let started = running.insert(RunningFuture::start(py, waiting)?);
             Ok(CoroutineStep::Await(started.awaited(py)))
         }))
     }

@@ -114,7 +114,7 @@ pub(super) fn poll_coroutine(
                 return Ok(CoroutineStep::Done(message.into_object(py)?.into_any().unbind()));
             }
             let started =
-                running.insert(RunningFuture::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
+                running.insert(RunningFuture::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end))?);
             return Ok(CoroutineStep::Await(started.awaited(py)));
         };
 
@@ -126,8 +126,7 @@ pub(super) fn poll_coroutine(
         }
 
         waited = true;
-        let started =
-            running.insert(RunningFuture::start(py, inner.clone().advance(max_records, remaining, false), false)?);
+        let started = running.insert(RunningFuture::start(py, inner.clone().advance(max_records, remaining, false))?);
         Ok(CoroutineStep::Await(started.awaited(py)))
     }))
 }

@@ -246,7 +246,7 @@ impl NativeQueue {
                 return Ok(CoroutineStep::Done(job.into_any()));
             }
 
-            let started = running.insert(RunningFuture::start(py, wait_for_job(queue.clone(), idle, deadline), false)?);
+            let started = running.insert(RunningFuture::start(py, wait_for_job(queue.clone(), idle, deadline))?);
             Ok(CoroutineStep::Await(started.awaited(py)))
         }))
     }

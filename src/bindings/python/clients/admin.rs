@@ -18,7 +18,7 @@ use strandline_python_source::settings::Config;
 use strandline_python_source::{ClusterSource, PickleReduction, reduce_via_client};
 
 use crate::clients::described::{all, cluster, configs, description, done, group, list, log_dirs};
-use crate::clients::new_topics::create_topics;
+use crate::clients::new_topics::{ResultShape, create_topics};
 
 /// A client for managing topics, partitions, configs, groups, offsets and security.
 ///
@@ -164,7 +164,7 @@ faces! {
         ) -> Call {
             let configs = convert::configs(config.as_deref(), configs)?;
             let topics = [(name, either!(num_partitions, partitions)?.unwrap_or(1))];
-            create_topics(self.source()?, topics, replication_factor, configs, exist_ok, true)
+            create_topics(self.source()?, topics, replication_factor, configs, exist_ok, ResultShape::Single)
         }
 
         /// Create multiple topics with the same configuration.
@@ -200,7 +200,7 @@ faces! {
             **configs,
         ) -> Call {
             let configs = convert::configs(config.as_deref(), configs)?;
-            create_topics(self.source()?, topics, replication_factor, configs, exist_ok, false)
+            create_topics(self.source()?, topics, replication_factor, configs, exist_ok, ResultShape::List)
         }
 
         /// Delete a topic and all its records.
@@ -238,7 +238,7 @@ faces! {
         #[pyo3(signature = (internal=false))]
         fn list_topics(&self, py, internal: bool) -> Call {
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { admin.list_topics(internal).await }, |py, found| {
+            Ok(Call::new(async move { admin.list_topics_with_internal(internal).await }, |py, found| {
                 Ok(PyList::new(py, found.iter().map(|topic| &*topic.name))?.into_any().unbind())
             }))
         }
@@ -259,7 +259,7 @@ faces! {
             let admin = self.source()?.owned_admin()?;
             let asking = async move {
                 match names {
-                    None => admin.list_topics(false).await,
+                    None => admin.list_topics().await,
                     Some(names) => Ok(all(admin.describe_topics(&names).await)?.into_iter().map(|(_, topic)| topic).collect()),
                 }
             };
@@ -294,7 +294,7 @@ faces! {
         ) -> Call {
             let total = either!(required num_partitions, total)?;
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { done(admin.create_partitions(&[(topic, total)], false).await) }, nothing))
+            Ok(Call::new(async move { done(admin.create_partitions(&[(topic, total)]).await) }, nothing))
         }
 
         /// Return the configuration of a topic, group or broker.
@@ -333,7 +333,9 @@ faces! {
         ) -> Call {
             let resource = [convert::config_resource(topic, either!(group_id, group)?, broker, all_brokers)?];
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { all(admin.describe_configs(&resource, documentation).await) }, |py, found| {
+            let describing =
+                async move { all(admin.describe_configs_with_documentation(&resource, documentation).await) };
+            Ok(Call::new(describing, |py, found| {
                 let entries: Vec<_> = found.into_iter().flat_map(|(_, entries)| entries).collect();
                 Ok(configs(py, &entries)?.into_any().unbind())
             }))
@@ -412,7 +414,7 @@ faces! {
             changes.extend(with(append, ConfigChange::Append)?);
             changes.extend(with(subtract, ConfigChange::Subtract)?);
             let admin = self.source()?.owned_admin()?;
-            let altering = async move { done(admin.alter_configs(&[(resource, changes)], dry_run).await) };
+            let altering = async move { done(admin.alter_or_validate_configs(&[(resource, changes)], dry_run).await) };
             Ok(Call::new(altering, nothing))
         }
 

@@ -84,7 +84,7 @@ macro_rules! creates_clients {
             ) -> PyResult<Py<PyAny>> {
                 let configs = convert::configs(config.as_deref(), configs)?;
                 let topics = [(name, strandline_python_runtime::either!(num_partitions, partitions)?.unwrap_or(1))];
-                new_topics::create_topics(self.source()?, topics, replication_factor, configs, exist_ok, true)?.wait(py)
+                new_topics::create_topics(self.source()?, topics, replication_factor, configs, exist_ok, new_topics::ResultShape::Single)?.wait(py)
             }
 
             /// Return a handle to a topic, without checking that it exists.
@@ -135,7 +135,7 @@ macro_rules! creates_clients {
             #[pyo3(signature = (internal=false))]
             fn topics(&self, py: Python<'_>, internal: bool) -> PyResult<Vec<String>> {
                 let admin = self.source()?.admin()?;
-                let found = strandline_python_runtime::wait(py, admin.list_topics(internal))?;
+                let found = strandline_python_runtime::wait(py, admin.list_topics_with_internal(internal))?;
                 let found = found.map_err(strandline_python_runtime::errors::client)?;
                 Ok(found.iter().map(|topic| topic.name.to_string()).collect())
             }

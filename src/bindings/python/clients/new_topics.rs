@@ -21,15 +21,21 @@ pub(crate) fn partition_counts(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<S
     Ok(strandline_python_runtime::kinds::topics("topics", topics)?.into_iter().map(|name| (name, 1)).collect())
 }
 
-/// Returns a call that creates topics with the same replication factor and configs. The call's result is a list of
-/// `Topic` objects, or a single `Topic` if `is_single` is set.
+/// Whether a call returns one `Topic` or a list of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ResultShape {
+    Single,
+    List,
+}
+
+/// Returns a call that creates topics with the same replication factor and configs.
 pub(crate) fn create_topics(
     source: &Arc<ClusterSource>,
     topics: impl IntoIterator<Item = (String, i32)>,
     replication_factor: Option<i16>,
     configs: Vec<(String, String)>,
     exist_ok: bool,
-    is_single: bool,
+    shape: ResultShape,
 ) -> PyResult<Call> {
     let configs: BTreeMap<_, _> = configs.into_iter().collect();
     let topics = topics.into_iter().map(|(name, partitions)| NewTopic {
@@ -45,7 +51,7 @@ pub(crate) fn create_topics(
     let create = async move {
         let results = match &brokers {
             Some(brokers) => brokers.local().create_topics(&admin, &topics).await,
-            None => admin.create_topics(&topics, false).await,
+            None => admin.create_topics(&topics).await,
         }?;
 
         let mut names = Vec::new();
@@ -67,7 +73,7 @@ pub(crate) fn create_topics(
     Ok(Call::new(create, move |py, created_topics| {
         let mut created_topics = created_topics.into_iter().map(|name| Topic::new(&source, &name));
         match created_topics.next() {
-            Some(first) if is_single => Ok(Py::new(py, first)?.into_any()),
+            Some(first) if shape == ResultShape::Single => Ok(Py::new(py, first)?.into_any()),
             first => {
                 Ok(PyList::new(py, first.into_iter().chain(created_topics).collect::<Vec<_>>())?.into_any().unbind())
             }

@@ -655,7 +655,7 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let resource = [ConfigResource::Topic(name.to_owned())];
-        let asking = async { single_result(admin.describe_configs(&resource, false).await) };
+        let asking = async { single_result(admin.describe_configs(&resource).await) };
         described::configs(py, &runtime::wait(py, asking)?.map_err(errors::client)?)
     }
 

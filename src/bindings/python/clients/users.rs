@@ -220,7 +220,7 @@ faces! {
             limits.extend(delete.into_iter().flatten().map(|limit| (limit, None)));
 
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { admin.alter_quotas(&entity, &limits, dry_run).await }, nothing))
+            Ok(Call::new(async move { admin.alter_or_validate_quotas(&entity, &limits, dry_run).await }, nothing))
         }
     }
     plain {}

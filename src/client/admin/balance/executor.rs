@@ -26,6 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a broker's metadata to catch up with the controller.
 const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Whether a move may change a partition's replication factor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReplicationFactorChange {
+    Allowed,
+    Forbidden,
+}
+
 /// Executes the plans of one balance, drain or reassign call, and tracks their combined progress.
 #[derive(Debug)]
 pub(super) struct ReassignmentExecutor<'a> {
@@ -43,13 +50,14 @@ impl<'a> ReassignmentExecutor<'a> {
     /// was skipped.
     ///
     /// A move is skipped if its topic was deleted, or if the partition's replication factor has changed since planning
-    /// and `may_change_factor` is not set.
+    /// and `factor_change` does not allow that.
     pub(super) async fn run(
         &mut self,
         survey: &BalancerClusterModel,
         moves: &[PartitionMove],
-        may_change_factor: bool,
+        factor_change: ReplicationFactorChange,
     ) -> Result<bool> {
+        let may_change_factor = factor_change == ReplicationFactorChange::Allowed;
         self.progress.partitions += moves.len();
         self.progress.bytes =
             moves.iter().fold(self.progress.bytes, |sum, partition_move| sum.saturating_add(partition_move.bytes));
@@ -79,7 +87,7 @@ impl<'a> ReassignmentExecutor<'a> {
                 batch.push(next);
             }
 
-            self.admin.list_topics(true).await?;
+            self.admin.list_all_topics().await?;
             let view = self.admin.network.view();
             batch.retain(|partition_move| survey.is_same_topic(&partition_move.partition, &view));
 
@@ -161,7 +169,7 @@ impl<'a> ReassignmentExecutor<'a> {
         let clock = &self.admin.network.connector().clock;
         let deadline = clock.monotonic() + METADATA_LAG_TIMEOUT;
         loop {
-            self.admin.list_topics(true).await?;
+            self.admin.list_all_topics().await?;
             let view = self.admin.network.view();
             let mut surviving = moves.iter().filter(|planned| survey.is_same_topic(&planned.partition, &view));
             let mismatch = surviving.find_map(|planned| {
@@ -190,7 +198,7 @@ impl<'a> ReassignmentExecutor<'a> {
         let among: Option<BTreeSet<&TopicPartition>> =
             among.map(|moves| moves.iter().map(|partition_move| &partition_move.partition).collect());
         let mut due = Vec::new();
-        for topic in self.admin.list_topics(true).await? {
+        for topic in self.admin.list_all_topics().await? {
             for (index, view) in (0..).zip(&topic.partitions) {
                 let preferred_can_lead = view
                     .replicas
@@ -259,7 +267,7 @@ impl<'a> ReassignmentExecutor<'a> {
         }
 
         let mut topics = Vec::new();
-        for topic in admin.list_topics(true).await? {
+        for topic in admin.list_all_topics().await? {
             match admin.is_throttled(&topic.name).await {
                 Err(error) if error.is_missing_topic() => {}
                 is_throttled => topics.extend(is_throttled?.then(|| topic.name.to_string())),
@@ -275,7 +283,7 @@ impl<'a> ReassignmentExecutor<'a> {
 async fn has_throttle_rate(admin: &Admin) -> Result<bool> {
     let brokers: Vec<ConfigResource> =
         admin.running_brokers().await?.into_iter().map(|id| ConfigResource::Broker(Some(id))).collect();
-    let described = admin.describe_configs(&brokers, false).await?;
+    let described = admin.describe_configs(&brokers).await?;
     // Ignore per-broker errors: moving partitions must not require permission to describe configs.
     let mut configs = described.into_iter().filter_map(|(_, configs)| configs.ok()).flatten();
     Ok(configs.any(|config| config.name.ends_with(".replication.throttled.rate") && !config.is_default()))

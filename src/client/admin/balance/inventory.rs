@@ -50,7 +50,7 @@ impl BalancerClusterModel {
         // the reassignments.
         let mut moving = admin.list_reassignments(None).await?;
         let topics = loop {
-            let topics = admin.list_topics(true).await?;
+            let topics = admin.list_all_topics().await?;
             let earlier = std::mem::replace(&mut moving, admin.list_reassignments(None).await?);
             if earlier == moving {
                 break topics;

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use super::Admin;
 use super::nodes::VoterChange;
-use executor::ReassignmentExecutor;
+use executor::{ReassignmentExecutor, ReplicationFactorChange};
 use inventory::BalancerClusterModel;
 
 /// Maximum number of planning rounds in a drain. A drain replans if the leaving brokers still have replicas after a
@@ -131,7 +131,7 @@ impl Admin {
 
         if !options.dry_run {
             let mut executor = ReassignmentExecutor::new(self, options);
-            if !executor.run(&survey, &report.moves, false).await? {
+            if !executor.run(&survey, &report.moves, ReplicationFactorChange::Forbidden).await? {
                 report.notes.push("some partitions changed concurrently and were not moved: balance again".to_owned());
             }
             executor.elect_preferred(None).await?;
@@ -170,7 +170,7 @@ impl Admin {
             let mut executor = ReassignmentExecutor::new(self, options);
             let mut moves = report.moves.clone();
             for round in 1.. {
-                executor.run(&survey, &moves, false).await?;
+                executor.run(&survey, &moves, ReplicationFactorChange::Forbidden).await?;
                 // A topic may have been created before the cordon took effect.
                 survey = BalancerClusterModel::load(self, leaving).await?;
                 moves = survey.plan_drain()?.moves;
@@ -249,7 +249,7 @@ impl Admin {
         let mut report = survey.report(&planned);
         if !options.dry_run {
             let mut executor = ReassignmentExecutor::new(self, options);
-            if !executor.run(&survey, &report.moves, true).await? {
+            if !executor.run(&survey, &report.moves, ReplicationFactorChange::Allowed).await? {
                 report.notes.push("some topics were deleted concurrently and were not moved".to_owned());
             }
             report.notes.extend(executor.remove_throttle().await?);

@@ -16,7 +16,7 @@ use strandline_connection::{ClientError, ConnectionFactory, Result};
 use strandline_connection::{ConnectStage, Connection};
 use strandline_network::config::NetworkConfig;
 use strandline_network::metadata::MetadataSnapshot;
-use strandline_network::offsets::{EARLIEST, LATEST, list_offsets_each};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST, list_offsets_each};
 use strandline_network::{MetadataRequestScope, NetworkClient};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
@@ -118,7 +118,7 @@ impl<'a> DiagnosticsCollector<'a> {
             return diagnostics;
         }
 
-        let refresh = self.network.refresh(MetadataRequestScope::All, false);
+        let refresh = self.network.refresh(MetadataRequestScope::All);
         let view = match self.with_timeout("the metadata", refresh).await {
             Ok(view) => view,
             Err(error) => return ClusterDiagnostics { metadata_error: Some(error), ..diagnostics },
@@ -135,7 +135,7 @@ impl<'a> DiagnosticsCollector<'a> {
             return self.with_details(&view, diagnostics).await;
         };
         let current = DiagnosticsCollector { network: admin.network().clone(), admin, ..*self };
-        match current.with_timeout("the metadata", current.network.refresh(MetadataRequestScope::All, false)).await {
+        match current.with_timeout("the metadata", current.network.refresh(MetadataRequestScope::All)).await {
             Ok(view) => current.with_details(&view, diagnostics).await,
             Err(error) => ClusterDiagnostics { metadata_error: Some(error), ..diagnostics },
         }
@@ -370,8 +370,7 @@ impl<'a> DiagnosticsCollector<'a> {
             .map(|topic| ConfigResource::Topic(topic.name.clone()))
             .collect();
 
-        let Ok(described) = self.with_timeout("the configs", self.admin.describe_configs(&resources, false)).await
-        else {
+        let Ok(described) = self.with_timeout("the configs", self.admin.describe_configs(&resources)).await else {
             return;
         };
 
@@ -398,10 +397,16 @@ impl<'a> DiagnosticsCollector<'a> {
         });
         let wanted: Vec<TopicPartition> = partitions.collect();
 
-        let (starts, ends) =
-            tokio::join!(self.list_offsets(&wanted, EARLIEST, false), self.list_offsets(&wanted, LATEST, false));
+        let (starts, ends) = tokio::join!(
+            self.list_offsets(&wanted, EARLIEST, IsolationLevel::ReadUncommitted),
+            self.list_offsets(&wanted, LATEST, IsolationLevel::ReadUncommitted)
+        );
         // Fetch last stable offsets after end offsets, so that only an open transaction can make the former lower.
-        let last_stable = if ends.is_empty() { HashMap::new() } else { self.list_offsets(&wanted, LATEST, true).await };
+        let last_stable = if ends.is_empty() {
+            HashMap::new()
+        } else {
+            self.list_offsets(&wanted, LATEST, IsolationLevel::ReadCommitted).await
+        };
 
         for topic in &mut diagnostics.topics {
             let found = topic.partitions().filter_map(|(name, _)| {
@@ -435,11 +440,11 @@ impl<'a> DiagnosticsCollector<'a> {
         &self,
         partitions: &[TopicPartition],
         timestamp: Timestamp,
-        read_committed: bool,
+        isolation: IsolationLevel,
     ) -> HashMap<TopicPartition, Offset> {
         let wanted: Vec<_> = partitions.iter().map(|partition| (partition.clone(), timestamp)).collect();
         let mut found = HashMap::new();
-        let lookup = list_offsets_each(&self.network, &wanted, read_committed, |results| {
+        let lookup = list_offsets_each(&self.network, &wanted, isolation.is_read_committed(), |results| {
             let listed = results.into_iter().filter_map(|(name, result)| Some((name, result.ok()?.offset)));
             found.extend(listed);
         });
@@ -539,8 +544,10 @@ impl<'a> DiagnosticsCollector<'a> {
 
         let partitions: Vec<TopicPartition> = group.first_sample.end_offsets.keys().cloned().collect();
         self.wait(SAMPLE_INTERVAL).await;
-        let (second, end_offsets) =
-            tokio::join!(self.sample_group(&group.id), self.list_offsets(&partitions, LATEST, false));
+        let (second, end_offsets) = tokio::join!(
+            self.sample_group(&group.id),
+            self.list_offsets(&partitions, LATEST, IsolationLevel::ReadUncommitted)
+        );
         if let Some(group) = &mut diagnostics.group {
             group.second_sample = Some(GroupStateSample { end_offsets, ..second });
         }

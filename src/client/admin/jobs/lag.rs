@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::metadata::CachedTopicMetadata;
+use strandline_network::offsets::IsolationLevel;
 
 use super::status::is_topic;
 use super::{StreamingJobDescription, StreamingJobRunReport};
@@ -72,7 +73,7 @@ impl Admin {
         for (name, topic) in &topics {
             partitions.extend((0..topic.partitions.len() as i32).map(|index| TopicPartition::new(name, index)));
         }
-        let logs = self.log_ranges(&partitions, true, step_limit).await;
+        let logs = self.log_ranges(&partitions, IsolationLevel::ReadCommitted, step_limit).await;
 
         let mut measurable = Vec::new();
         let mut distinct = BTreeSet::new();
@@ -106,7 +107,7 @@ impl Admin {
     }
 
     async fn is_mirror_of(&self, topic: &str, id: &str) -> bool {
-        let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await;
+        let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())]).await;
         let configs = described.ok().and_then(|mut each| each.pop()?.1.ok()).unwrap_or_default();
         let mut origins = configs.iter().filter(|config| config.name == "mirror.origin");
         origins.any(|config| config.value.as_ref().is_some_and(|ids| ids.contains(id)))

@@ -10,7 +10,7 @@ use futures_util::stream::{self, StreamExt};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_connection::{ClientError, Result};
 use strandline_network::fetch::FetchBatchesRequest;
-use strandline_network::offsets::{EARLIEST, LATEST};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST};
 use strandline_record::batches;
 
 use super::tail::{JobStateTopicReverseScanner, LatestJobStateRecords};
@@ -55,7 +55,10 @@ impl Admin {
 
             // The time is read first, so that a slow listing cannot make a heartbeat look overdue.
             let partitions: Vec<_> = names.iter().map(|name| state_partition(name)).collect();
-            let (now, logs) = tokio::join!(self.cluster_time(), self.log_ranges(&partitions, false, within / 2));
+            let (now, logs) = tokio::join!(
+                self.cluster_time(),
+                self.log_ranges(&partitions, IsolationLevel::ReadUncommitted, within / 2)
+            );
 
             let logs = &logs;
             let reads = names.into_iter().map(|name: String| async move {
@@ -91,7 +94,7 @@ impl Admin {
                 }
             }
         } else {
-            let all = self.list_topics(false).await?;
+            let all = self.list_topics().await?;
             topics.extend(all.iter().map(|topic| topic.name.to_string()));
         }
 
@@ -102,15 +105,15 @@ impl Admin {
     pub(super) async fn log_ranges(
         &self,
         partitions: &[TopicPartition],
-        read_committed: bool,
+        isolation: IsolationLevel,
         within: Duration,
     ) -> HashMap<TopicPartition, Range<Offset>> {
         let lookups_at = |time| partitions.iter().map(|partition| (partition.clone(), time)).collect::<Vec<_>>();
         let earliest = lookups_at(EARLIEST);
         let latest = lookups_at(LATEST);
         let (starts, ends) = tokio::join!(
-            self.list_offsets_best_effort(&earliest, false, within),
-            self.list_offsets_best_effort(&latest, read_committed, within)
+            self.list_offsets_best_effort(&earliest, IsolationLevel::ReadUncommitted, within),
+            self.list_offsets_best_effort(&latest, isolation, within)
         );
 
         let ranges = ends.into_iter().filter_map(|(partition, end)| {

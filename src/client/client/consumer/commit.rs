@@ -49,6 +49,13 @@ impl Drop for PreRevokeCommitTask {
     }
 }
 
+/// What a commit does with the metadata that was last committed with the same offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SavedMetadata {
+    Keep,
+    Replace,
+}
+
 impl Consumer {
     /// Returns the monotonic time of the next auto-commit, or `None` if auto-commit is disabled or there is no group.
     pub(super) fn next_auto_commit(&self) -> Option<Duration> {
@@ -165,7 +172,7 @@ impl Consumer {
     /// [`strandline_protocol::ErrorCode::UNKNOWN_MEMBER_ID`] and [`strandline_protocol::ErrorCode::REBALANCE_IN_PROGRESS`] if
     /// the partitions belong to another member, or soon will.
     pub fn commit(&self, offsets: Option<OffsetsToCommit>) -> impl Future<Output = Result<()>> + Send + use<> {
-        self.commit_with(offsets, false)
+        self.commit_with(offsets, SavedMetadata::Replace)
     }
 
     /// Commits positions that the caller tracks itself. As in [`Consumer::commit`] without offsets, a position that was
@@ -174,7 +181,7 @@ impl Consumer {
     /// # Errors
     /// Same as [`Consumer::commit`].
     pub fn commit_positions(&self, positions: OffsetsToCommit) -> impl Future<Output = Result<()>> + Send + use<> {
-        self.commit_with(Some(positions), true)
+        self.commit_with(Some(positions), SavedMetadata::Keep)
     }
 
     /// Replaces topic ids that this consumer has never read from, because a message may come from another cluster. If
@@ -197,7 +204,7 @@ impl Consumer {
     fn commit_with(
         &self,
         offsets: Option<OffsetsToCommit>,
-        keeps_metadata: bool,
+        metadata: SavedMetadata,
     ) -> impl Future<Output = Result<()>> + Send + use<> {
         let no_group = || ClientError::invalid("group.id is not set: set it to commit offsets");
         let committing = self.check_open().and_then(|()| self.commit_context().ok_or_else(no_group));
@@ -211,7 +218,9 @@ impl Consumer {
             let (committer, member) = committing?;
             let mut saved_metadata = commit_lock.lock().await;
             let offsets = match offsets {
-                Some(positions) if keeps_metadata => with_saved_metadata(positions.into_iter(), &saved_metadata),
+                Some(positions) if metadata == SavedMetadata::Keep => {
+                    with_saved_metadata(positions.into_iter(), &saved_metadata)
+                }
                 Some(offsets) => {
                     let with_metadata = offsets.iter().filter(|(_, offset)| !offset.metadata.is_empty());
                     saved_metadata.extend(with_metadata.map(|(partition, offset)| (partition.clone(), offset.clone())));

@@ -100,7 +100,8 @@ impl Fetcher {
         let fetcher = self.clone();
         self.network.spawn(async move {
             let scope = topics.as_deref().map_or(MetadataRequestScope::All, MetadataRequestScope::Topics);
-            if let Err(error) = fetcher.network.refresh(scope, fetcher.config.allow_auto_create).await {
+            if let Err(error) = fetcher.network.refresh_with_auto_create(scope, fetcher.config.allow_auto_create).await
+            {
                 tracing::debug!(%error, "could not refresh the metadata");
                 if error.is_refusal() {
                     fetcher.assignment.lock().fail_all(error);
@@ -533,7 +534,7 @@ mod tests {
         let values = values(ConfigScope::Consumer, &[]);
         let config = NetworkConfig::new(&connector, &values).unwrap();
         let network = NetworkClient::new(connector, config);
-        network.refresh(MetadataRequestScope::All, false).await.unwrap();
+        network.refresh(MetadataRequestScope::All).await.unwrap();
         let assignment = Arc::new(Mutex::new(Assignment::default()));
         assignment.lock().set([name(0)]);
         assignment.lock().get_mut(&name(0)).unwrap().on_position_found(0, -1);

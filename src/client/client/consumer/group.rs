@@ -316,7 +316,10 @@ impl SharedGroupState {
     /// Computes the assignment for the whole group. Only the group leader calls this.
     async fn assign(&self, plan: &GroupAssignmentInput) -> Result<GroupAssignmentResult> {
         let topics: Vec<Arc<str>> = plan.topics().into_iter().map(Arc::from).collect();
-        let view = self.network.refresh(MetadataRequestScope::Topics(&topics), self.config.allow_auto_create).await?;
+        let view = self
+            .network
+            .refresh_with_auto_create(MetadataRequestScope::Topics(&topics), self.config.allow_auto_create)
+            .await?;
         if plan.keeps_assignment() {
             return Ok(plan.keep_assignment(&self.assigned_partitions().await));
         }

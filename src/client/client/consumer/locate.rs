@@ -148,7 +148,9 @@ impl Fetcher {
         let names: Vec<_> = unknown.iter().map(|(name, _)| name.clone()).collect();
         let timeout = self.network.config().request_timeout;
         let committed = match &self.config.group_id {
-            Some(group) => offsets::committed(&self.network, group, Some(&names), true, timeout).await,
+            Some(group) => {
+                offsets::committed(&self.network, group, Some(&names), offsets::PendingOffsets::Await, timeout).await
+            }
             None => Ok(HashMap::new()),
         };
         let committed = match committed {
@@ -179,7 +181,7 @@ impl Fetcher {
         if resets.iter().any(|((name, _), _)| view.leader(&name.topic, name.partition).is_none()) {
             let topics: BTreeSet<&str> = resets.iter().map(|((name, _), _)| name.topic.as_str()).collect();
             let topics: Vec<Arc<str>> = topics.into_iter().map(Arc::from).collect();
-            let _ = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await;
+            let _ = self.network.refresh(MetadataRequestScope::Topics(&topics)).await;
         }
 
         let wanted: Vec<_> = resets.iter().map(|((name, _), timestamp)| (name.clone(), *timestamp)).collect();

@@ -54,7 +54,7 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::ConfigValues;
 use strandline_network::NetworkClient;
 use strandline_network::config::{ConsumerConfig, NetworkConfig};
-use strandline_network::offsets::{self, CommittedOffset, EARLIEST, ListedOffset};
+use strandline_network::offsets::{self, CommittedOffset, EARLIEST, IsolationLevel, ListedOffset};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -426,7 +426,8 @@ impl Consumer {
             let Some(group) = &config.group_id else {
                 return Err(ClientError::invalid("group.id is not set: nothing is committed"));
             };
-            offsets::committed(&network, group, Some(&partitions), true, config.api_timeout).await
+            offsets::committed(&network, group, Some(&partitions), offsets::PendingOffsets::Await, config.api_timeout)
+                .await
         }
     }
 
@@ -441,7 +442,8 @@ impl Consumer {
         let network = self.network.clone();
         let config = self.config.clone();
         let wanted = wanted.clone();
-        async move { offsets::list_offsets(&network, &wanted, config.read_committed, config.api_timeout).await }
+        let isolation = IsolationLevel::from_read_committed(config.read_committed);
+        async move { offsets::list_offsets(&network, &wanted, isolation, config.api_timeout).await }
     }
 
     /// Returns the partitions of a topic; waits up to `default.api.timeout.ms` until the topic exists.

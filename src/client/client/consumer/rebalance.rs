@@ -74,7 +74,7 @@ impl Consumer {
 
         Box::pin(async move {
             if !missing.is_empty() {
-                let refresh = || network.refresh(MetadataRequestScope::Topics(&missing), false);
+                let refresh = || network.refresh(MetadataRequestScope::Topics(&missing));
                 let view = offsets::retrying(&network, timeout, refresh).await?;
                 missing.iter().try_for_each(|topic| check_access(&view, topic))?;
                 missing.retain(|topic| !view.topics.contains_key(topic));

@@ -161,7 +161,7 @@ impl TransactionManager {
         };
 
         if !network.view().brokers.contains_key(&node) {
-            network.refresh(MetadataRequestScope::Topics(&[]), false).await?;
+            network.refresh(MetadataRequestScope::Topics(&[])).await?;
         }
         network.connection(node).await.inspect_err(|_| self.forget_coordinator(network, request))
     }

@@ -28,7 +28,7 @@ use super::accumulator::RecordAccumulator;
 use super::coordinator::TransactionManager;
 use super::delivery::BatchDeliveryOutcome;
 use super::partition_queue::UnsentBatchQueue;
-use super::partitions::{CompletedBatch, InFlightBatch, ProduceBatchScheduler, ProducerSendContext};
+use super::partitions::{CompletedBatch, FailureScope, InFlightBatch, ProduceBatchScheduler, ProducerSendContext};
 use super::transaction::{TxnResponse, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
@@ -120,7 +120,8 @@ impl ProducerStateMachine {
         // mistake.
         transactions.handle_event(|transaction| {
             if let Some(error) = transaction.failure() {
-                partitions.fail_waiting(&error, transaction.keeps_sent_batches());
+                let scope = if transaction.keeps_sent_batches() { FailureScope::NeverSent } else { FailureScope::All };
+                partitions.fail_waiting(&error, scope);
             }
             partitions.set_identity(transaction.identity());
         });
@@ -177,7 +178,7 @@ impl ProducerStateMachine {
 
     /// Fails all batches that are not in flight.
     pub(crate) fn fail_waiting(&mut self, now: Duration, error: &ClientError) {
-        self.scheduler.fail_waiting(error, false);
+        self.scheduler.fail_waiting(error, FailureScope::All);
         self.deliver_results(now);
     }
 

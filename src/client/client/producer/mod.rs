@@ -242,7 +242,7 @@ impl Producer {
             Some(partition) if usize::try_from(partition).is_ok_and(|index| index >= partition_count) => {
                 // Partitions may have been added since the metadata was cached.
                 let scope = MetadataRequestScope::Topics(std::slice::from_ref(&topic.name));
-                let view = self.network.refresh(scope, false).await?;
+                let view = self.network.refresh(scope).await?;
                 let partition_count = view.topics.get(record.topic).map_or(0, |topic| topic.partitions.len());
                 self.accumulator.set_partitions_if_known(&topic.name, view.topic_id(record.topic), partition_count);
 
@@ -347,7 +347,7 @@ impl Producer {
             self.check_encoding_failures();
             self.refuse_records()?;
             self.flush().await;
-            self.call_transaction(|transaction, now| transaction.end(true, now)).await
+            self.call_transaction(TxnStateMachine::commit).await
         })
     }
 
@@ -379,7 +379,7 @@ impl Producer {
             self.flush().await;
             // The caller knows that these records were not written.
             self.failures().take_all();
-            self.call_transaction(|transaction, now| transaction.end(false, now)).await
+            self.call_transaction(TxnStateMachine::abort).await
         })
     }
 

@@ -94,6 +94,20 @@ pub(crate) struct ProducerSendContext<'a> {
     pub(crate) skips_linger: bool,
 }
 
+/// Which waiting batches to fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailureScope {
+    All,
+    NeverSent,
+}
+
+/// Whether the scheduler may request a new producer epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EpochBump {
+    Allowed,
+    Forbidden,
+}
+
 /// Schedules the batches of all of a producer's partitions.
 pub(crate) struct ProduceBatchScheduler {
     config: ProducerConfig,
@@ -204,21 +218,21 @@ impl ProduceBatchScheduler {
             let what = format!("delivery to {}", partition.name());
             let cause = cause(&partition.queue, partition.last_error.as_ref());
             let error = ClientError::timeout(what, self.config.delivery_timeout).because(cause);
-            self.fail_older(slot, oldest, &error, false);
+            self.fail_older(slot, oldest, &error, FailureScope::All);
         }
     }
 
-    /// Fails all batches that are not in flight. With `keeps_sent`, fails only batches that were never sent.
-    pub(crate) fn fail_waiting(&mut self, error: &ClientError, keeps_sent: bool) {
+    /// Fails the batches in `scope` that are not in flight.
+    pub(crate) fn fail_waiting(&mut self, error: &ClientError, scope: FailureScope) {
         for slot in self.active_slots.clone() {
-            self.fail_older(slot, Duration::MAX, error, keeps_sent);
+            self.fail_older(slot, Duration::MAX, error, scope);
         }
     }
 
     /// Fails the batches of a partition that are not in flight and were created before `oldest`.
-    fn fail_older(&mut self, slot: usize, oldest: Duration, error: &ClientError, keeps_sent: bool) {
+    fn fail_older(&mut self, slot: usize, oldest: Duration, error: &ClientError, scope: FailureScope) {
         let partition = &mut self.partitions[slot];
-        if !keeps_sent {
+        if scope == FailureScope::All {
             for sealed in partition.take_older(oldest) {
                 self.has_gaps = true;
                 self.results.fail(sealed.delivery, sealed.reserved_bytes, error.clone(), true);
@@ -236,16 +250,17 @@ impl ProduceBatchScheduler {
         }
         self.identity = identity;
         if identity.is_some() {
-            self.close_gaps(false);
+            self.close_gaps(EpochBump::Forbidden);
         }
     }
 
     /// Restarts partitions with a sequence gap under a new epoch. If they already use the current epoch, bumps it
-    /// first, provided that `may_raise` is set.
-    fn close_gaps(&mut self, may_raise: bool) {
+    /// first, provided that `epoch_bump` allows it.
+    fn close_gaps(&mut self, epoch_bump: EpochBump) {
         if !std::mem::take(&mut self.has_gaps) {
             return;
         }
+        let may_raise = epoch_bump == EpochBump::Allowed;
 
         self.partitions.iter_mut().for_each(PartitionProduceState::set_aside_after_removal);
         let ended: Vec<usize> =
@@ -287,7 +302,7 @@ impl ProduceBatchScheduler {
         mut may_write: impl FnMut(&str, i32) -> bool,
     ) -> Vec<(NodeId, Vec<InFlightBatch>)> {
         if self.config.transactional.is_none() {
-            self.close_gaps(true);
+            self.close_gaps(EpochBump::Allowed);
         }
 
         let mut requests: BTreeMap<NodeId, (usize, Vec<InFlightBatch>)> = BTreeMap::new();
@@ -361,7 +376,7 @@ impl ProduceBatchScheduler {
         if partition.queue.is_deleted.load(Ordering::Acquire) {
             let advice = Some("the topic was recreated without this partition: send the record again");
             let error = ClientError::with_message(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, partition.name(), advice);
-            return self.fail_older(slot, Duration::MAX, &error, false);
+            return self.fail_older(slot, Duration::MAX, &error, FailureScope::All);
         }
 
         let name = TopicPartition::new(&*partition.queue.topic, partition.queue.partition);
@@ -462,7 +477,7 @@ impl ProduceBatchScheduler {
             // An idempotent producer without an id can send nothing.
             Err(error) => {
                 self.producer_id_request.is_needed = false;
-                self.fail_waiting(&error, false);
+                self.fail_waiting(&error, FailureScope::All);
             }
         }
     }

@@ -373,8 +373,9 @@ impl ProducerSender {
         self.metadata_refresh.is_needed = false;
         self.metadata_refresh.is_sent = true;
         let network = self.network.clone();
-        let refreshing =
-            async move { SenderEvent::Refreshed(network.refresh(MetadataRequestScope::Topics(&topics), true).await) };
+        let refreshing = async move {
+            SenderEvent::Refreshed(network.refresh_with_auto_create(MetadataRequestScope::Topics(&topics), true).await)
+        };
         self.tasks.push(Box::pin(refreshing));
         None
     }

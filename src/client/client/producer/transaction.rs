@@ -318,6 +318,16 @@ impl TxnStateMachine {
         }
     }
 
+    /// Commits the transaction. All of its batches must have completed.
+    pub(crate) fn commit(&mut self, now: Duration) -> TxnOperationId {
+        self.end(true, now)
+    }
+
+    /// Aborts the transaction. All of its batches must have completed.
+    pub(crate) fn abort(&mut self, now: Duration) -> TxnOperationId {
+        self.end(false, now)
+    }
+
     /// Commits or aborts the transaction. All of its batches must have completed.
     pub fn end(&mut self, committed: bool, now: Duration) -> TxnOperationId {
         let waiting = self.waiting_call(now);

@@ -244,7 +244,7 @@ impl ShareConsumerInner {
         let mut leaders = self.leaders();
         if is_stale || leaders.values().any(Option::is_none) {
             let topics: Vec<Arc<str>> = self.config.topics.iter().map(|topic| Arc::from(topic.as_str())).collect();
-            self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+            self.network.refresh(MetadataRequestScope::Topics(&topics)).await?;
             leaders = self.leaders();
             self.wake_tasks();
         }

@@ -248,7 +248,8 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
                 let Some(inner) = weak.upgrade() else { return Ok(()) };
                 let response = response?;
                 let now = network.connector().clock.monotonic();
-                if inner.on_acknowledge_response(node, &std::mem::take(&mut reader.sent_acknowledgements), &response, now) {
+                let acknowledgements = std::mem::take(&mut reader.sent_acknowledgements);
+                if inner.on_acknowledge_response(node, &acknowledgements, &response, now) {
                     network.connector().clock.sleep(network.config().retry.after(1)).await;
                 }
                 if is_session_lost(response.error_code) {

@@ -212,7 +212,7 @@ impl DeadLetterRedrive<'_> {
 
 /// Returns the number of partitions of each topic.
 async fn partition_counts(admin: &Admin) -> Result<HashMap<String, i32>> {
-    admin.list_topics(true).await?;
+    admin.list_all_topics().await?;
     let view = admin.network().view();
     let count = |partitions: usize| i32::try_from(partitions).unwrap_or(i32::MAX);
     Ok(view.topics.values().map(|topic| (topic.name.to_string(), count(topic.partitions.len()))).collect())

@@ -63,7 +63,7 @@ async fn set_group_configs<'a>(
 ) -> Result<Vec<GroupSetting<'a>>> {
     let group = ConfigResource::Group(config.group_id.clone());
     let mut entries = Vec::new();
-    for (_, described) in admin.describe_configs(std::slice::from_ref(&group), false).await? {
+    for (_, described) in admin.describe_configs(std::slice::from_ref(&group)).await? {
         entries.extend(described?);
     }
 
@@ -83,7 +83,7 @@ async fn set_group_configs<'a>(
     }
 
     let changes = settings.iter().map(|(name, value)| ConfigChange::Set((*name).to_owned(), (*value).to_owned()));
-    for (_, altered) in admin.alter_configs(&[(group, changes.collect())], false).await? {
+    for (_, altered) in admin.alter_configs(&[(group, changes.collect())]).await? {
         altered?;
     }
     Ok(settings)

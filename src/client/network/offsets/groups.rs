@@ -67,8 +67,16 @@ impl ConsumerGroupMetadata {
     }
 }
 
-/// Returns a group's committed offsets for `partitions`, or for all partitions if `None`. With `stable`, waits for
-/// offsets that are pending in an open transaction (if the broker supports that), so that no record is read twice.
+/// How a lookup treats offsets that are pending in an open transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PendingOffsets {
+    /// Returns the offsets that were committed before them.
+    Ignore,
+    /// Waits for the transaction to end (if the broker supports that), so that no record is read twice.
+    Await,
+}
+
+/// Returns a group's committed offsets for `partitions`, or for all partitions if `None`.
 ///
 /// # Errors
 /// The group's error, or the first partition error.
@@ -76,9 +84,10 @@ pub fn committed<'a>(
     network: &'a NetworkClient,
     group: &'a str,
     partitions: Option<&'a [TopicPartition]>,
-    stable: bool,
+    pending: PendingOffsets,
     within: Duration,
 ) -> BoxFuture<'a, Result<HashMap<TopicPartition, CommittedOffset>>> {
+    let stable = pending == PendingOffsets::Await;
     Box::pin(async move { retrying(network, within, || committed_once(network, group, partitions, stable)).await })
 }
 
@@ -329,7 +338,7 @@ pub fn commit<'a>(
             let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
             if error.is_missing_topic() {
                 // The coordinator may not know a new topic yet, so check the metadata before giving up.
-                let view = network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+                let view = network.refresh(MetadataRequestScope::Topics(&topics)).await?;
                 if topics.iter().any(|topic| !view.topics.contains_key(topic)) {
                     return Ok(Err(error));
                 }

@@ -145,7 +145,7 @@ async fn execute(network: Arc<NetworkClient>, request: PlannedRequest, options: 
             if request.leader.is_some() || request.failures > 0 {
                 clock.sleep(network.config().retry.after(request.failures + 1)).await;
             }
-            network.refresh(MetadataRequestScope::Topics(&Vec::from_iter(stale_topics)), false).await
+            network.refresh(MetadataRequestScope::Topics(&Vec::from_iter(stale_topics))).await
         };
         let failure = tokio::select! {
             refreshed = recovering => refreshed.err(),

@@ -391,7 +391,7 @@ fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsCli
 
     let keys = SecurityConfigReader::of_client(&values);
     let verifies = keys.client_only(key::ENABLE_SSL_CERTIFICATE_VERIFICATION);
-    TlsClient::new(&TlsSettings::from_config(&keys)?, verifies)
+    TlsClient::with_verification(&TlsSettings::from_config(&keys)?, verifies)
 }
 
 fn is_tls(key: &str) -> bool {

@@ -8,7 +8,9 @@ use futures_util::future::{join, maybe_done, try_join};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::metadata::{CachedTopicMetadata, MetadataSnapshot};
-use strandline_network::offsets::{EARLIEST, EARLIEST_LOCAL, LATEST, list_offsets, list_offsets_each, retrying};
+use strandline_network::offsets::{
+    EARLIEST, EARLIEST_LOCAL, IsolationLevel, LATEST, list_offsets, list_offsets_each, retrying,
+};
 use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient, preconnect};
 use strandline_protocol::ErrorCode;
 
@@ -36,8 +38,7 @@ pub(super) struct PrefetchedOffsets {
 
 impl KafkaFetchSource {
     async fn refresh(&self, topics: &[Arc<str>]) -> Result<Arc<MetadataSnapshot>> {
-        retrying(&self.network, self.timeout, || self.network.refresh(MetadataRequestScope::Topics(topics), false))
-            .await
+        retrying(&self.network, self.timeout, || self.network.refresh(MetadataRequestScope::Topics(topics))).await
     }
 
     /// Returns the topic's metadata from `view`, and caches the topic ID.
@@ -67,7 +68,9 @@ impl KafkaFetchSource {
         read_committed: bool,
     ) -> Result<BTreeMap<i32, Offset>> {
         let wanted: HashMap<_, _> = partitions.iter().map(|index| (self.topic_partition(*index), timestamp)).collect();
-        let found = list_offsets(&self.network, &wanted, read_committed, self.timeout).await?;
+        let found =
+            list_offsets(&self.network, &wanted, IsolationLevel::from_read_committed(read_committed), self.timeout)
+                .await?;
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
     }
 

@@ -418,11 +418,8 @@ impl TopicTailReader {
     }
 
     async fn refresh_metadata(&self) {
-        if let Err(error) = self
-            .consumer
-            .network()
-            .refresh(MetadataRequestScope::Topics(std::slice::from_ref(&self.topic)), false)
-            .await
+        if let Err(error) =
+            self.consumer.network().refresh(MetadataRequestScope::Topics(std::slice::from_ref(&self.topic))).await
         {
             tracing::debug!(topic = %self.topic, %error, "could not refresh the metadata");
         }

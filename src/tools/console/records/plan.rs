@@ -11,7 +11,7 @@ use strandline_client::producer::partitioner::partition_of_key;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::config::Partitioner;
 use strandline_network::metadata::CachedTopicMetadata;
-use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST, ListedOffset, MAX_TIMESTAMP};
 
 use super::cursor::Cursor;
 use super::reader::{Order, PartitionScan};
@@ -59,8 +59,10 @@ impl Plan {
         let is_filtered = search.key.is_some() || search.text.is_some();
         let look_up = async |partitions: &[i32], timestamp: Timestamp| -> HashMap<i32, ListedOffset> {
             let queries = partitions.iter().map(|index| (TopicPartition::new(&*topic.name, *index), timestamp));
-            let found =
-                console.admin().list_offsets_best_effort(&queries.collect::<Vec<_>>(), true, OPTIONAL_TIMEOUT).await;
+            let found = console
+                .admin()
+                .list_offsets_best_effort(&queries.collect::<Vec<_>>(), IsolationLevel::ReadCommitted, OPTIONAL_TIMEOUT)
+                .await;
             found.into_iter().map(|(partition, listed)| (partition.partition, listed)).collect()
         };
 

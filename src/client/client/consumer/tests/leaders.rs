@@ -60,7 +60,7 @@ async fn unclean_election_resumes_at_divergence_offset() {
     consumer.assign([name(0)]).unwrap();
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     epoch.store(2, Ordering::SeqCst);
-    while_time_passes(&clock, consumer.network().refresh(MetadataRequestScope::All, false)).await.unwrap();
+    while_time_passes(&clock, consumer.network().refresh(MetadataRequestScope::All)).await.unwrap();
     state.lock().logs.insert(0, (0, 12));
     assert_eq!(read(&clock, &mut consumer, 8).await, (4..12).collect::<Vec<_>>());
 }
@@ -76,7 +76,7 @@ async fn truncation_without_reset_policy_reports_lost_offsets() {
     consumer.seek(&name(0), 0).unwrap();
     assert_eq!(read(&clock, &mut consumer, 8).await.len(), 8);
     epoch.store(2, Ordering::SeqCst);
-    while_time_passes(&clock, consumer.network().refresh(MetadataRequestScope::All, false)).await.unwrap();
+    while_time_passes(&clock, consumer.network().refresh(MetadataRequestScope::All)).await.unwrap();
     let error = while_time_passes(&clock, consumer.poll(None, Duration::from_secs(5))).await.unwrap_err();
     assert!(error.to_string().contains("t-0 lost records that this consumer has read, from offset 4 to 7"), "{error}");
 }

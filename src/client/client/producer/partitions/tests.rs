@@ -429,7 +429,7 @@ fn fail_waiting_with_keeps_sent_fails_only_unsent_batches() {
     bench.lose(request);
     let unsent = bench.send("1");
     bench.partitions.activate_ready_queues(bench.accumulator.take_ready_queues());
-    bench.partitions.fail_waiting(&ClientError::invalid("aborted"), true);
+    bench.partitions.fail_waiting(&ClientError::invalid("aborted"), super::FailureScope::NeverSent);
     bench.partitions.set_identity(None);
     bench.deliver();
     assert!(unsent.is_done() && !sent.is_done());

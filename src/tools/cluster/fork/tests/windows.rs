@@ -68,7 +68,7 @@ fn create_topics_rejects_case_collisions_and_device_names() {
             ("Com1.events", "name of a device"),
             ("auxiliary", "created"),
         ];
-        let results = admin.create_topics(&expected.map(|(name, _)| NewTopic::new(name, 1)), false).await.unwrap();
+        let results = admin.create_topics(&expected.map(|(name, _)| NewTopic::new(name, 1))).await.unwrap();
         assert_eq!(results.len(), expected.len());
         for (name, result) in results {
             let text = result.map_or_else(|error| error.to_string(), |_| "created".to_owned());
