@@ -58,10 +58,15 @@ pub fn watched<T>(py: Python<'_>, f: impl FnOnce(&SignalException) -> PyResult<T
     watch.end().and(result)
 }
 
+struct ReplacedHandler<'py> {
+    signal: i32,
+    wrapper: Bound<'py, PyAny>,
+    original: Bound<'py, PyAny>,
+}
+
 struct Watch<'py> {
     module: Bound<'py, PyModule>,
-    /// The replaced handlers, as `(signal number, wrapper, original)`.
-    replaced_handlers: Vec<(i32, Bound<'py, PyAny>, Bound<'py, PyAny>)>,
+    replaced_handlers: Vec<ReplacedHandler<'py>>,
 }
 
 impl Watch<'_> {
@@ -80,7 +85,9 @@ impl Watch<'_> {
             let noting = Noting { handler: handler.clone().unbind(), exception: raised.clone() };
             let noting = Bound::new(py, noting)?.into_any();
             match self.module.call_method1("signal", (number, &noting)) {
-                Ok(_) => self.replaced_handlers.push((number, noting, handler)),
+                Ok(_) => {
+                    self.replaced_handlers.push(ReplacedHandler { signal: number, wrapper: noting, original: handler })
+                }
                 // This is not the main thread, so it can neither install nor run handlers.
                 Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(()),
                 Err(error) => return Err(error),
@@ -92,13 +99,13 @@ impl Watch<'_> {
     /// Restores the original handlers, except where the watched code has installed its own.
     fn end(&mut self) -> PyResult<()> {
         let mut interrupted = Ok(());
-        for (number, noting, handler) in self.replaced_handlers.drain(..) {
-            if !self.module.call_method1("getsignal", (number,))?.is(&noting) {
+        for ReplacedHandler { signal, wrapper, original } in self.replaced_handlers.drain(..) {
+            if !self.module.call_method1("getsignal", (signal,))?.is(&wrapper) {
                 continue;
             }
             // `signal` first runs the handlers of pending signals. If one raises, save the exception until all handlers
             // are restored.
-            while let Err(error) = self.module.call_method1("signal", (number, &handler)) {
+            while let Err(error) = self.module.call_method1("signal", (signal, &original)) {
                 interrupted = Err(error);
             }
         }

@@ -82,8 +82,19 @@ pub struct ConfigEntry {
     pub config_type: i8,
     /// The config's description, if requested.
     pub documentation: Option<String>,
-    /// The fallback values as `(name, value, source)`, in order of precedence.
-    pub synonyms: Vec<(String, Option<String>, i8)>,
+    /// The fallback values, in order of precedence.
+    pub synonyms: Vec<ConfigSynonym>,
+}
+
+/// A fallback value of a config.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigSynonym {
+    /// The name of the config that provides the value.
+    pub name: String,
+    /// The value, unless it is unset or sensitive.
+    pub value: Option<String>,
+    /// See [`ConfigEntry::source`].
+    pub source: i8,
 }
 
 impl ConfigEntry {
@@ -93,12 +104,21 @@ impl ConfigEntry {
     }
 }
 
+/// A mirror topic's source and state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MirrorState {
+    /// The id of the cluster that the topic is copied from.
+    pub source_cluster_id: String,
+    /// `mirror.state`
+    pub state: String,
+}
+
 /// Returns the source cluster id and the mirror state, if `configs` belong to a mirror topic.
-pub fn mirror_state(configs: &[ConfigEntry]) -> Option<(String, String)> {
+pub fn mirror_state(configs: &[ConfigEntry]) -> Option<MirrorState> {
     let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
     let source = value(topic::MIRROR_SOURCE.name())?;
     let state = value(topic::MIRROR_STATE.name())?;
-    Some((mirror::cluster_of(source).to_owned(), state.to_owned()))
+    Some(MirrorState { source_cluster_id: mirror::cluster_of(source).to_owned(), state: state.to_owned() })
 }
 
 /// A change to one config.
@@ -202,8 +222,10 @@ impl Admin {
             synonyms: config
                 .synonyms
                 .iter()
-                .map(|synonym| {
-                    (synonym.name.to_string(), synonym.value.as_ref().map(ToString::to_string), synonym.source)
+                .map(|synonym| ConfigSynonym {
+                    name: synonym.name.to_string(),
+                    value: synonym.value.as_ref().map(ToString::to_string),
+                    source: synonym.source,
                 })
                 .collect(),
         });

@@ -2,6 +2,7 @@
 
 use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Offset, Timestamp, Uuid};
+use strandline_config::listener::ListenerEndpoint;
 use strandline_connection::Result;
 use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
 use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
@@ -53,8 +54,8 @@ pub struct NewVoter {
     pub id: NodeId,
     /// The id of the node's log directory.
     pub directory_id: Uuid,
-    /// The name, host and port of the node's controller listener.
-    pub listener: (String, String, u16),
+    /// The node's controller listener.
+    pub listener: ListenerEndpoint,
 }
 
 impl Admin {
@@ -88,7 +89,7 @@ impl Admin {
     /// DUPLICATE_VOTER if the node is already a voter, or REQUEST_TIMED_OUT if it did not catch up in time. Also fails
     /// if the request fails.
     pub async fn add_voter(&self, voter: &NewVoter) -> Result<()> {
-        let (name, host, port) = &voter.listener;
+        let ListenerEndpoint { name, host, port } = &voter.listener;
         let request = AddRaftVoterRequest {
             timeout_ms: self.timeout_ms(),
             voter_id: voter.id,

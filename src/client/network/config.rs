@@ -215,6 +215,15 @@ impl Partitioner {
     }
 }
 
+/// The configuration of a transactional producer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransactionConfig {
+    /// `transactional.id`
+    pub id: String,
+    /// `transaction.timeout.ms`
+    pub timeout_ms: i32,
+}
+
 /// The configuration of a producer.
 #[derive(Debug, Clone)]
 pub struct ProducerConfig {
@@ -250,8 +259,8 @@ pub struct ProducerConfig {
     pub partitioner: Partitioner,
     /// `retry.backoff.ms` and `retry.backoff.max.ms`
     pub retry: Backoff,
-    /// `transactional.id` and `transaction.timeout.ms`
-    pub transactional: Option<(String, i32)>,
+    /// Set if the producer has a transactional id.
+    pub transactional: Option<TransactionConfig>,
 }
 
 impl ProducerConfig {
@@ -298,9 +307,10 @@ impl ProducerConfig {
                 Partitioner::new(values)
             },
             retry: Backoff::from_retry_config(values),
-            transactional: values
-                .get(producer::TRANSACTIONAL_ID)
-                .map(|id| (id, i32::try_from(values.get(producer::TRANSACTION_TIMEOUT_MS)).unwrap_or(i32::MAX))),
+            transactional: values.get(producer::TRANSACTIONAL_ID).map(|id| TransactionConfig {
+                id,
+                timeout_ms: i32::try_from(values.get(producer::TRANSACTION_TIMEOUT_MS)).unwrap_or(i32::MAX),
+            }),
         })
     }
 }

@@ -43,8 +43,10 @@ pub struct CsvOptions {
     pub text_columns: Vec<String>,
     /// The number of trailing rows to skip. By default, only rows detected as totals are skipped.
     pub skip_footer: Option<u64>,
-    /// The names of the declared schema's text fields, followed by the names of its numeric and boolean fields.
-    pub declared: [Vec<String>; 2],
+    /// The names of the declared schema's text fields.
+    pub declared_text_fields: Vec<String>,
+    /// The names of the declared schema's numeric and boolean fields.
+    pub declared_number_fields: Vec<String>,
     /// The names of all the declared schema's fields. A column that matches a field case-insensitively is renamed to
     /// that field.
     pub fields: Vec<String>,
@@ -82,6 +84,13 @@ pub struct Csv {
 /// A complete file: the sample that was already read, the rest of the source, and a final newline.
 type Whole<R> = Chain<Chain<Cursor<Vec<u8>>, R>, &'static [u8]>;
 
+/// The empty rows that were skipped after the header.
+#[derive(Clone, Copy)]
+struct EmptyRows {
+    first_line: u64,
+    count: u64,
+}
+
 /// A row reader that skips a leading `sep=` line.
 struct Rows<R> {
     reader: csv::Reader<Unpadded<Whole<R>>>,
@@ -100,8 +109,7 @@ struct Rows<R> {
     repeats_row: bool,
     /// The number of columns, or 0 until the header has been read.
     columns: usize,
-    /// The line number of the first empty row skipped after the header, and the number of such rows.
-    empty_rows: Option<(u64, u64)>,
+    empty_rows: Option<EmptyRows>,
     /// The Markdown code fence above the header, if there is one.
     fence: Option<Fence>,
 }
@@ -168,7 +176,8 @@ impl<R: Read> Rows<R> {
 
             // In a single-column file, an empty line may be a missing value, and `""` certainly is one.
             if self.columns == 1 && self.line > self.next_line {
-                self.empty_rows.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
+                self.empty_rows.get_or_insert(EmptyRows { first_line: self.next_line, count: 0 }).count +=
+                    self.line - self.next_line;
             }
             self.next_line = self.line + inner_newlines + 1;
 
@@ -176,7 +185,7 @@ impl<R: Read> Rows<R> {
                 return Ok(true);
             }
             if self.columns > 0 && self.record.len() > 1 {
-                self.empty_rows.get_or_insert((self.line, 0)).1 += 1;
+                self.empty_rows.get_or_insert(EmptyRows { first_line: self.line, count: 0 }).count += 1;
             }
         }
 
@@ -545,7 +554,7 @@ fn add_row_notices<R: Read>(rows: &Rows<R>, notices: &mut Vec<String>) {
                  them become one cell: quote the entire cell, and double the marks within it"
         ));
     }
-    if let Some((line, count)) = rows.empty_rows {
+    if let Some(EmptyRows { first_line: line, count }) = rows.empty_rows {
         let others = if count == 1 { String::new() } else { format!(" (and {} more)", count - 1) };
         notices.push(format!("line {line}{others} is not sent: it has no values"));
     }
@@ -624,7 +633,7 @@ fn typed_column(
     options: &CsvOptions,
     notices: &mut Vec<String>,
 ) -> Option<(String, Type)> {
-    if options.text_columns.contains(&name) || options.declared[0].contains(&name) {
+    if options.text_columns.contains(&name) || options.declared_text_fields.contains(&name) {
         return Some((name, Type::Text));
     }
 
@@ -642,7 +651,7 @@ fn typed_column(
 
     let kind = match seen.kind(options.decimal, file_decimal) {
         // Parse the column as numbers anyway, so that the schema rejects only the non-numeric cells.
-        Some(Type::Text) if options.declared[1].contains(&name) => {
+        Some(Type::Text) if options.declared_number_fields.contains(&name) => {
             Type::Number(options.decimal.or(file_decimal).unwrap_or(DecimalSeparator::Point))
         }
         kind => kind.unwrap_or_else(unclear),

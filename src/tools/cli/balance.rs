@@ -5,7 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use strandline_admin::Admin;
-use strandline_admin::balance::{BalanceReport, BrokerLoad, ReassignmentOptions, ReassignmentProgress};
+use strandline_admin::balance::{
+    BalanceReport, BrokerLoad, BrokerLoadChange, ReassignmentOptions, ReassignmentProgress,
+};
 use strandline_common::ids::NodeId;
 
 use super::Failure;
@@ -69,7 +71,9 @@ impl Balance {
                 |load: &BrokerLoad| json!({"bytes": load.bytes, "replicas": load.replicas, "leaders": load.leaders});
             let brokers = report.brokers.iter();
             let brokers =
-                brokers.map(|(id, before, after)| json!({"broker": id, "before": load(before), "after": load(after)}));
+                brokers.map(|BrokerLoadChange { id, before, after }| {
+json!({"broker": id, "before": load(before), "after": load(after)})
+});
             let moves = moves.map(|row| move_columns.iter().map(|name| (*name).to_owned()).zip(row).collect::<Value>());
             let summary = json!({
                 "dry_run": self.dry_run,
@@ -89,7 +93,7 @@ impl Balance {
         }
 
         let mut table = Table::new(&["broker", "bytes", "replicas", "leaders"]);
-        for (id, before, after) in &report.brokers {
+        for BrokerLoadChange { id, before, after } in &report.brokers {
             let change = |metric: fn(&BrokerLoad) -> u64| match (metric(before), metric(after)) {
                 (before, after) if before == after => json!(before.to_string()),
                 (before, after) => json!(format!("{before} -> {after}")),

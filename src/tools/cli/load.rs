@@ -176,6 +176,8 @@ impl Load {
     }
 
     fn csv_options(&self, declared: &Declaration) -> Result<CsvOptions, Failure> {
+        let [declared_text_fields, declared_number_fields] =
+            declared.as_ref().map(|schema| schema.text_and_number_fields()).unwrap_or_default();
         Ok(CsvOptions {
             separator: self.separator()?,
             decimal: self.decimal,
@@ -185,7 +187,8 @@ impl Load {
             text_columns: self.text.clone(),
             skip_footer: self.skip_footer,
             fields: declared.as_ref().and_then(|schema| schema.fields()).unwrap_or_default(),
-            declared: declared.as_ref().map(|schema| schema.text_and_number_fields()).unwrap_or_default(),
+            declared_text_fields,
+            declared_number_fields,
         })
     }
 

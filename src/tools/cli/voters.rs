@@ -54,8 +54,7 @@ impl AddVoter {
         }
 
         let action = if self.dry_run { "DRY RUN of adding" } else { "Added" };
-        let NewVoter { id, directory_id, listener: (name, host, port) } = &voter;
-        let endpoint = listener::ListenerEndpoint { name: name.clone(), host: host.clone(), port: *port };
+        let NewVoter { id, directory_id, listener: endpoint } = &voter;
         writeln!(output, "{action} controller {id} with directory id {directory_id} and endpoints: {endpoint}")?;
         Ok(())
     }
@@ -89,7 +88,7 @@ impl AddVoter {
         let dir = dirs.first().map(Path::new).unwrap_or(Path::new("."));
         let meta = MetaProperties::read(RealFs::shared().as_ref(), dir)?;
         let meta = meta.ok_or_else(|| format!("Unable to read meta.properties from {}", dir.display()))?;
-        let listener = (endpoint.name.clone(), host, port);
+        let listener = listener::ListenerEndpoint { name: endpoint.name.clone(), host, port };
         Ok(NewVoter { id: rules::node_id(&values), directory_id: meta.directory_id, listener })
     }
 }

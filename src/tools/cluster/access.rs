@@ -6,7 +6,7 @@
 use strandline_config::listener::SecurityProtocol;
 use strandline_security::Secret;
 
-use super::ca::{CertificateAuthority, subject_alt_names};
+use super::ca::{CertificateAuthority, IssuedCertificate, subject_alt_names};
 use super::settings::BrokerSettings;
 
 /// The internal user that brokers and the cluster's own clients authenticate as.
@@ -32,6 +32,14 @@ impl From<ClusterAccessError> for String {
     }
 }
 
+/// A user's certificate and private key, both in PEM.
+#[derive(Debug, Clone)]
+struct ClientCertificate {
+    user: String,
+    certificate: String,
+    key: Secret,
+}
+
 /// The protocols, certificates and credentials that clients need to connect to a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterAccess {
@@ -43,8 +51,8 @@ pub struct ClusterAccess {
     pub users: Vec<(String, Secret)>,
     /// The protocols of the additional listeners.
     pub additional_protocols: Vec<SecurityProtocol>,
-    /// `(user, certificate, key)` in PEM for each user. Empty unless the SSL listener requires client certificates.
-    client_certificates: Vec<(String, String, Secret)>,
+    /// One for each user. Empty unless the SSL listener requires client certificates.
+    client_certificates: Vec<ClientCertificate>,
 }
 
 /// Security options for a new cluster.
@@ -135,8 +143,8 @@ impl ClusterAccess {
         }
 
         let user = user.unwrap_or(OWN_USER);
-        let (_, certificate, key) = self.client_certificates.iter().find(|(name, ..)| name == user)?;
-        Some((certificate.as_str(), key))
+        let found = self.client_certificates.iter().find(|certificate| certificate.user == user)?;
+        Some((&found.certificate, &found.key))
     }
 
     fn require_client_certificates(
@@ -147,8 +155,12 @@ impl ClusterAccess {
         settings.set("listener.name.ssl.ssl.client.auth", "required");
         settings.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/,DEFAULT");
         for user in std::iter::once(OWN_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
-            let (certificate, key) = ca.issue_certificate(user, subject_alt_names(""), None)?;
-            self.client_certificates.push((user.to_owned(), certificate, Secret::new(key)));
+            let IssuedCertificate { certificate, key } = ca.issue_certificate(user, subject_alt_names(""), None)?;
+            self.client_certificates.push(ClientCertificate {
+                user: user.to_owned(),
+                certificate,
+                key: Secret::new(key),
+            });
         }
         Ok(())
     }
@@ -284,7 +296,7 @@ fn generate_certificates(settings: &mut BrokerSettings, host: &str) -> Result<Ce
     names.sort();
     names.dedup();
 
-    let (certificate, key) = authority.issue_certificate("broker", names, None)?;
+    let IssuedCertificate { certificate, key } = authority.issue_certificate("broker", names, None)?;
     settings.set("ssl.keystore.certificate.chain", &certificate);
     settings.set("ssl.keystore.key", &key);
     settings.set("ssl.truststore.certificates", &authority.certificate);

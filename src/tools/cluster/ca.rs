@@ -57,6 +57,12 @@ impl Validity {
     }
 }
 
+/// A certificate and its private key, both in PEM.
+pub(super) struct IssuedCertificate {
+    pub(super) certificate: String,
+    pub(super) key: String,
+}
+
 /// A CA certificate and its private key.
 pub(super) struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
@@ -101,7 +107,7 @@ impl CertificateAuthority {
         name: &str,
         hosts: Vec<String>,
         validity: Option<Validity>,
-    ) -> Result<(String, String), String> {
+    ) -> Result<IssuedCertificate, String> {
         let describe = |cause: rcgen::Error| format!("a certificate for {name}: {cause}");
         let key = KeyPair::generate().map_err(describe)?;
 
@@ -115,7 +121,8 @@ impl CertificateAuthority {
             validity.apply(&mut params);
         }
 
-        Ok((params.signed_by(&key, &self.issuer).map_err(describe)?.pem(), key.serialize_pem()))
+        let certificate = params.signed_by(&key, &self.issuer).map_err(describe)?.pem();
+        Ok(IssuedCertificate { certificate, key: key.serialize_pem() })
     }
 }
 

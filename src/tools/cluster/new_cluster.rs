@@ -23,7 +23,7 @@ use strandline_metadata::plan::credential_record;
 use strandline_security::Secret;
 use strandline_security::sasl::scram::{MIN_ITERATIONS, ScramHashAlgorithm, StoredScramCredential};
 
-use super::ca::{self, CertificateAuthority, Validity, subject_alt_names};
+use super::ca::{self, CertificateAuthority, IssuedCertificate, Validity, subject_alt_names};
 
 /// The user that brokers authenticate as.
 const BROKER: &str = "broker";
@@ -146,7 +146,7 @@ impl NewCluster {
         for (index, address) in addresses.iter().enumerate() {
             let id = NodeId::try_from(index + 1).unwrap_or(NodeId::MAX);
             let dir = format!("node-{id}");
-            let (certificate, key) =
+            let IssuedCertificate { certificate, key } =
                 authority.issue_certificate(&dir, subject_alt_names(&address.host), Some(validity.for_node(id)))?;
 
             // Backslashes must be escaped in a properties file.

@@ -13,6 +13,7 @@ use strandline_admin::nodes::VoterChange;
 use strandline_admin::quorum::NewVoter;
 use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
+use strandline_config::listener::ListenerEndpoint;
 use strandline_controller::QuorumNode;
 use strandline_network::offsets::retrying;
 use strandline_protocol::ErrorCode;
@@ -153,7 +154,8 @@ impl LocalCluster {
 
             let id = observer.id;
             let directory_id = observer.directory_id;
-            let voter = NewVoter { id, directory_id, listener: (CONTROLLERS.to_owned(), host.clone(), port) };
+            let listener = ListenerEndpoint { name: CONTROLLERS.to_owned(), host: host.clone(), port };
+            let voter = NewVoter { id, directory_id, listener };
             match retrying(admin.network(), admin.timeout(), || admin.add_voter(&voter)).await {
                 // An earlier attempt succeeded, but its response was lost.
                 Err(error) if error.code() == Some(ErrorCode::DUPLICATE_VOTER) => {}

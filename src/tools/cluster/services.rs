@@ -250,9 +250,16 @@ struct Client {
     peer: SocketAddr,
     /// The principal from the client certificate.
     certificate_principal: Option<Principal>,
-    /// The last `Authorization` header, its principal, and when it was verified. Cached because password verification
-    /// is slow.
-    verified_login: Mutex<Option<(String, Principal, Duration)>>,
+    /// Cached because password verification is slow.
+    verified_login: Mutex<Option<VerifiedLogin>>,
+}
+
+/// A connection's last successful login.
+#[derive(Debug, Clone)]
+struct VerifiedLogin {
+    authorization_header: String,
+    principal: Principal,
+    verified_at: Duration,
 }
 
 /// The state shared by a service's request handlers.
@@ -282,14 +289,19 @@ impl ServiceState {
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
         let cached = client.verified_login.lock().clone();
-        if let Some((_, principal, _)) =
-            cached.filter(|(cached_header, _, at)| cached_header == header && now < *at + LOGIN_CACHE_TTL)
+        if let Some(login) = cached
+            && login.authorization_header == header
+            && now < login.verified_at + LOGIN_CACHE_TTL
         {
-            return Some(principal);
+            return Some(login.principal);
         }
 
         let principal = broker.log_in_over_http(logins, header).await?;
-        *client.verified_login.lock() = Some((header.to_owned(), principal.clone(), now));
+        *client.verified_login.lock() = Some(VerifiedLogin {
+            authorization_header: header.to_owned(),
+            principal: principal.clone(),
+            verified_at: now,
+        });
         Some(principal)
     }
 }

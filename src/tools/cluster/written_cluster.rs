@@ -22,7 +22,7 @@ use strandline_log::meta_properties::{self, MetaProperties};
 use strandline_security::expiry::CertificateSummary;
 
 use super::BrokerSettings;
-use super::ca::{self, CertificateAuthority, Validity, subject_alt_names};
+use super::ca::{self, CertificateAuthority, IssuedCertificate, Validity, subject_alt_names};
 use super::new_cluster::{InitError, NewFile, as_value, bracket_ipv6};
 
 /// The maximum size of an input file.
@@ -124,7 +124,7 @@ impl<'a> WrittenCluster<'a> {
         let meta = MetaProperties { cluster_id: self.cluster_id()?, node_id: id, directory_id: Uuid::random() };
         let (authority, _) = self.authority()?;
         let validity = Validity::days(now, days).for_node(id);
-        let (certificate, key) =
+        let IssuedCertificate { certificate, key } =
             authority.issue_certificate(&format!("node-{id}"), subject_alt_names(host), Some(validity))?;
 
         let files = vec![
@@ -148,7 +148,7 @@ impl<'a> WrittenCluster<'a> {
 
         let keystore = |WrittenNode { id, hosts, .. }: &WrittenNode| {
             let names = hosts.iter().flat_map(|host| subject_alt_names(host)).collect();
-            let (certificate, key) =
+            let IssuedCertificate { certificate, key } =
                 authority.issue_certificate(&format!("node-{id}"), names, Some(validity.for_node(*id)))?;
             Ok(NewFile::secret(format!("node-{id}/keystore.pem"), format!("{certificate}{key}")))
         };

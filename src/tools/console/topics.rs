@@ -113,6 +113,7 @@ pub(super) async fn get(
     // Ignore errors, because the user may not have permission to read configs.
     let configs = console.with_timeout(console.admin().describe_configs(&[ConfigResource::Topic(name)])).await;
     let mirror = configs.ok().and_then(|mut described| mirror_state(&described.pop()?.1.ok()?));
+    let mirror = mirror.map(|mirror| (mirror.source_cluster_id, mirror.state));
     Ok(Json(TopicRow { mirror, ..row }))
 }
 

@@ -185,8 +185,8 @@ fn is_copied(config: &ConfigEntry) -> bool {
 /// Returns whether a config would have a different value after a restore onto a broker with the same static properties.
 fn is_lost(config: &ConfigEntry) -> bool {
     let is_dynamic = |source: i8| [DYNAMIC_BROKER_CONFIG, DYNAMIC_DEFAULT_BROKER_CONFIG].contains(&source);
-    let static_value = config.synonyms.iter().find(|(.., source)| !is_dynamic(*source));
-    let is_same = static_value.is_some_and(|(_, value, _)| value.is_some() && *value == config.value);
+    let static_value = config.synonyms.iter().find(|synonym| !is_dynamic(synonym.source));
+    let is_same = static_value.is_some_and(|synonym| synonym.value.is_some() && synonym.value == config.value);
     is_dynamic(config.source) && !is_copied(config) && !is_same
 }
 

@@ -232,7 +232,8 @@ fn token_source(
     Ok(Arc::new(OAuthTokenEndpoint {
         tls: if endpoint_url.is_secure { Some(TlsClient::new(&TlsSettings::from_config(keys)?)?) } else { None },
         url: endpoint_url,
-        client: (id, secret),
+        client_id: id,
+        client_secret: secret,
         scope,
         url_encodes_credentials: keys.client_only(key::SASL_OAUTHBEARER_HEADER_URLENCODE),
         timeout: Duration::from_millis(timeout_ms.filter(|timeout_ms| *timeout_ms > 0).unwrap_or(10_000)),

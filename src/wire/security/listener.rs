@@ -28,7 +28,7 @@ use super::sasl::SaslMechanism;
 use super::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
 use super::sasl::server::SaslPlainPasswords;
 use super::store;
-use super::tls::{TlsSettings, system};
+use super::tls::{TlsSettings, TlsTrustSource, system};
 use super::tls_eof::EofTolerantStream;
 use super::trust::{ClientCertificateVerifier, is_for};
 
@@ -197,7 +197,7 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
         builder.with_no_client_auth()
     } else {
         let trusted = match &settings.trust {
-            Some((source, password)) => store::trusted(source, password.as_ref())?,
+            Some(TlsTrustSource { store: source, password }) => store::trusted(source, password.as_ref())?,
             None => system()?.to_vec(),
         };
         let trust = ClientCertificateVerifier::new(provider, trusted, client_auth == "required")?;
@@ -211,7 +211,7 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
 
     // Ignore truststore errors, because a listener that does not request client certificates works without a
     // truststore.
-    let trusted = settings.trust.as_ref().and_then(|(source, password)| store::trusted(source, password.as_ref()).ok());
+    let trusted = settings.trust.as_ref().and_then(|trust| store::trusted(&trust.store, trust.password.as_ref()).ok());
     let first_to_expire = first_to_expire(&identity.cert, &trusted.unwrap_or_default());
     let own = identity.cert.first().cloned();
 

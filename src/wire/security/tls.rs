@@ -63,13 +63,22 @@ fn file(source: &KeystoreSource) -> Option<&str> {
     }
 }
 
+/// Where the trusted certificates come from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsTrustSource {
+    /// The truststore.
+    pub store: KeystoreSource,
+    /// The truststore's password.
+    pub password: Option<Secret>,
+}
+
 /// The TLS settings (`ssl.*`) of a client or a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsSettings {
     /// The private key and certificate chain to present to peers.
     pub identity: Option<TlsIdentitySource>,
-    /// The certificates to trust and the truststore's password, or `None` to use the system's trusted certificates.
-    pub trust: Option<(KeystoreSource, Option<Secret>)>,
+    /// The certificates to trust, or `None` to use the system's trusted certificates.
+    pub trust: Option<TlsTrustSource>,
     /// Whether to verify that the broker's certificate matches the host name used to connect.
     pub checks_name: bool,
     versions: Vec<String>,
@@ -113,7 +122,8 @@ impl TlsSettings {
         let identification_algorithm = keys.get(key::SSL_ENDPOINT_IDENTIFICATION_ALGORITHM);
         Ok(TlsSettings {
             identity,
-            trust: trust.map(|trust| (trust, secret(keys.get(key::SSL_TRUSTSTORE_PASSWORD)))),
+            trust: trust
+                .map(|trust| TlsTrustSource { store: trust, password: secret(keys.get(key::SSL_TRUSTSTORE_PASSWORD)) }),
             checks_name: !identification_algorithm.is_empty() && !identification_algorithm.eq_ignore_ascii_case("none"),
             versions: keys.get(key::SSL_ENABLED_PROTOCOLS),
             suites: keys.get(key::SSL_CIPHER_SUITES),
@@ -123,7 +133,7 @@ impl TlsSettings {
     /// Returns the paths of all files with certificates and keys.
     pub fn files(&self) -> impl Iterator<Item = &str> {
         let identity_sources = self.identity.iter().flat_map(|identity| [Some(&identity.store), identity.key.as_ref()]);
-        let trust_sources = self.trust.iter().map(|(source, _)| source);
+        let trust_sources = self.trust.iter().map(|trust| &trust.store);
         identity_sources.flatten().chain(trust_sources).filter_map(file)
     }
 
@@ -171,7 +181,7 @@ impl TlsSettings {
     ) -> Result<ServerCertificateVerifier, SecurityConfigError> {
         let trusted = match &self.trust {
             _ if !verifies => None,
-            Some((source, password)) => Some(store::trusted(source, password.as_ref())?),
+            Some(TlsTrustSource { store: source, password }) => Some(store::trusted(source, password.as_ref())?),
             None => Some(system()?.to_vec()),
         };
         ServerCertificateVerifier::new(provider.clone(), trusted, self.checks_name)

@@ -139,8 +139,10 @@ pub struct OAuthTokenEndpoint {
     pub url: HttpUrl,
     /// The TLS client, for an `https` URL.
     pub tls: Option<TlsClient>,
-    /// The client's id and secret.
-    pub client: (String, Secret),
+    /// The OAuth client ID.
+    pub client_id: String,
+    /// The OAuth client secret.
+    pub client_secret: Secret,
     /// The OAuth scope to request.
     pub scope: Option<String>,
     /// Whether to URL-encode the client ID and secret (`sasl.oauthbearer.header.urlencode`).
@@ -153,7 +155,7 @@ impl OAuthTokenSource for OAuthTokenEndpoint {
     fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a> {
         Box::pin(async move {
             let encode = |text: &str| if self.url_encodes_credentials { form_encoded(text) } else { text.to_owned() };
-            let credentials = format!("{}:{}", encode(&self.client.0), encode(self.client.1.reveal()));
+            let credentials = format!("{}:{}", encode(&self.client_id), encode(self.client_secret.reveal()));
             let headers = [
                 ("authorization", format!("Basic {}", STANDARD.encode(credentials))),
                 ("accept", "application/json".to_owned()),

@@ -29,6 +29,14 @@ struct InProgressRange {
     offsets: Range<Offset>,
 }
 
+/// The range of a partition's buffered messages.
+pub(crate) struct BufferedRange {
+    /// The offset and leader epoch of the first message.
+    pub(crate) first: CommittedOffset,
+    /// The offset after the last message.
+    pub(crate) end: Offset,
+}
+
 /// Messages that were fetched but not returned to Python yet.
 #[derive(Default)]
 pub(crate) struct Buffer {
@@ -96,16 +104,17 @@ impl Buffer {
         self.batches.is_empty()
     }
 
-    /// Returns, for each partition with messages in the buffer, the offset and epoch of the first message, and the
-    /// offset after the last.
-    pub(crate) fn buffered_positions(&self) -> HashMap<TopicPartition, (CommittedOffset, Offset)> {
-        let mut places: HashMap<TopicPartition, (CommittedOffset, Offset)> = HashMap::new();
+    /// Returns the buffered range of each partition that has messages in the buffer.
+    pub(crate) fn buffered_positions(&self) -> HashMap<TopicPartition, BufferedRange> {
+        let mut ranges: HashMap<TopicPartition, BufferedRange> = HashMap::new();
         for BufferedRecords { origin, records } in &self.batches {
             let first = records.records().next().map_or(records.next_offset(), |record| record.offset);
-            let place = places.entry(origin.partition().clone()).or_insert((origin.commit_of(first), 0));
-            place.1 = records.next_offset();
+            let range = ranges
+                .entry(origin.partition().clone())
+                .or_insert(BufferedRange { first: origin.commit_of(first), end: 0 });
+            range.end = records.next_offset();
         }
-        places
+        ranges
     }
 
     /// Drops the messages of these partitions from the buffer.

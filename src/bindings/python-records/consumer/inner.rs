@@ -29,7 +29,7 @@ use strandline_python_runtime::{errors, log, types};
 use strandline_python_source::ClusterSource;
 use tokio::sync::{MutexGuard, Notify};
 
-use crate::consumer::buffer::Buffer;
+use crate::consumer::buffer::{Buffer, BufferedRange};
 use crate::consumer::closing::Revoking;
 use crate::consumer::metrics::ConsumerMeters;
 use crate::consumer::seeks::EarlySeek;
@@ -400,8 +400,8 @@ impl Inner {
         let deadline = Instant::now() + self.api_timeout;
         loop {
             let mut reader = self.lock_resolved().await?;
-            if let Some((place, _)) = self.buffer.lock().buffered_positions().get(name) {
-                return Ok(place.offset);
+            if let Some(BufferedRange { first, .. }) = self.buffer.lock().buffered_positions().get(name) {
+                return Ok(first.offset);
             }
             let remaining = deadline.saturating_duration_since(Instant::now());
             tokio::select! {
@@ -416,13 +416,13 @@ impl Inner {
     pub(crate) fn handed_out(&self, reader: &Reader) -> HashMap<TopicPartition, CommittedOffset> {
         let mut all = reader.positions();
         let buffer = self.buffer.lock();
-        for (name, place) in buffer
+        for (name, first) in buffer
             .buffered_positions()
             .into_iter()
-            .map(|(name, (place, _))| (name, place))
+            .map(|(name, BufferedRange { first, .. })| (name, first))
             .chain(buffer.unfinished_positions())
         {
-            all.entry(name).and_modify(|position| *position = place);
+            all.entry(name).and_modify(|position| *position = first);
         }
         all
     }
@@ -431,9 +431,9 @@ impl Inner {
     /// means all partitions).
     pub(crate) fn rewind_buffered(&self, reader: &mut Reader, partitions: Option<&[TopicPartition]>) {
         let mut buffer = self.buffer.lock();
-        for (name, (place, _)) in buffer.buffered_positions() {
+        for (name, BufferedRange { first, .. }) in buffer.buffered_positions() {
             if partitions.is_none_or(|these| these.contains(&name)) {
-                reader.rewind(&name, place.offset);
+                reader.rewind(&name, first.offset);
                 buffer.drop_buffered(std::slice::from_ref(&name));
             }
         }

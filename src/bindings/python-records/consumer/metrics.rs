@@ -33,7 +33,7 @@ fn read(py: Python<'_>, inner: &Inner) -> PyResult<Py<PyDict>> {
 
     let buffer = inner.buffer.lock();
     let first_offsets =
-        buffer.buffered_positions().into_iter().map(|(partition, (first, _))| (partition, first.offset)).collect();
+        buffer.buffered_positions().into_iter().map(|(partition, range)| (partition, range.first.offset)).collect();
     let mut consumed = buffer.returned;
     consumed.count += received.count;
     consumed.bytes += received.bytes;

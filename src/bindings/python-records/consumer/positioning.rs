@@ -120,9 +120,9 @@ faces! {
         fn lag(&self, py, partition: PartitionArgument) -> Option<Offset> {
             let inner = self.inner()?;
             let reader = inner.lock_reader(py)?;
-            let places = inner.buffer.lock().buffered_positions();
-            let ahead = places.get(&partition.0).map_or(0, |(place, behind)| behind - place.offset);
-            Ok(reader.lag(&partition.0).map(|lag| lag + ahead))
+            let ranges = inner.buffer.lock().buffered_positions();
+            let buffered = ranges.get(&partition.0).map_or(0, |range| range.end - range.first.offset);
+            Ok(reader.lag(&partition.0).map(|lag| lag + buffered))
         }
     }
     Consumer {}

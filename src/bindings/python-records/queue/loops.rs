@@ -31,11 +31,17 @@ use super::message::{QueueMessage, outcome_for_exception};
 #[derive(Clone, Default)]
 pub(super) struct Current(Arc<Mutex<Iteration>>);
 
+/// The place in Python code that requested a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct CallSite {
+    code_address: usize,
+    bytecode_offset: i64,
+}
+
 #[derive(Default)]
 struct Iteration {
     job: Option<Py<QueueMessage>>,
-    /// The code object address and bytecode offset of the caller that requested the message.
-    caller: Option<(usize, i64)>,
+    caller: Option<CallSite>,
     /// The `Loop` object from `queue/_loops.py` that watches the caller. Always `None` in explicit mode.
     watcher: Option<Py<PyAny>>,
     /// Whether a `for` loop over a stored iterator exited without an exception while this message was current.
@@ -205,11 +211,12 @@ fn handle_drop_error(py: Python<'_>, error: PyErr) {
 }
 
 /// Returns the address of the calling Python code object, and the offset of its current instruction.
-fn caller(py: Python<'_>) -> PyResult<(usize, i64)> {
+fn caller(py: Python<'_>) -> PyResult<CallSite> {
     static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let frame = GET_FRAME.import(py, "sys", "_getframe")?.call0()?;
     let code = frame.getattr(intern!(py, "f_code"))?;
-    Ok((code.as_ptr().addr(), frame.getattr(intern!(py, "f_lasti"))?.extract()?))
+    let bytecode_offset = frame.getattr(intern!(py, "f_lasti"))?.extract()?;
+    Ok(CallSite { code_address: code.as_ptr().addr(), bytecode_offset })
 }
 
 /// Settles the last message when all of the loop's iterators have been dropped.

@@ -117,9 +117,9 @@ fn plan(py: Python<'_>, report: &BalanceReport) -> PyResult<Py<PyAny>> {
     let before = PyDict::new(py);
     let after = PyDict::new(py);
     let load = |load: &BrokerLoad| names::types::BrokerLoad.call(py, (load.bytes, load.replicas, load.leaders));
-    for (id, old, new) in &report.brokers {
-        before.set_item(id, load(old)?)?;
-        after.set_item(id, load(new)?)?;
+    for broker in &report.brokers {
+        before.set_item(broker.id, load(&broker.before)?)?;
+        after.set_item(broker.id, load(&broker.after)?)?;
     }
     Ok(names::types::MovePlan.call(py, (moves, before, after, &report.notes))?.unbind())
 }

@@ -35,7 +35,12 @@ const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
 /// http://127.0.0.1:...
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Console {
-    inner: ProcessLocal<(Arc<OpenConsole>, Arc<ClusterSource>)>,
+    inner: ProcessLocal<ConsoleState>,
+}
+
+struct ConsoleState {
+    open: Arc<OpenConsole>,
+    _source: Arc<ClusterSource>,
 }
 
 impl Console {
@@ -72,7 +77,7 @@ impl Console {
         let served = runtime::wait(py, async move { serve(admin, options, &host, port).await })??;
         let open = Arc::new(OpenConsole { url: served.url().to_owned(), server: Mutex::new(Some(served)) });
         source.keep_console(&open)?;
-        Ok(Console { inner: ProcessLocal::new("console", (open, source.clone())) })
+        Ok(Console { inner: ProcessLocal::new("console", ConsoleState { open, _source: source.clone() }) })
     }
 }
 
@@ -81,14 +86,14 @@ impl Console {
     /// The console's URL.
     #[getter]
     fn url(&self) -> PyResult<&str> {
-        Ok(&self.inner.get()?.0.url)
+        Ok(&self.inner.get()?.open.url)
     }
 
     /// Stop the console.
     ///
     /// Calling this method again has no effect.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        let open = self.inner.get()?.0.clone();
+        let open = self.inner.get()?.open.clone();
         Call::raw(open.close(Duration::ZERO), nothing).uncancellable().wait(py).map(drop)
     }
 
@@ -102,7 +107,7 @@ impl Console {
     }
 
     fn __repr__(&self) -> PyResult<String> {
-        let (open, _) = self.inner.get()?;
+        let ConsoleState { open, .. } = self.inner.get()?;
         let state = if open.is_closed() { ", closed" } else { "" };
         Ok(format!("<Console at {}{state}>", open.url))
     }

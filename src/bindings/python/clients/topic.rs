@@ -114,9 +114,14 @@ async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> R
     Ok(if counts.iter().all(|count| count.is_exact) { total } else { format!("about {total}") })
 }
 
-/// Returns the local and remote-only size of the leaders' logs, in bytes. The remote size is `None` if the object store
-/// does not respond.
-async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Option<i64>)> {
+/// The size of the leaders' logs, in bytes.
+struct TopicSizes {
+    local: i64,
+    /// The records that exist only in the object store; `None` if the store does not respond.
+    remote: Option<i64>,
+}
+
+async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<TopicSizes> {
     let mut local = 0;
     let mut remote = Some(0);
     let names = partitions(view);
@@ -132,7 +137,7 @@ async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Optio
         }
     }
 
-    Ok((local, remote))
+    Ok(TopicSizes { local, remote })
 }
 
 fn no_remote_size() -> PyErr {
@@ -141,7 +146,7 @@ fn no_remote_size() -> PyErr {
 }
 
 impl Topic {
-    fn sizes(&self, py: Python<'_>) -> PyResult<(i64, Option<i64>)> {
+    fn sizes(&self, py: Python<'_>) -> PyResult<TopicSizes> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let asking = async {
@@ -174,11 +179,13 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
         tokio::join!(estimated_record_count(admin, &view), tokio::time::timeout_at(deadline, sizes(admin, &view)));
     let records = records?;
     let size = match sizes {
-        Ok(Ok((local, Some(0)))) => bytes(local),
-        Ok(Ok((local, Some(remote)))) => {
+        Ok(Ok(TopicSizes { local, remote: Some(0) })) => bytes(local),
+        Ok(Ok(TopicSizes { local, remote: Some(remote) })) => {
             format!("{} ({} local, {} remote)", bytes(local + remote), bytes(local), bytes(remote))
         }
-        Ok(Ok((local, None))) => format!("{} local, and more in an object store that does not respond", bytes(local)),
+        Ok(Ok(TopicSizes { local, remote: None })) => {
+            format!("{} local, and more in an object store that does not respond", bytes(local))
+        }
         Ok(Err(error)) if error.is_unavailable() => "size unknown".to_owned(),
         Ok(Err(error)) => format!("size unknown ({error})"),
         Err(_) => "size unknown (a broker has not responded)".to_owned(),
@@ -258,14 +265,14 @@ impl Topic {
     /// The total size in bytes, before replication. This is `local_size` plus `remote_size`.
     #[getter]
     fn size(&self, py: Python<'_>) -> PyResult<i64> {
-        let (local, remote) = self.sizes(py)?;
+        let TopicSizes { local, remote } = self.sizes(py)?;
         Ok(local + remote.ok_or_else(no_remote_size)?)
     }
 
     /// The size in bytes of the records on broker disks, before replication.
     #[getter]
     fn local_size(&self, py: Python<'_>) -> PyResult<i64> {
-        Ok(self.sizes(py)?.0)
+        Ok(self.sizes(py)?.local)
     }
 
     /// The size in bytes of the records that exist only in tiered storage.
@@ -273,7 +280,7 @@ impl Topic {
     /// Always 0 on Apache Kafka, which does not report it.
     #[getter]
     fn remote_size(&self, py: Python<'_>) -> PyResult<i64> {
-        self.sizes(py)?.1.ok_or_else(no_remote_size)
+        self.sizes(py)?.remote.ok_or_else(no_remote_size)
     }
 
     /// Return another topic of the same cluster.

@@ -33,16 +33,21 @@ use crate::cluster::request_fault::RequestFault;
 /// 0 True
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Broker {
-    inner: ProcessLocal<(Arc<LocalBrokers>, NodeId)>,
+    inner: ProcessLocal<BrokerRef>,
+}
+
+struct BrokerRef {
+    brokers: Arc<LocalBrokers>,
+    id: NodeId,
 }
 
 impl Broker {
     pub(crate) fn new(brokers: Arc<LocalBrokers>, id: NodeId) -> Broker {
-        Broker { inner: ProcessLocal::new("broker", (brokers, id)) }
+        Broker { inner: ProcessLocal::new("broker", BrokerRef { brokers, id }) }
     }
 
     pub(super) fn open(&self) -> PyResult<(&Arc<LocalBrokers>, NodeId)> {
-        let (brokers, id) = self.inner.get()?;
+        let BrokerRef { brokers, id } = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }
@@ -50,7 +55,7 @@ impl Broker {
     }
 
     fn now(&self) -> PyResult<BrokerState> {
-        let (brokers, id) = self.inner.get()?;
+        let BrokerRef { brokers, id } = self.inner.get()?;
         brokers.local().state(*id).map_err(errors::local)
     }
 
@@ -74,7 +79,7 @@ impl Broker {
     /// The broker's node ID.
     #[getter]
     fn id(&self) -> PyResult<NodeId> {
-        Ok(self.inner.get()?.1)
+        Ok(self.inner.get()?.id)
     }
 
     /// Whether the broker is running. A paused broker counts as running.
@@ -103,7 +108,7 @@ impl Broker {
     /// The broker's process ID, or `None` if it is not running in a separate process.
     #[getter]
     fn pid(&self) -> PyResult<Option<i32>> {
-        let (brokers, id) = self.inner.get()?;
+        let BrokerRef { brokers, id } = self.inner.get()?;
         brokers.local().pid(*id).map_err(errors::local)
     }
 
@@ -112,7 +117,7 @@ impl Broker {
     /// `None` if the process is still running or the cluster does not use `isolation="process"`.
     #[getter]
     fn exit_code(&self) -> PyResult<Option<i32>> {
-        let (brokers, id) = self.inner.get()?;
+        let BrokerRef { brokers, id } = self.inner.get()?;
         brokers.local().exit_code(*id).map_err(errors::local)
     }
 
@@ -121,7 +126,7 @@ impl Broker {
     /// Empty unless the cluster uses `isolation="process"`.
     #[getter]
     fn log(&self) -> PyResult<Vec<String>> {
-        let (brokers, id) = self.inner.get()?;
+        let BrokerRef { brokers, id } = self.inner.get()?;
         brokers.local().log(*id).map_err(errors::local)
     }
 

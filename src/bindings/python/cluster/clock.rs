@@ -34,12 +34,17 @@ use strandline_python_source::time::{ClusterTime, LAST};
 /// 8 days, 0:00:00 0
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Clock {
-    inner: ProcessLocal<(ClusterTime, Arc<LocalBrokers>)>,
+    inner: ProcessLocal<ClockState>,
+}
+
+struct ClockState {
+    time: ClusterTime,
+    brokers: Arc<LocalBrokers>,
 }
 
 impl Clock {
     pub(crate) fn new(time: ClusterTime, brokers: Arc<LocalBrokers>) -> Clock {
-        Clock { inner: ProcessLocal::new("clock", (time, brokers)) }
+        Clock { inner: ProcessLocal::new("clock", ClockState { time, brokers }) }
     }
 }
 
@@ -54,7 +59,7 @@ impl Clock {
     /// The current time in milliseconds since the Unix epoch, like a message timestamp.
     #[getter]
     fn timestamp(&self) -> PyResult<Timestamp> {
-        Ok(self.inner.get()?.0.now())
+        Ok(self.inner.get()?.time.now())
     }
 
     /// Advance a manual clock and wait for all tasks that become due.
@@ -73,7 +78,7 @@ impl Clock {
     /// RuntimeError
     ///     If the cluster uses the system clock.
     fn advance(&self, py: Python<'_>, duration: &Bound<'_, PyAny>) -> PyResult<()> {
-        let (time, brokers) = self.inner.get()?;
+        let ClockState { time, brokers } = self.inner.get()?;
         let ClusterTime::Manual(clock) = time else {
             let message =
                 "this cluster uses the system clock: create it with Cluster(clock=\"manual\") to change its time";
@@ -92,7 +97,7 @@ impl Clock {
     }
 
     fn __repr__(&self) -> PyResult<String> {
-        let (time, _) = self.inner.get()?;
+        let ClockState { time, .. } = self.inner.get()?;
         let what = match time {
             ClusterTime::System => "the machine's",
             ClusterTime::Manual(_) => "moved by hand",

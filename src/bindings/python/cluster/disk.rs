@@ -39,13 +39,18 @@ use strandline_python_source::brokers::LocalBrokers;
 /// 0 died running
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Disk {
-    inner: ProcessLocal<(Arc<LocalBrokers>, NodeId)>,
+    inner: ProcessLocal<DiskRef>,
+}
+
+struct DiskRef {
+    brokers: Arc<LocalBrokers>,
+    id: NodeId,
 }
 
 impl Disk {
     pub(crate) fn new(brokers: Arc<LocalBrokers>, id: NodeId) -> PyResult<Disk> {
         brokers.local().state(id).map_err(errors::local)?;
-        Ok(Disk { inner: ProcessLocal::new("disk", (brokers, id)) })
+        Ok(Disk { inner: ProcessLocal::new("disk", DiskRef { brokers, id }) })
     }
 
     fn wait<F: Future<Output = Result<(), LocalError>> + Send + 'static>(
@@ -53,7 +58,7 @@ impl Disk {
         py: Python<'_>,
         act: impl FnOnce(Arc<LocalBrokers>, NodeId) -> F,
     ) -> PyResult<()> {
-        let (brokers, id) = self.inner.get()?;
+        let DiskRef { brokers, id } = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }
@@ -147,6 +152,6 @@ impl Disk {
     }
 
     fn __repr__(&self) -> PyResult<String> {
-        Ok(format!("<Disk of broker {}>", self.inner.get()?.1))
+        Ok(format!("<Disk of broker {}>", self.inner.get()?.id))
     }
 }

@@ -154,24 +154,29 @@ const PER_BROKER_KEYS: [&str; 8] = [
 /// b'UA' b'EWR-IAH'
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Cluster {
-    inner: ProcessLocal<(Arc<LocalBrokers>, Arc<ClusterSource>)>,
+    inner: ProcessLocal<ClusterState>,
+}
+
+struct ClusterState {
+    brokers: Arc<LocalBrokers>,
+    source: Arc<ClusterSource>,
 }
 
 impl Cluster {
     pub(crate) fn from_parts(brokers: Arc<LocalBrokers>, source: Arc<ClusterSource>) -> Cluster {
-        Cluster { inner: ProcessLocal::new("cluster", (brokers, source)) }
+        Cluster { inner: ProcessLocal::new("cluster", ClusterState { brokers, source }) }
     }
 
     /// Returns the brokers, or an error if the cluster is closed or has failed.
     pub(crate) fn running(&self) -> PyResult<Arc<LocalBrokers>> {
         self.source()?;
-        Ok(self.inner.get()?.0.clone())
+        Ok(self.inner.get()?.brokers.clone())
     }
 }
 
 impl Cluster {
     pub(crate) fn source(&self) -> PyResult<&Arc<ClusterSource>> {
-        let (brokers, source) = self.inner.get()?;
+        let ClusterState { brokers, source } = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }
@@ -181,7 +186,7 @@ impl Cluster {
 
 impl Cluster {
     fn closing(&self, py: Python<'_>, cause: CloseCause) -> PyResult<Call> {
-        let (brokers, source) = self.inner.get()?;
+        let ClusterState { brokers, source } = self.inner.get()?;
         let brokers = brokers.clone();
         let source = source.clone();
         let callbacks = source.begin_close(py, cause)?;
@@ -315,7 +320,7 @@ impl Cluster {
     /// The comma-separated `host:port` addresses that any Kafka client can connect to.
     #[getter]
     fn bootstrap_servers(&self) -> PyResult<String> {
-        Ok(self.inner.get()?.1.bootstrap())
+        Ok(self.inner.get()?.source.bootstrap())
     }
 
     /// The schema registry URL. With multiple brokers, a comma-separated list of URLs.
@@ -335,7 +340,7 @@ impl Cluster {
     /// []
     #[getter]
     fn schema_registry_url(&self) -> PyResult<String> {
-        let urls = self.inner.get()?.0.local.schema_registries();
+        let urls = self.inner.get()?.brokers.local.schema_registries();
         if urls.is_empty() {
             Err(errors::invalid("this cluster has no schema registry: start it with schema_registry=True"))
         } else {
@@ -360,7 +365,7 @@ impl Cluster {
     /// {'namespaces': [['topics']]}
     #[getter]
     fn iceberg_catalog_url(&self) -> PyResult<String> {
-        let urls = self.inner.get()?.0.local.iceberg_catalogs();
+        let urls = self.inner.get()?.brokers.local.iceberg_catalogs();
         if urls.is_empty() {
             Err(errors::invalid("this cluster has no Iceberg catalog: start it with iceberg=True"))
         } else {
@@ -406,7 +411,7 @@ impl Cluster {
         style: &str,
         protocol: Option<&str>,
     ) -> PyResult<Bound<'py, PyDict>> {
-        let (brokers, source) = self.inner.get()?;
+        let ClusterState { brokers, source } = self.inner.get()?;
         if style == "schema-registry" {
             let url = self.schema_registry_url()?;
             return access::registry_config(py, &url, &brokers.access, user, &brokers.client_files_dir());
@@ -422,7 +427,7 @@ impl Cluster {
     /// A temporary directory is deleted when the cluster closes.
     #[getter]
     fn data_dir<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        let data_dir = &self.inner.get()?.0.data_dir;
+        let data_dir = &self.inner.get()?.brokers.data_dir;
         match data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir)) {
             Some(url) => url.into_bound_py_any(py),
             None => data_dir.into_bound_py_any(py),
@@ -436,7 +441,7 @@ impl Cluster {
     /// the last such table is released. Always 0 with `isolation="process"`.
     #[getter]
     fn held_bytes(&self) -> PyResult<u64> {
-        let (brokers, _) = self.inner.get()?;
+        let ClusterState { brokers, .. } = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }
@@ -463,7 +468,7 @@ impl Cluster {
     /// 4.0
     fn metrics<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         self.source()?;
-        let brokers = self.inner.get()?.0.clone();
+        let brokers = self.inner.get()?.brokers.clone();
         let metrics = runtime::wait(py, async move { brokers.local().metrics().await })?;
         let table = metrics_table(&metrics).map_err(|error| PyValueError::new_err(error.to_string()))?;
         names::metrics::Metrics.call(py, (NativeBatch::new(table),))
@@ -472,21 +477,21 @@ impl Cluster {
     /// The cluster's clock, which you can advance if the cluster uses `clock="manual"`.
     #[getter]
     fn clock(&self) -> PyResult<Clock> {
-        let (brokers, _) = self.inner.get()?;
+        let ClusterState { brokers, .. } = self.inner.get()?;
         Ok(Clock::new(brokers.time().clone(), brokers.clone()))
     }
 
     /// The brokers, sorted by node ID. Each can be stopped, killed, paused and restarted.
     #[getter]
     fn brokers(&self) -> PyResult<Vec<Broker>> {
-        let (brokers, _) = self.inner.get()?;
+        let ClusterState { brokers, .. } = self.inner.get()?;
         Ok(brokers.local().ids().into_iter().map(|id| Broker::new(brokers.clone(), id)).collect())
     }
 
     /// The network between the brokers, for injecting network partitions and latency.
     #[getter]
     fn network(&self) -> PyResult<Network> {
-        Ok(Network::new(self.inner.get()?.0.clone()))
+        Ok(Network::new(self.inner.get()?.brokers.clone()))
     }
 
     /// Return a broker's disk, for fault injection.
@@ -506,7 +511,7 @@ impl Cluster {
     /// InvalidRequestError
     ///     If no broker has this ID.
     fn disk(&self, broker: NodeId) -> PyResult<Disk> {
-        Disk::new(self.inner.get()?.0.clone(), broker)
+        Disk::new(self.inner.get()?.brokers.clone(), broker)
     }
 
     /// Wait until the cluster is healthy.
@@ -527,7 +532,7 @@ impl Cluster {
     fn wait_healthy(&self, py: Python<'_>, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         self.source()?;
-        let brokers = self.inner.get()?.0.clone();
+        let brokers = self.inner.get()?.brokers.clone();
         runtime::wait(py, async move { brokers.local().wait_healthy(within).await })?.map_err(local)
     }
 
@@ -578,7 +583,7 @@ impl Cluster {
     ) -> PyResult<NodeId> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         self.source()?;
-        let brokers = self.inner.get()?.0.clone();
+        let brokers = self.inner.get()?.brokers.clone();
         let not_in = not_in.unwrap_or_default();
         let waiting = async move { brokers.local().wait_leader(&topic, partition, &not_in, within).await };
         runtime::wait(py, waiting)?.map_err(local)
@@ -606,7 +611,7 @@ impl Cluster {
     ) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
         self.source()?;
-        let brokers = self.inner.get()?.0.clone();
+        let brokers = self.inner.get()?.brokers.clone();
         runtime::wait(py, async move { brokers.local().wait_in_sync(&topic, within).await })?.map_err(local)
     }
 
@@ -641,7 +646,7 @@ impl Cluster {
     }
 
     fn __repr__(&self) -> PyResult<String> {
-        let (brokers, source) = self.inner.get()?;
+        let ClusterState { brokers, source } = self.inner.get()?;
         let state = if brokers.is_closed() { ", closed" } else { "" };
         let services = [
             ("schema registry", brokers.local.schema_registries()),

@@ -30,8 +30,14 @@ use strandline_python_source::brokers::LocalBrokers;
 /// 0
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct RequestFault {
-    inner: ProcessLocal<(Arc<LocalBrokers>, NodeId, u64)>,
+    inner: ProcessLocal<FaultRef>,
     description: String,
+}
+
+struct FaultRef {
+    brokers: Arc<LocalBrokers>,
+    broker_id: NodeId,
+    fault_id: u64,
 }
 
 /// Returns the API with this Kafka name.
@@ -95,7 +101,10 @@ impl RequestFault {
         brokers.request_faults.lock().push((id, fault));
 
         let description = format!("broker {id} refuses {api}{limits} with {}", code.name());
-        Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), description })
+        Ok(RequestFault {
+            inner: ProcessLocal::new("fault", FaultRef { brokers: brokers.clone(), broker_id: id, fault_id: fault }),
+            description,
+        })
     }
 
     pub(crate) fn interrupting(
@@ -122,11 +131,14 @@ impl RequestFault {
             TransportFault::LoseResponse => "loses the responses to",
         };
         let description = format!("broker {id} {action} {api}{limits}");
-        Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), description })
+        Ok(RequestFault {
+            inner: ProcessLocal::new("fault", FaultRef { brokers: brokers.clone(), broker_id: id, fault_id: fault }),
+            description,
+        })
     }
 
     fn open(&self) -> PyResult<(&Arc<LocalBrokers>, NodeId, u64)> {
-        let (brokers, id, fault) = self.inner.get()?;
+        let FaultRef { brokers, broker_id: id, fault_id: fault } = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }

@@ -8,7 +8,7 @@ use strandline_network::metadata::MetadataSnapshot;
 use strandline_protocol::ErrorCode;
 
 use super::plan::{self, BalancerBroker, BalancerPartition, ReplicaPlacementEligibility, TooFewBrokers};
-use super::{BalanceReport, BrokerLoad, PartitionMove};
+use super::{BalanceReport, BrokerLoad, BrokerLoadChange, PartitionMove};
 use crate::Admin;
 
 /// The cluster's brokers and partitions, as they will be once the moves in progress complete.
@@ -259,7 +259,7 @@ impl BalancerClusterModel {
                  are being deleted"
             )
         });
-        let brokers = loads.into_iter().map(|(id, [before, after])| (id, before, after)).collect();
+        let brokers = loads.into_iter().map(|(id, [before, after])| BrokerLoadChange { id, before, after }).collect();
         BalanceReport { moves, brokers, notes: hidden_note.into_iter().collect(), voters: Vec::new() }
     }
 }

@@ -11,30 +11,48 @@ use super::plan::{MeanBrokerLoad, PlannedReplicaPlacement, ReplicaPlacementEligi
 /// `follower`. An entry is stale if the partition's preferred leader has changed since it was added.
 type PreferredLeaderCandidates = Vec<BTreeMap<usize, Vec<usize>>>;
 
+/// A path along which each broker passes the leadership of one partition to the next.
+struct LeadershipChain {
+    from: usize,
+    to: usize,
+    /// All brokers on the path, including `from` and `to`.
+    brokers: Vec<usize>,
+}
+
+/// How a search reached a broker.
+struct ChainLink {
+    predecessor: usize,
+    chain_length: usize,
+}
+
 impl PlannedReplicaPlacement {
     /// Balances the preferred leaders if they are uneven. Only partitions whose `may_change` flag is set get a new
     /// leader.
     pub(super) fn balance_leaders(&mut self, may_change: &[bool]) {
-        let mut led = vec![0; self.eligibility.len()];
+        let mut leader_counts = vec![0; self.eligibility.len()];
         for leader in (0..may_change.len()).filter_map(|partition| self.replicas(partition).first()) {
-            led[*leader] += 1;
+            leader_counts[*leader] += 1;
         }
-        if self.is_balanced(&led) {
+        if self.is_balanced(&leader_counts) {
             return;
         }
 
-        let mut offers: PreferredLeaderCandidates = vec![BTreeMap::new(); led.len()];
+        let mut offers: PreferredLeaderCandidates = vec![BTreeMap::new(); leader_counts.len()];
         for partition in (0..may_change.len()).filter(|partition| may_change[*partition]) {
             self.offer(partition, &mut offers);
         }
 
-        let band = self.band(&led);
+        let band = self.band(&leader_counts);
         let mut givers = self.open_brokers.clone();
         loop {
-            givers.sort_by_key(|broker| -led[*broker]);
-            let Some((from, to, chain)) = self.find_chain(&givers, &led, &band, &mut offers) else { return };
+            givers.sort_by_key(|broker| -leader_counts[*broker]);
+            let Some(LeadershipChain { from, to, brokers: chain }) =
+                self.find_chain(&givers, &leader_counts, &band, &mut offers)
+            else {
+                return;
+            };
 
-            let transfers = (led[from] - band.mean()).min(band.mean() - led[to]).max(1);
+            let transfers = (leader_counts[from] - band.mean()).min(band.mean() - leader_counts[to]).max(1);
             for _ in 0..transfers {
                 let offered = chain.windows(2).map(|link| {
                     offers[link[0]]
@@ -48,30 +66,32 @@ impl PlannedReplicaPlacement {
                     replicas.swap(0, position);
                     self.offer(partition, &mut offers);
                 }
-                led[from] -= 1;
-                led[to] += 1;
+                leader_counts[from] -= 1;
+                leader_counts[to] += 1;
             }
         }
     }
 
-    /// Finds the first of `givers` that can pass leadership to a broker that needs it. Returns both brokers, and the
-    /// chain from one to the other.
+    /// Finds the first of `givers` that can pass leadership to a broker that needs it.
     fn find_chain(
         &self,
         givers: &[usize],
-        led: &[i64],
+        leader_counts: &[i64],
         band: &MeanBrokerLoad,
         offers: &mut PreferredLeaderCandidates,
-    ) -> Option<(usize, usize, Vec<usize>)> {
+    ) -> Option<LeadershipChain> {
         givers.iter().find_map(|from| {
             let reached = self.reachable_brokers(*from, offers);
-            let takers = reached.iter().filter(|(to, _)| band.warrants_transfer(led[*from], led[**to], TARGET_PERCENT));
-            let (to, _) = takers.min_by_key(|(to, (_, steps))| (led[**to] > band.mean(), *steps, led[**to]))?;
+            let takers = reached
+                .iter()
+                .filter(|(to, _)| band.warrants_transfer(leader_counts[*from], leader_counts[**to], TARGET_PERCENT));
+            let (to, _) = takers
+                .min_by_key(|(to, link)| (leader_counts[**to] > band.mean(), link.chain_length, leader_counts[**to]))?;
 
             let mut chain: Vec<usize> =
-                std::iter::successors(Some(*to), |broker| reached.get(broker).map(|(before, _)| *before)).collect();
+                std::iter::successors(Some(*to), |broker| reached.get(broker).map(|link| link.predecessor)).collect();
             chain.reverse();
-            Some((*from, *to, chain))
+            Some(LeadershipChain { from: *from, to: *to, brokers: chain })
         })
     }
 
@@ -92,13 +112,8 @@ impl PlannedReplicaPlacement {
         partitions.last().copied()
     }
 
-    /// Searches breadth-first for the brokers to which `from` can pass leadership. Maps each broker to its predecessor
-    /// in the chain and the chain's length.
-    fn reachable_brokers(
-        &self,
-        from: usize,
-        offers: &mut PreferredLeaderCandidates,
-    ) -> BTreeMap<usize, (usize, usize)> {
+    /// Searches breadth-first for the brokers to which `from` can pass leadership.
+    fn reachable_brokers(&self, from: usize, offers: &mut PreferredLeaderCandidates) -> BTreeMap<usize, ChainLink> {
         let mut reached = BTreeMap::new();
         let mut next = VecDeque::from([(from, 1)]);
         while reached.len() + 1 < self.open_brokers.len()
@@ -109,7 +124,7 @@ impl PlannedReplicaPlacement {
                     && !reached.contains_key(taker)
                     && self.last_led_partition(giver, partitions).is_some()
                 {
-                    reached.insert(*taker, (giver, steps));
+                    reached.insert(*taker, ChainLink { predecessor: giver, chain_length: steps });
                     next.push_back((*taker, steps + 1));
                 }
             }

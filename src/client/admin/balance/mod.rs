@@ -99,13 +99,24 @@ pub struct BrokerLoad {
     pub leaders: usize,
 }
 
+/// The effect of the moves on one broker's load.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BrokerLoadChange {
+    /// The broker id.
+    pub id: NodeId,
+    /// The load before the moves.
+    pub before: BrokerLoad,
+    /// The load after the moves.
+    pub after: BrokerLoad,
+}
+
 /// The result of a balance, drain or reassignment. For a dry run, this is the plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BalanceReport {
     /// The moves that were already in progress, followed by the new moves.
     pub moves: Vec<PartitionMove>,
-    /// Each broker's id, load before the moves, and load after the moves, sorted by id.
-    pub brokers: Vec<(NodeId, BrokerLoad, BrokerLoad)>,
+    /// The change in each broker's load, sorted by broker id.
+    pub brokers: Vec<BrokerLoadChange>,
     /// Messages for the operator about goals that were not met and any follow-up work.
     pub notes: Vec<String>,
     /// Drained brokers that remain voters because the metadata quorum needs them.

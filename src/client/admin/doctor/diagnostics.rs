@@ -15,6 +15,7 @@ use strandline_protocol::ErrorCode;
 
 use super::report::DiagnosticReport;
 use super::{addresses, groups, jobs, nodes, quorum, reader, topics, transactions};
+use crate::configs::MirrorState;
 use crate::groups::GroupDescription;
 use crate::health::ClusterHealth;
 use crate::jobs::StreamingJobListing;
@@ -103,7 +104,7 @@ pub(super) struct TopicDiagnostics {
     /// `min.insync.replicas`, if it was fetched.
     pub(super) min_isr: Option<usize>,
     /// The source cluster id and the mirror state, if this is a mirror topic and its configs were fetched.
-    pub(super) mirror: Option<(String, String)>,
+    pub(super) mirror: Option<MirrorState>,
     /// The offsets of each partition whose leader returned them.
     pub(super) offsets: BTreeMap<i32, PartitionOffsets>,
 }

@@ -7,6 +7,7 @@ use strandline_protocol::ErrorCode;
 
 use super::diagnostics::{ClusterDiagnostics, TopicDiagnostics};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, truncated_list};
+use crate::configs::MirrorState;
 
 /// Adds the findings about topics.
 pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
@@ -15,7 +16,9 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
             Err(code) => report_missing_topic(topic, code, report),
             Ok(_) if topic.is_in_scope => {
                 check_permissions(diagnostics, topic, report);
-                if let Some((source, _)) = topic.mirror.as_ref().filter(|(_, state)| state == mirror::MIRRORING) {
+                if let Some(MirrorState { source_cluster_id: source, state }) = &topic.mirror
+                    && state == mirror::MIRRORING
+                {
                     let text = format!(
                         "Topic {} is a read-only mirror of cluster {source}: check its lag (`strandline mirror status`), \
                          and promote it before you write here.",

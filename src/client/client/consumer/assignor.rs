@@ -211,7 +211,7 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignm
     }
 
     // Move one partition at a time from more loaded to less loaded members until the balance stops improving.
-    while let Some((from, index, to)) = find_balancing_move(members, &loads) {
+    while let Some(BalancingMove { from, index, to }) = find_balancing_move(members, &loads) {
         let partition = loads[from].remove(index);
         loads[to].push(partition);
     }
@@ -222,9 +222,16 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignm
     }
 }
 
-/// Finds a move that improves the balance. Returns the source member, the partition's index in that member's load, and
-/// the target member.
-fn find_balancing_move(members: &[&AssignorMember], loads: &[Vec<TopicPartition>]) -> Option<(usize, usize, usize)> {
+/// A move of one partition between two members.
+struct BalancingMove {
+    from: usize,
+    /// The partition's index in the load of `from`.
+    index: usize,
+    to: usize,
+}
+
+/// Finds a move that improves the balance.
+fn find_balancing_move(members: &[&AssignorMember], loads: &[Vec<TopicPartition>]) -> Option<BalancingMove> {
     let mut most_loaded_first: Vec<usize> = (0..members.len()).collect();
     most_loaded_first.sort_by_key(|member| std::cmp::Reverse(loads[*member].len()));
 
@@ -235,7 +242,7 @@ fn find_balancing_move(members: &[&AssignorMember], loads: &[Vec<TopicPartition>
             if let Some(to) = subscribers.min_by_key(|member| loads[*member].len())
                 && loads[to].len() + 1 < loads[from].len()
             {
-                return Some((from, index, to));
+                return Some(BalancingMove { from, index, to });
             }
         }
     }

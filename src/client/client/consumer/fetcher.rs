@@ -27,7 +27,7 @@ use super::batch::{FetchDecodeOptions, FetchedPartition};
 use super::fetch_size::FetchSizeEstimate;
 use super::metrics::ConsumerMetrics;
 use super::session::{FetchSession, FetchSessionRequest, PartitionFetchParams, Watermarks};
-use super::subscription::Assignment;
+use super::subscription::{Assignment, PreferredReplica};
 use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
@@ -167,9 +167,10 @@ impl Fetcher {
                 continue;
             }
 
-            let preferred =
-                partition.preferred_replica.filter(|(node, until)| now < *until && view.brokers.contains_key(node));
-            let node = preferred.map_or(leader, |(node, _)| node);
+            let preferred = partition
+                .preferred_replica
+                .filter(|replica| now < replica.expires_at && view.brokers.contains_key(&replica.node));
+            let node = preferred.map_or(leader, |replica| replica.node);
             let node_bytes = prefetched_bytes.entry(node).or_default();
             *node_bytes += partition.fetched_bytes();
             if partition.is_full() || *node_bytes >= prefetch_budget {
@@ -426,7 +427,8 @@ impl Fetcher {
             self.network.connection_errors().record_recovery(&requested.name.to_string());
         }
         if let Some(replica) = preferred {
-            partition.preferred_replica = Some((replica, self.now() + self.network.config().metadata_max_age));
+            let expires_at = self.now() + self.network.config().metadata_max_age;
+            partition.preferred_replica = Some(PreferredReplica { node: replica, expires_at });
         }
 
         match fetched {

@@ -32,6 +32,14 @@ pub(super) enum ConsumerPosition {
     At(Offset),
 }
 
+/// A replica to read from instead of the leader.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PreferredReplica {
+    pub(super) node: NodeId,
+    /// On the monotonic clock.
+    pub(super) expires_at: Duration,
+}
+
 #[derive(Debug)]
 pub(super) struct AssignedPartition {
     pub(super) name: Arc<TopicPartition>,
@@ -59,8 +67,7 @@ pub(super) struct AssignedPartition {
     is_draining: bool,
     /// The watermarks from the last fetch response; -1 before the first response.
     pub(super) watermarks: Watermarks,
-    /// The replica to read from instead of the leader, and until when (on the monotonic clock).
-    pub(super) preferred_replica: Option<(NodeId, Duration)>,
+    pub(super) preferred_replica: Option<PreferredReplica>,
     /// The monotonic time before which no request is sent for this partition.
     pub(super) not_before: Duration,
     pub(super) failures: u32,

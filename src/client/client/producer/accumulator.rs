@@ -96,8 +96,9 @@ impl RecordAccumulator {
     /// Creates an empty accumulator. `seed` makes the backoff of transactional requests deterministic.
     pub fn new(config: ProducerConfig, clock: SharedClock, seed: u64) -> RecordAccumulator {
         let transactional = config.transactional.as_ref();
-        let transactions =
-            transactional.map(|(id, timeout_ms)| Arc::new(TransactionManager::new(id, *timeout_ms, &config, seed)));
+        let transactions = transactional.map(|transaction| {
+            Arc::new(TransactionManager::new(&transaction.id, transaction.timeout_ms, &config, seed))
+        });
         let memory = BufferMemory { limit: config.buffer_memory, used: AtomicUsize::new(0), freed: Notify::new() };
         RecordAccumulator {
             max_batch_size: AtomicUsize::new(config.batch_size),

@@ -433,7 +433,7 @@ impl ProduceBatchScheduler {
         }
 
         let request = ProduceRequest {
-            transactional_id: self.config.transactional.as_ref().map(|(id, _)| id.as_str().into()),
+            transactional_id: self.config.transactional.as_ref().map(|transaction| transaction.id.as_str().into()),
             acks: self.config.acks,
             timeout_ms: self.config.request_timeout.as_millis().min(i32::MAX as u128) as i32,
             topic_data: topics,

@@ -97,6 +97,12 @@ struct FetchSize {
     max: usize,
 }
 
+/// How much to fetch beyond what has been delivered.
+struct ReadAheadLimit {
+    offsets: u64,
+    bytes: usize,
+}
+
 /// The I/O-free state of one multi-range read.
 #[derive(Debug)]
 pub(super) struct FetchPlanner {
@@ -219,7 +225,7 @@ impl FetchPlanner {
         is_waiting: bool,
         leader_of: LeaderLookup<'_>,
     ) -> usize {
-        let (mut offsets_left, mut bytes_left) = self.read_ahead(is_waiting);
+        let ReadAheadLimit { offsets: mut offsets_left, bytes: mut bytes_left } = self.read_ahead(is_waiting);
         for index in self.first_undelivered..self.ranges.len() {
             let state = &self.ranges[index];
             if bytes_left == 0 && index > self.first_undelivered {
@@ -318,17 +324,18 @@ impl FetchPlanner {
         FetchSize { remaining, min, max: remaining.min(estimates.window / 2).max(min) }
     }
 
-    /// Returns how many offsets and bytes to fetch beyond those delivered.
-    fn read_ahead(&mut self, is_waiting: bool) -> (u64, usize) {
+    fn read_ahead(&mut self, is_waiting: bool) -> ReadAheadLimit {
         let window = self.options.estimates.window;
         match &mut self.options.demand {
-            FetchDemand::All => (u64::MAX, window),
-            FetchDemand::Bytes(bytes) => (u64::MAX, window.min(bytes.saturating_sub(self.delivered_bytes))),
+            FetchDemand::All => ReadAheadLimit { offsets: u64::MAX, bytes: window },
+            FetchDemand::Bytes(bytes) => {
+                ReadAheadLimit { offsets: u64::MAX, bytes: window.min(bytes.saturating_sub(self.delivered_bytes)) }
+            }
             FetchDemand::Offsets(offsets) => {
                 if is_waiting && *offsets <= self.delivered_offsets {
                     *offsets = self.delivered_offsets.saturating_mul(4).max(1);
                 }
-                (offsets.saturating_sub(self.delivered_offsets), window)
+                ReadAheadLimit { offsets: offsets.saturating_sub(self.delivered_offsets), bytes: window }
             }
         }
     }

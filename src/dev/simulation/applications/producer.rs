@@ -76,7 +76,7 @@ impl Simulation {
     pub(super) fn add_producer(&mut self, id: usize, config: ProducerConfig) {
         let accumulator = Arc::new(RecordAccumulator::new(config.clone(), self.cluster.clock.clone(), id as u64));
         let max_in_flight = config.max_in_flight;
-        let transactional_id = config.transactional.as_ref().map(|(id, _)| id.clone()).unwrap_or_default();
+        let transactional_id = config.transactional.as_ref().map(|txn| txn.id.clone()).unwrap_or_default();
         let mut machine = ProducerStateMachine::new(accumulator.clone(), config, id as u64);
         machine.forgets_failures = self.wrong == InjectedBug::ForgetsFailedRecords;
 

@@ -221,10 +221,10 @@ impl Writer<'_> {
             let mut encoded = Vec::new();
             let package = &self.schema.file().package;
             put_bytes(&mut encoded, 1, method.name.as_bytes());
-            put_bytes(&mut encoded, 2, self.qualified_name(&method.request.0, package).as_bytes());
-            put_bytes(&mut encoded, 3, self.qualified_name(&method.response.0, package).as_bytes());
+            put_bytes(&mut encoded, 2, self.qualified_name(&method.request.type_name, package).as_bytes());
+            put_bytes(&mut encoded, 3, self.qualified_name(&method.response.type_name, package).as_bytes());
             put_options(&mut encoded, 4, &method.options, OptionTarget::Service);
-            for (number, is_stream) in [(5, method.request.1), (6, method.response.1)] {
+            for (number, is_stream) in [(5, method.request.is_stream), (6, method.response.is_stream)] {
                 if is_stream {
                     put_number(&mut encoded, number, 1);
                 }

@@ -260,6 +260,15 @@ pub struct Service {
     pub options: Vec<ProtoOption>,
 }
 
+/// The request or response of a method.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MethodMessage {
+    /// The name of the message type.
+    pub type_name: String,
+    /// Whether the messages are streamed.
+    pub is_stream: bool,
+}
+
 /// A method of a service.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Method {
@@ -267,10 +276,10 @@ pub struct Method {
     pub name: String,
     /// The leading comment.
     pub doc: String,
-    /// The request type, and whether it is streamed.
-    pub request: (String, bool),
-    /// The response type, and whether it is streamed.
-    pub response: (String, bool),
+    /// The request type.
+    pub request: MethodMessage,
+    /// The response type.
+    pub response: MethodMessage,
     /// The method's options.
     pub options: Vec<ProtoOption>,
 }

@@ -272,11 +272,11 @@ fn decode_method(bytes: &[u8]) -> Decoded<Method> {
     for field in wire::fields(bytes) {
         match field? {
             (1, Value::Bytes(bytes)) => method.name = text(bytes)?,
-            (2, Value::Bytes(bytes)) => method.request.0 = text(bytes)?,
-            (3, Value::Bytes(bytes)) => method.response.0 = text(bytes)?,
+            (2, Value::Bytes(bytes)) => method.request.type_name = text(bytes)?,
+            (3, Value::Bytes(bytes)) => method.response.type_name = text(bytes)?,
             (4, Value::Bytes(bytes)) => method.options = options::decode(bytes, OptionTarget::Service)?,
-            (5, Value::Varint(is_stream)) => method.request.1 = is_stream != 0,
-            (6, Value::Varint(is_stream)) => method.response.1 = is_stream != 0,
+            (5, Value::Varint(is_stream)) => method.request.is_stream = is_stream != 0,
+            (6, Value::Varint(is_stream)) => method.response.is_stream = is_stream != 0,
             _ => {}
         }
     }

@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use super::file::{
-    Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, Oneof,
-    ProtoFile, ProtoOption, Scalar, Service, Syntax,
+    Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, MethodMessage,
+    Oneof, ProtoFile, ProtoOption, Scalar, Service, Syntax,
 };
 use super::tokens::{Token, TokenKind, tokens};
 use crate::error::SchemaParseError;
@@ -527,11 +527,11 @@ impl Parser {
             }
 
             let mut method = Method { name: self.name()?, doc, ..Method::default() };
-            method.request = self.message_name()?;
+            method.request = self.method_message()?;
             if !self.eat_word("returns") {
                 return Err(format!("rpc {} has no returns", method.name));
             }
-            method.response = self.message_name()?;
+            method.response = self.method_message()?;
 
             if !self.eat_sign(';') {
                 self.sign('{')?;
@@ -549,7 +549,7 @@ impl Parser {
         Ok(service)
     }
 
-    fn message_name(&mut self) -> Result<(String, bool), String> {
+    fn method_message(&mut self) -> Result<MethodMessage, String> {
         self.sign('(')?;
         let mut name = self.word()?;
         let is_stream = name == "stream" && self.peek() != Some(&TokenKind::Sign(')'));
@@ -557,7 +557,7 @@ impl Parser {
             name = self.word()?;
         }
         self.sign(')')?;
-        Ok((name, is_stream))
+        Ok(MethodMessage { type_name: name, is_stream })
     }
 }
 

@@ -59,7 +59,8 @@ impl ProtoFile {
         let scope = Scope { length: 0, parts: 0 }.inner(&self.package);
         let service_costs = self.services.iter().flat_map(|service| {
             let inner = scope.inner(&service.name);
-            let types = service.methods.iter().flat_map(|method| [&method.request.0, &method.response.0]);
+            let types =
+                service.methods.iter().flat_map(|method| [&method.request.type_name, &method.response.type_name]);
             types.map(move |name| inner.lookup_cost(name))
         });
         total(service_costs.chain([scope.definitions_cost(&self.messages, &self.enums, &self.extensions)]))

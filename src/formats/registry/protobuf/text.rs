@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::fmt::{self, Write};
 
 use super::file::{
-    Constant, Enum, Extension, Field, FieldType, ImportKind, Message, ProtoFile, ProtoOption, Service, Syntax,
+    Constant, Enum, Extension, Field, FieldType, ImportKind, Message, MethodMessage, ProtoFile, ProtoOption, Service,
+    Syntax,
 };
 
 impl ProtoFile {
@@ -305,8 +306,9 @@ impl Writer {
 
         for method in &service.methods {
             self.doc(&method.doc)?;
-            let type_text =
-                |(name, is_stream): &(String, bool)| format!("{}{name}", if *is_stream { "stream " } else { "" });
+            let type_text = |MethodMessage { type_name, is_stream }: &MethodMessage| {
+                format!("{}{type_name}", if *is_stream { "stream " } else { "" })
+            };
             let head = format!(
                 "rpc {} ({}) returns ({})",
                 method.name,

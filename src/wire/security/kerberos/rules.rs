@@ -37,13 +37,21 @@ pub(super) struct KerberosPrincipalRules {
     placeholder_pattern: Regex,
 }
 
+/// A rule's `s/pattern/replacement/` part.
+#[derive(Debug, Clone)]
+struct Substitution {
+    pattern: Regex,
+    replacement: String,
+    /// 0 replaces all matches.
+    max_replacements: usize,
+}
+
 #[derive(Debug)]
 struct KerberosPrincipalRule {
     components: usize,
     format: String,
     filter: Option<Regex>,
-    /// The pattern, its replacement, and the maximum number of matches to replace (0 for all).
-    substitution: Option<(Regex, String, usize)>,
+    substitution: Option<Substitution>,
     case: Option<char>,
 }
 
@@ -114,7 +122,11 @@ impl KerberosPrincipalRule {
         let substitution = match part(4).zip(part(5)) {
             Some((pattern, replacement)) => {
                 let max_replacements = usize::from(part(6).is_none());
-                Some((Regex::new(pattern).ok()?, convert_java_replacement(replacement)?, max_replacements))
+                Some(Substitution {
+                    pattern: Regex::new(pattern).ok()?,
+                    replacement: convert_java_replacement(replacement)?,
+                    max_replacements,
+                })
             }
             None => None,
         };
@@ -135,7 +147,9 @@ impl KerberosPrincipalRule {
         }
 
         let user = match &self.substitution {
-            Some((pattern, replacement, limit)) => pattern.replacen(&name, *limit, replacement.as_str()).into_owned(),
+            Some(Substitution { pattern, replacement, max_replacements }) => {
+                pattern.replacen(&name, *max_replacements, replacement.as_str()).into_owned()
+            }
             None => name.into_owned(),
         };
         Some(match self.case {

@@ -85,8 +85,10 @@ pub struct ClassicMember {
     member_id: String,
     /// The current generation; -1 outside the group.
     generation: i32,
-    /// The member id and generation used for commits.
-    committer: (String, i32),
+    /// The member id used for commits.
+    commit_member_id: String,
+    /// The generation used for commits.
+    commit_generation: i32,
     rebalance: RebalanceProgress,
     /// The number of consecutive failed join attempts.
     join_failures: u32,
@@ -118,7 +120,8 @@ impl ClassicMember {
             common: CommonGroupMemberState::new(settings),
             member_id: String::new(),
             generation: -1,
-            committer: (String::new(), -1),
+            commit_member_id: String::new(),
+            commit_generation: -1,
             rebalance: RebalanceProgress::Due,
             join_failures: 0,
             topics: BTreeSet::new(),
@@ -253,7 +256,8 @@ impl ClassicMember {
 
         self.member_id = response.member_id.to_string();
         self.generation = response.generation_id;
-        self.committer = (self.member_id.clone(), self.generation);
+        self.commit_member_id.clone_from(&self.member_id);
+        self.commit_generation = self.generation;
         self.common.removal_reason = None;
         self.on_request_accepted(now);
 
@@ -607,7 +611,8 @@ impl GroupMembership for ClassicMember {
     }
 
     fn committer(&self) -> ConsumerGroupMetadata {
-        let (member_id, generation) = self.committer.clone();
+        let member_id = self.commit_member_id.clone();
+        let generation = self.commit_generation;
         let GroupMemberConfig { group, instance_id, .. } = &self.common.settings;
         ConsumerGroupMetadata { group: group.clone(), generation, member_id, instance_id: instance_id.clone() }
     }
@@ -625,7 +630,7 @@ impl GroupMembership for ClassicMember {
     ) -> (CommitErrorAction, GroupMemberEffects) {
         let is_kept = |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
         let keeps_all = !self.is_assignment_lost && partitions.iter().all(is_kept);
-        let is_current = (committer.member_id.as_str(), committer.generation) == (&*self.committer.0, self.committer.1);
+        let is_current = committer.member_id == self.commit_member_id && committer.generation == self.commit_generation;
         let stage = if let RebalanceProgress::Requested { stage, .. } = self.rebalance { Some(stage) } else { None };
 
         let action = match error.code() {
