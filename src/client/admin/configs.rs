@@ -10,7 +10,7 @@ use strandline_protocol::messages::incremental_alter_configs::{
 };
 use strandline_protocol::{ApiKey, Str};
 
-use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, outcome, unanswered};
+use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, item_result, missing_item_error};
 
 /// A resource that has configs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -82,8 +82,19 @@ pub struct ConfigEntry {
     pub config_type: i8,
     /// The config's description, if requested.
     pub documentation: Option<String>,
-    /// The fallback values as `(name, value, source)`, in order of precedence.
-    pub synonyms: Vec<(String, Option<String>, i8)>,
+    /// The fallback values, in order of precedence.
+    pub synonyms: Vec<ConfigSynonym>,
+}
+
+/// A fallback value of a config.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfigSynonym {
+    /// The name of the config that provides the value.
+    pub name: String,
+    /// The value, unless it is unset or sensitive.
+    pub value: Option<String>,
+    /// See [`ConfigEntry::source`].
+    pub source: i8,
 }
 
 impl ConfigEntry {
@@ -93,12 +104,21 @@ impl ConfigEntry {
     }
 }
 
+/// A mirror topic's source and state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MirrorState {
+    /// The id of the cluster that the topic is copied from.
+    pub source_cluster_id: String,
+    /// `mirror.state`
+    pub state: String,
+}
+
 /// Returns the source cluster id and the mirror state, if `configs` belong to a mirror topic.
-pub fn mirror_state(configs: &[ConfigEntry]) -> Option<(String, String)> {
+pub fn mirror_state(configs: &[ConfigEntry]) -> Option<MirrorState> {
     let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.as_deref();
     let source = value(topic::MIRROR_SOURCE.name())?;
     let state = value(topic::MIRROR_STATE.name())?;
-    Some((mirror::cluster_of(source).to_owned(), state.to_owned()))
+    Some(MirrorState { source_cluster_id: mirror::cluster_of(source).to_owned(), state: state.to_owned() })
 }
 
 /// A change to one config.
@@ -132,6 +152,17 @@ impl Admin {
     /// # Errors
     /// Fails if a request fails. Per-resource errors are returned in the result.
     pub fn describe_configs<'a>(
+        &'a self,
+        resources: &'a [ConfigResource],
+    ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, Vec<ConfigEntry>>>> {
+        self.describe_configs_with_documentation(resources, false)
+    }
+
+    /// Like [`Admin::describe_configs`], but includes each config's description if `documentation` is set.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::describe_configs`].
+    pub fn describe_configs_with_documentation<'a>(
         &'a self,
         resources: &'a [ConfigResource],
         documentation: bool,
@@ -174,12 +205,12 @@ impl Admin {
             include_documentation: documentation,
         };
         let response = match resource.broker() {
-            Some(node) => self.ask_broker(node, &request).await?,
-            None => self.ask(&request).await?,
+            Some(node) => self.call_broker(node, &request).await?,
+            None => self.call_with_retries(&request).await?,
         };
 
         let context = || format!("configs of {resource}");
-        let Some(result) = response.results.into_iter().next() else { return Ok(Err(unanswered(context()))) };
+        let Some(result) = response.results.into_iter().next() else { return Ok(Err(missing_item_error(context()))) };
         let entries = result.configs.iter().map(|config| ConfigEntry {
             name: config.name.to_string(),
             value: config.value.as_ref().map(ToString::to_string),
@@ -191,12 +222,14 @@ impl Admin {
             synonyms: config
                 .synonyms
                 .iter()
-                .map(|synonym| {
-                    (synonym.name.to_string(), synonym.value.as_ref().map(ToString::to_string), synonym.source)
+                .map(|synonym| ConfigSynonym {
+                    name: synonym.name.to_string(),
+                    value: synonym.value.as_ref().map(ToString::to_string),
+                    source: synonym.source,
                 })
                 .collect(),
         });
-        Ok(outcome(
+        Ok(item_result(
             ApiKey::DescribeConfigs,
             result.error_code,
             result.error_message.as_ref(),
@@ -205,12 +238,22 @@ impl Admin {
         ))
     }
 
-    /// Alters configs incrementally, leaving all other configs unchanged. With `validate_only`, the broker validates
-    /// the changes without applying them.
+    /// Alters configs incrementally, leaving all other configs unchanged.
     ///
     /// # Errors
     /// Fails if a request fails. Per-resource errors are returned in the result.
     pub fn alter_configs<'a>(
+        &'a self,
+        changes: &'a [(ConfigResource, Vec<ConfigChange>)],
+    ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, ()>>> {
+        self.alter_or_validate_configs(changes, false)
+    }
+
+    /// Like [`Admin::alter_configs`], but only validates the changes if `validate_only` is set.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::alter_configs`].
+    pub fn alter_or_validate_configs<'a>(
         &'a self,
         changes: &'a [(ConfigResource, Vec<ConfigChange>)],
         validate_only: bool,
@@ -227,17 +270,17 @@ impl Admin {
                     validate_only,
                 };
                 let response = match resource.broker() {
-                    Some(node) => self.ask_broker(node, &request).await?,
-                    None => self.ask(&request).await?,
+                    Some(node) => self.call_broker(node, &request).await?,
+                    None => self.call_with_retries(&request).await?,
                 };
 
                 let context = || format!("alter configs of {resource}");
                 let result = match response.responses.first() {
                     Some(altered) => {
                         let message = altered.error_message.as_ref();
-                        outcome(ApiKey::IncrementalAlterConfigs, altered.error_code, message, context, ())
+                        item_result(ApiKey::IncrementalAlterConfigs, altered.error_code, message, context, ())
                     }
-                    None => Err(unanswered(context())),
+                    None => Err(missing_item_error(context())),
                 };
                 results.push((resource.clone(), result));
             }

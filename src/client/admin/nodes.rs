@@ -11,7 +11,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::configs::{ConfigChange, ConfigResource};
 use super::quorum::{QuorumDescription, QuorumReplica};
-use super::{Admin, outcome};
+use super::{Admin, item_result};
 use crate::{ClientError, Result, offsets};
 
 const CORDONED: &str = "cordoned.log.dirs";
@@ -53,14 +53,14 @@ impl Admin {
     /// # Errors
     /// BROKER_NOT_AVAILABLE if the broker is down, because only the broker itself can change its configs. Also fails if
     /// the request fails.
-    pub async fn cordon(&self, id: NodeId, is_cordoned: bool) -> Result<()> {
+    pub async fn set_cordoned(&self, id: NodeId, is_cordoned: bool) -> Result<()> {
         self.with_running_brokers(|| async move {
             if !self.running_brokers().await?.contains(&id) {
                 return Err(ClientError::kafka(ErrorCode::BROKER_NOT_AVAILABLE, format!("{CORDONED} of broker {id}")));
             }
             // Uncordon by setting an empty list, which also overrides a cordon in the broker's static config.
             let change = ConfigChange::Set(CORDONED.to_owned(), if is_cordoned { "*" } else { "" }.to_owned());
-            let results = self.alter_configs(&[(ConfigResource::Broker(Some(id)), vec![change])], false).await?;
+            let results = self.alter_configs(&[(ConfigResource::Broker(Some(id)), vec![change])]).await?;
             results.into_iter().try_for_each(|(_, result)| result)
         })
         .await
@@ -68,7 +68,7 @@ impl Admin {
 
     /// Cordons a broker. Returns a note instead of failing if the broker is down or does not support cordoning.
     pub(super) async fn cordon_if_possible(&self, id: NodeId) -> Result<Option<String>> {
-        let Err(error) = self.cordon(id, true).await else { return Ok(None) };
+        let Err(error) = self.set_cordoned(id, true).await else { return Ok(None) };
         let why = match error.code() {
             Some(ErrorCode::BROKER_NOT_AVAILABLE) => "it is down".to_owned(),
             Some(ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST) => error.to_string(),
@@ -132,7 +132,7 @@ impl Admin {
     /// fails.
     pub async fn unregister(&self, id: NodeId) -> Result<()> {
         let reject = |reason: String| Err(ClientError::invalid(format!("node {id} cannot be unregistered: {reason}")));
-        let topics = self.list_topics(true).await?;
+        let topics = self.list_all_topics().await?;
         let replicas = topics
             .iter()
             .flat_map(|topic| &topic.partitions)
@@ -199,16 +199,16 @@ impl Admin {
     pub async fn forget_node(&self, id: NodeId) -> Result<bool> {
         let context = || format!("unregister node {id}");
         let request = UnregisterBrokerRequest { broker_id: id };
-        let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
+        let response = self.call_until(&request, |response| Some(response.error_code)).await?;
         let was_broker = response.error_code != ErrorCode::BROKER_ID_NOT_REGISTERED;
         if was_broker {
-            outcome(ApiKey::UnregisterBroker, response.error_code, response.error_message.as_ref(), context, ())?;
+            item_result(ApiKey::UnregisterBroker, response.error_code, response.error_message.as_ref(), context, ())?;
         }
 
         let request = UnregisterControllerRequest { controller_id: id };
-        let response = self.ask_until(&request, |response| Some(response.error_code)).await;
+        let response = self.call_until(&request, |response| Some(response.error_code)).await;
         let unregistered = response.and_then(|response| {
-            outcome(ApiKey::UnregisterController, response.error_code, response.error_message.as_ref(), context, ())
+            item_result(ApiKey::UnregisterController, response.error_code, response.error_message.as_ref(), context, ())
         });
         match unregistered {
             Ok(()) => Ok(true),

@@ -2,6 +2,7 @@
 
 use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Offset, Timestamp, Uuid};
+use strandline_config::listener::ListenerEndpoint;
 use strandline_connection::Result;
 use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, Listener};
 use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
@@ -11,7 +12,7 @@ use strandline_protocol::messages::describe_quorum::{
 use strandline_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{Admin, outcome, unanswered};
+use super::{Admin, item_result, missing_item_error};
 
 /// The single-partition topic that holds the metadata log.
 const TOPIC: &str = "__cluster_metadata";
@@ -53,8 +54,8 @@ pub struct NewVoter {
     pub id: NodeId,
     /// The id of the node's log directory.
     pub directory_id: Uuid,
-    /// The name, host and port of the node's controller listener.
-    pub listener: (String, String, u16),
+    /// The node's controller listener.
+    pub listener: ListenerEndpoint,
 }
 
 impl Admin {
@@ -71,15 +72,15 @@ impl Admin {
             }
             Some(response.topics.first()?.partitions.first()?.error_code)
         };
-        let response = self.ask_until(&request, error_code).await?;
+        let response = self.call_until(&request, error_code).await?;
 
         let context = || "describe the metadata quorum".to_owned();
-        outcome(ApiKey::DescribeQuorum, response.error_code, response.error_message.as_ref(), context, ())?;
+        item_result(ApiKey::DescribeQuorum, response.error_code, response.error_message.as_ref(), context, ())?;
         let partition = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
-        let partition = partition.ok_or_else(|| unanswered(context()))?;
+        let partition = partition.ok_or_else(|| missing_item_error(context()))?;
         let code = partition.error_code;
         let message = partition.error_message.clone();
-        outcome(ApiKey::DescribeQuorum, code, message.as_ref(), context, quorum(partition))
+        item_result(ApiKey::DescribeQuorum, code, message.as_ref(), context, quorum(partition))
     }
 
     /// Adds a node as a voter once it has caught up.
@@ -88,7 +89,7 @@ impl Admin {
     /// DUPLICATE_VOTER if the node is already a voter, or REQUEST_TIMED_OUT if it did not catch up in time. Also fails
     /// if the request fails.
     pub async fn add_voter(&self, voter: &NewVoter) -> Result<()> {
-        let (name, host, port) = &voter.listener;
+        let ListenerEndpoint { name, host, port } = &voter.listener;
         let request = AddRaftVoterRequest {
             timeout_ms: self.timeout_ms(),
             voter_id: voter.id,
@@ -97,9 +98,9 @@ impl Admin {
             ..Default::default()
         };
 
-        let response = self.ask(&request).await?;
+        let response = self.call_with_retries(&request).await?;
         let context = || format!("add voter {}", voter.id);
-        outcome(ApiKey::AddRaftVoter, response.error_code, response.error_message.as_ref(), context, ())
+        item_result(ApiKey::AddRaftVoter, response.error_code, response.error_message.as_ref(), context, ())
     }
 
     /// Removes a voter.
@@ -108,8 +109,8 @@ impl Admin {
     /// VOTER_NOT_FOUND if no voter has this id and log directory. Also fails if the request fails.
     pub async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<()> {
         let request = RemoveRaftVoterRequest { voter_id: id, voter_directory_id: directory_id, ..Default::default() };
-        let response = self.ask(&request).await?;
-        outcome(
+        let response = self.call_with_retries(&request).await?;
+        item_result(
             ApiKey::RemoveRaftVoter,
             response.error_code,
             response.error_message.as_ref(),
@@ -124,10 +125,12 @@ impl Admin {
     /// MISMATCHED_ENDPOINT_TYPE if the client is not connected to a controller listener. Also fails if the request
     /// fails.
     pub async fn active_controller(&self) -> Result<Option<HostPort>> {
-        self.network.any().await?.version(ApiKey::DescribeCluster)?;
-        let response = self.ask(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() }).await?;
+        self.network.any_connection().await?.version(ApiKey::DescribeCluster)?;
+        let response = self
+            .call_with_retries(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() })
+            .await?;
         let message = response.error_message.as_ref();
-        outcome(
+        item_result(
             ApiKey::DescribeCluster,
             response.error_code,
             message,

@@ -15,7 +15,7 @@ use strandline_protocol::messages::delete_records::{DeleteRecordsPartition, Dele
 use strandline_protocol::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{Admin, PerItemResults, outcome, unanswered};
+use super::{Admin, PerItemResults, item_result, missing_item_error};
 use crate::{ClientError, Result, offsets};
 
 /// The first version of DeleteTopics that accepts topics by name or id.
@@ -55,11 +55,23 @@ pub struct CreatedTopic {
 }
 
 impl Admin {
-    /// Creates topics. With `validate_only`, the broker validates the request without creating them.
+    /// Creates topics.
     ///
     /// # Errors
     /// Fails if the request fails. Per-topic errors are returned in the result.
-    pub async fn create_topics(
+    pub async fn create_topics(&self, topics: &[NewTopic]) -> Result<PerItemResults<String, CreatedTopic>> {
+        self.create_or_validate_topics(topics, false).await
+    }
+
+    /// Like [`Admin::create_topics`], but only validates the request.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::create_topics`].
+    pub async fn validate_new_topics(&self, topics: &[NewTopic]) -> Result<PerItemResults<String, CreatedTopic>> {
+        self.create_or_validate_topics(topics, true).await
+    }
+
+    async fn create_or_validate_topics(
         &self,
         topics: &[NewTopic],
         validate_only: bool,
@@ -79,7 +91,7 @@ impl Admin {
         let request = CreateTopicsRequest { topics: creatable, timeout_ms: self.timeout_ms(), validate_only };
         let is_not_controller = |code: &ErrorCode| *code == ErrorCode::NOT_CONTROLLER;
         let response = self
-            .ask_until(&request, |response| {
+            .call_until(&request, |response| {
                 response.topics.iter().map(|topic| topic.error_code).find(is_not_controller)
             })
             .await?;
@@ -87,13 +99,13 @@ impl Admin {
         let results = topics.iter().map(|topic| {
             let context = || format!("create topic {}", topic.name);
             let entry = response.topics.iter().find(|entry| *entry.name == *topic.name);
-            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
+            let result = entry.ok_or_else(|| missing_item_error(context())).and_then(|entry| {
                 let created = CreatedTopic {
                     id: entry.topic_id,
                     partitions: (entry.num_partitions >= 0).then_some(entry.num_partitions),
                     replication_factor: (entry.replication_factor >= 0).then_some(entry.replication_factor),
                 };
-                outcome(ApiKey::CreateTopics, entry.error_code, entry.error_message.as_ref(), context, created)
+                item_result(ApiKey::CreateTopics, entry.error_code, entry.error_message.as_ref(), context, created)
             });
             (topic.name.clone(), result)
         });
@@ -119,7 +131,7 @@ impl Admin {
     }
 
     async fn try_delete_topics(&self, names: &[String]) -> Result<PerItemResults<String, ()>> {
-        let by_state = self.network.any().await?.version(ApiKey::DeleteTopics)? >= DELETE_BY_STATE;
+        let by_state = self.network.any_connection().await?.version(ApiKey::DeleteTopics)? >= DELETE_BY_STATE;
         let request = DeleteTopicsRequest {
             topics: if by_state {
                 names.iter().map(|name| DeleteTopicState { name: Some(name.into()), topic_id: Uuid::ZERO }).collect()
@@ -129,29 +141,44 @@ impl Admin {
             topic_names: if by_state { Vec::new() } else { names.iter().map(Str::from).collect() },
             timeout_ms: self.timeout_ms(),
         };
-        let response = self.ask(&request).await?;
+        let response = self.call_with_retries(&request).await?;
 
         let results = names.iter().map(|name| {
             let context = || format!("delete topic {name}");
             let entry = response.responses.iter().find(|entry| entry.name.as_deref() == Some(name));
-            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
-                outcome(ApiKey::DeleteTopics, entry.error_code, entry.error_message.as_ref(), context, ())
+            let result = entry.ok_or_else(|| missing_item_error(context())).and_then(|entry| {
+                item_result(ApiKey::DeleteTopics, entry.error_code, entry.error_message.as_ref(), context, ())
             });
             (name.clone(), result)
         });
         Ok(results.collect())
     }
 
-    /// Returns all topics, sorted by name. Kafka's internal topics are included only if `internal` is set.
+    /// Returns all topics except Kafka's internal ones, sorted by name.
     ///
     /// # Errors
     /// Fails if the request fails.
-    pub fn list_topics(&self, internal: bool) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
+    pub fn list_topics(&self) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
+        self.list_topics_with_internal(false)
+    }
+
+    /// Like [`Admin::list_topics`], but includes Kafka's internal topics.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::list_topics`].
+    pub fn list_all_topics(&self) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
+        self.list_topics_with_internal(true)
+    }
+
+    /// Like [`Admin::list_topics`], but includes Kafka's internal topics if `internal` is set.
+    ///
+    /// # Errors
+    /// The errors of [`Admin::list_topics`].
+    pub fn list_topics_with_internal(&self, internal: bool) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
         Box::pin(async move {
-            let view = offsets::retrying(&self.network, self.timeout, || {
-                self.network.refresh(MetadataRequestScope::All, false)
-            })
-            .await?;
+            let view =
+                offsets::retrying(&self.network, self.timeout, || self.network.refresh(MetadataRequestScope::All))
+                    .await?;
             let mut topics: Vec<_> =
                 view.topics.values().filter(|topic| internal || !topic.internal).cloned().collect();
             topics.sort_by(|a, b| a.name.cmp(&b.name));
@@ -166,7 +193,7 @@ impl Admin {
     pub async fn describe_topics(&self, names: &[String]) -> Result<PerItemResults<String, Arc<CachedTopicMetadata>>> {
         let topics: Vec<Arc<str>> = names.iter().map(|name| Arc::from(name.as_str())).collect();
         let view = offsets::retrying(&self.network, self.timeout, || {
-            self.network.refresh(MetadataRequestScope::Topics(&topics), false)
+            self.network.refresh(MetadataRequestScope::Topics(&topics))
         })
         .await?;
 
@@ -184,41 +211,30 @@ impl Admin {
         Ok(results.collect())
     }
 
-    /// Increases each topic's partition count to the given total. With `validate_only`, the broker validates the
-    /// request without applying it.
+    /// Increases each topic's partition count to the given total.
     ///
     /// # Errors
     /// Fails if the request fails. Per-topic errors are returned in the result.
-    pub async fn create_partitions(
-        &self,
-        totals: &[(String, i32)],
-        validate_only: bool,
-    ) -> Result<PerItemResults<String, ()>> {
-        self.within_quota(totals, |admin, totals| {
-            Box::pin(async move { admin.try_create_partitions(&totals, validate_only).await })
-        })
-        .await
+    pub async fn create_partitions(&self, totals: &[(String, i32)]) -> Result<PerItemResults<String, ()>> {
+        self.within_quota(totals, |admin, totals| Box::pin(async move { admin.try_create_partitions(&totals).await }))
+            .await
     }
 
-    async fn try_create_partitions(
-        &self,
-        totals: &[(String, i32)],
-        validate_only: bool,
-    ) -> Result<PerItemResults<String, ()>> {
+    async fn try_create_partitions(&self, totals: &[(String, i32)]) -> Result<PerItemResults<String, ()>> {
         let topics = totals.iter().map(|(name, count)| CreatePartitionsTopic {
             name: name.into(),
             count: *count,
             assignments: None,
         });
         let request =
-            CreatePartitionsRequest { topics: topics.collect(), timeout_ms: self.timeout_ms(), validate_only };
-        let response = self.ask(&request).await?;
+            CreatePartitionsRequest { topics: topics.collect(), timeout_ms: self.timeout_ms(), validate_only: false };
+        let response = self.call_with_retries(&request).await?;
 
         let results = totals.iter().map(|(name, count)| {
             let context = || format!("grow topic {name} to {count} partitions");
             let entry = response.results.iter().find(|entry| *entry.name == **name);
-            let result = entry.ok_or_else(|| unanswered(context())).and_then(|entry| {
-                outcome(ApiKey::CreatePartitions, entry.error_code, entry.error_message.as_ref(), context, ())
+            let result = entry.ok_or_else(|| missing_item_error(context())).and_then(|entry| {
+                item_result(ApiKey::CreatePartitions, entry.error_code, entry.error_message.as_ref(), context, ())
             });
             (name.clone(), result)
         });
@@ -242,7 +258,7 @@ impl Admin {
         let results = before.iter().map(|(partition, _)| {
             let missing = || match &last_attempt {
                 Err(error) => Err(error.clone()),
-                Ok(()) => Err(unanswered(format!("delete records of {partition}"))),
+                Ok(()) => Err(missing_item_error(format!("delete records of {partition}"))),
             };
             (partition.clone(), done.remove(partition).unwrap_or_else(missing))
         });
@@ -257,7 +273,7 @@ impl Admin {
         let mut topics: Vec<Arc<str>> = before.iter().map(|(partition, _)| Arc::from(&*partition.topic)).collect();
         topics.sort();
         topics.dedup();
-        let view = self.network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+        let view = self.network.refresh(MetadataRequestScope::Topics(&topics)).await?;
 
         let mut retriable_error = None;
         let mut requests: HashMap<NodeId, BTreeMap<&str, Vec<DeleteRecordsPartition>>> = HashMap::new();
@@ -285,7 +301,7 @@ impl Admin {
                 for entry in topic.partitions {
                     let partition = TopicPartition::new(topic.name.to_string(), entry.partition_index);
                     let context = || format!("delete records of {partition}");
-                    match outcome(ApiKey::DeleteRecords, entry.error_code, None, context, entry.low_watermark) {
+                    match item_result(ApiKey::DeleteRecords, entry.error_code, None, context, entry.low_watermark) {
                         Err(error) if error.retriable() => retriable_error = Some(error),
                         result => {
                             done.lock().insert(partition, result);

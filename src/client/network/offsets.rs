@@ -22,8 +22,8 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 pub use self::groups::{
-    CommittedOffset, ConsumerGroupMetadata, check_committed, commit, commit_once, commit_request, committed,
-    committed_request, explained, group_error, of_current_topics, read_committed,
+    CommittedOffset, ConsumerGroupMetadata, PendingOffsets, check_committed, commit, commit_once, commit_request,
+    committed, committed_request, group_error, of_current_topics, read_committed, with_commit_advice,
 };
 use super::connection_errors::{self, EARLY, MISSING};
 use super::network::{MetadataRequestScope, NetworkClient};
@@ -40,6 +40,27 @@ pub const EARLIEST_LOCAL: Timestamp = -4;
 pub const LATEST_TIERED: Timestamp = -5;
 /// Requests the first offset that is not in an object store yet.
 pub const EARLIEST_PENDING_UPLOAD: Timestamp = -6;
+
+/// Determines the end offset that an offset lookup returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IsolationLevel {
+    /// The end offset is the high watermark.
+    ReadUncommitted,
+    /// The end offset is the last stable offset.
+    ReadCommitted,
+}
+
+impl IsolationLevel {
+    /// Converts a config's `read_committed` flag.
+    pub fn from_read_committed(read_committed: bool) -> IsolationLevel {
+        if read_committed { IsolationLevel::ReadCommitted } else { IsolationLevel::ReadUncommitted }
+    }
+
+    /// Returns whether open transactions are excluded.
+    pub fn is_read_committed(self) -> bool {
+        self == IsolationLevel::ReadCommitted
+    }
+}
 
 /// The result of an offset lookup by timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +82,8 @@ where
     F: Future<Output = Result<T>>,
 {
     let started_at = network.connector().clock.monotonic();
-    let mut attempts = RetryState { network, within, started_at, failures: 0, logged: false, last_error: None };
+    let mut attempts =
+        RetryState { network, timeout: within, started_at, failures: 0, is_logged: false, last_error: None };
     loop {
         let progress = TransferProgress::current();
         let error = tokio::select! {
@@ -69,25 +91,25 @@ where
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             },
-            () = attempts.expired(&progress) => return Err(attempts.timed_out()),
+            () = attempts.expired(&progress) => return Err(attempts.timeout_error()),
         };
-        attempts.failed(error).await?;
+        attempts.back_off(error).await?;
     }
 }
 
 /// The non-generic state of [`retrying`], factored out so that it is not monomorphized for each caller.
 struct RetryState<'a> {
     network: &'a NetworkClient,
-    within: Duration,
+    timeout: Duration,
     started_at: Duration,
     failures: u32,
-    logged: bool,
+    is_logged: bool,
     last_error: Option<ClientError>,
 }
 
 impl RetryState<'_> {
     fn remaining(&self) -> Duration {
-        let deadline = self.network.deadline(self.started_at, self.within);
+        let deadline = self.network.deadline(self.started_at, self.timeout);
         deadline.saturating_sub(self.network.connector().clock.monotonic())
     }
 
@@ -95,7 +117,7 @@ impl RetryState<'_> {
     async fn expired(&self, progress: &TransferProgress) {
         let clock = &self.network.connector().clock;
         let remaining = || {
-            let deadline = self.network.deadline(self.started_at.max(progress.latest()), self.within);
+            let deadline = self.network.deadline(self.started_at.max(progress.latest()), self.timeout);
             deadline.saturating_sub(clock.monotonic())
         };
         clock.sleep(remaining()).await;
@@ -104,16 +126,16 @@ impl RetryState<'_> {
         }
     }
 
-    fn timed_out(&mut self) -> ClientError {
-        let cause = self.last_error.take().or_else(|| self.network.trouble());
-        ClientError::timeout("the call", self.within).with_cause(cause)
+    fn timeout_error(&mut self) -> ClientError {
+        let cause = self.last_error.take().or_else(|| self.network.recent_error());
+        ClientError::timeout("the call", self.timeout).with_cause(cause)
     }
 
     /// Records a failed attempt and waits out the backoff.
     ///
     /// # Errors
     /// Returns `error` if it is not retriable or no time is left for another attempt.
-    async fn failed(&mut self, error: ClientError) -> Result<()> {
+    async fn back_off(&mut self, error: ClientError) -> Result<()> {
         self.failures += 1;
         let clock = &self.network.connector().clock;
         let backoff = self.network.config().retry.after(self.failures);
@@ -122,9 +144,9 @@ impl RetryState<'_> {
         }
 
         // Connection failures are logged separately.
-        if !self.logged && error.code().is_some() && clock.monotonic() - self.started_at >= EARLY {
+        if !self.is_logged && error.code().is_some() && clock.monotonic() - self.started_at >= EARLY {
             connection_errors::warn(&error);
-            self.logged = true;
+            self.is_logged = true;
         }
 
         self.last_error = Some(error);
@@ -142,7 +164,7 @@ impl RetryState<'_> {
 pub fn list_offsets<'a>(
     network: &'a NetworkClient,
     wanted: &'a HashMap<TopicPartition, Timestamp>,
-    read_committed: bool,
+    isolation: IsolationLevel,
     within: Duration,
 ) -> BoxFuture<'a, Result<HashMap<TopicPartition, ListedOffset>>> {
     Box::pin(async move {
@@ -162,9 +184,9 @@ pub fn list_offsets<'a>(
             let topics = &topics;
             async move {
                 if !is_cached {
-                    network.refresh(MetadataRequestScope::Topics(topics), false).await?;
+                    network.refresh(MetadataRequestScope::Topics(topics)).await?;
                 }
-                match list_offsets_once(network, wanted, read_committed, found).await {
+                match list_offsets_once(network, wanted, isolation.is_read_committed(), found).await {
                     Err(error) if error.is_missing_topic() && clock.monotonic() >= missing_until => Ok(Err(error)),
                     result => result.map(Ok),
                 }
@@ -185,7 +207,8 @@ pub fn local_start<'a>(
     within: Duration,
 ) -> BoxFuture<'a, Result<Offset>> {
     Box::pin(async move {
-        match list_offsets(network, &HashMap::from([(partition.clone(), EARLIEST_LOCAL)]), false, within).await {
+        let wanted = HashMap::from([(partition.clone(), EARLIEST_LOCAL)]);
+        match list_offsets(network, &wanted, IsolationLevel::ReadUncommitted, within).await {
             Ok(found) => Ok(found.get(partition).map_or(0, |found| found.offset)),
             // Brokers this old have no tiered storage, so all records are local.
             Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(0),
@@ -208,7 +231,7 @@ pub fn epoch_end<'a>(
     Box::pin(async move {
         let topics = [Arc::from(partition.topic.as_str())];
         retrying(network, within, || async {
-            network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+            network.refresh(MetadataRequestScope::Topics(&topics)).await?;
             let context = || format!("the end of leader epoch {epoch} in {partition}");
             let leader = network.view().leader_or_error(partition);
             let (leader, current_leader_epoch) = leader.map_err(|code| ClientError::kafka(code, context()))?;

@@ -40,11 +40,13 @@ pub struct CsvOptions {
     /// Whether to omit the key column from the record values.
     pub drops_key: bool,
     /// The columns to read as text, regardless of their content.
-    pub text: Vec<String>,
+    pub text_columns: Vec<String>,
     /// The number of trailing rows to skip. By default, only rows detected as totals are skipped.
     pub skip_footer: Option<u64>,
-    /// The names of the declared schema's text fields, followed by the names of its numeric and boolean fields.
-    pub declared: [Vec<String>; 2],
+    /// The names of the declared schema's text fields.
+    pub declared_text_fields: Vec<String>,
+    /// The names of the declared schema's numeric and boolean fields.
+    pub declared_number_fields: Vec<String>,
     /// The names of all the declared schema's fields. A column that matches a field case-insensitively is renamed to
     /// that field.
     pub fields: Vec<String>,
@@ -72,7 +74,7 @@ pub struct Csv {
     columns: Vec<Option<(String, Type)>>,
     key: Option<usize>,
     /// The indexes of the non-data rows after the header, such as units and totals.
-    skipped: BTreeSet<u64>,
+    skipped_rows: BTreeSet<u64>,
     /// The number of rows between the header and the footer.
     row_count: u64,
     /// Messages for the user: lines that were skipped, and columns that stay text.
@@ -81,6 +83,13 @@ pub struct Csv {
 
 /// A complete file: the sample that was already read, the rest of the source, and a final newline.
 type Whole<R> = Chain<Chain<Cursor<Vec<u8>>, R>, &'static [u8]>;
+
+/// The empty rows that were skipped after the header.
+#[derive(Clone, Copy)]
+struct EmptyRows {
+    first_line: u64,
+    count: u64,
+}
 
 /// A row reader that skips a leading `sep=` line.
 struct Rows<R> {
@@ -100,8 +109,7 @@ struct Rows<R> {
     repeats_row: bool,
     /// The number of columns, or 0 until the header has been read.
     columns: usize,
-    /// The line number of the first empty row skipped after the header, and the number of such rows.
-    empty_rows: Option<(u64, u64)>,
+    empty_rows: Option<EmptyRows>,
     /// The Markdown code fence above the header, if there is one.
     fence: Option<Fence>,
 }
@@ -168,7 +176,8 @@ impl<R: Read> Rows<R> {
 
             // In a single-column file, an empty line may be a missing value, and `""` certainly is one.
             if self.columns == 1 && self.line > self.next_line {
-                self.empty_rows.get_or_insert((self.next_line, 0)).1 += self.line - self.next_line;
+                self.empty_rows.get_or_insert(EmptyRows { first_line: self.next_line, count: 0 }).count +=
+                    self.line - self.next_line;
             }
             self.next_line = self.line + inner_newlines + 1;
 
@@ -176,7 +185,7 @@ impl<R: Read> Rows<R> {
                 return Ok(true);
             }
             if self.columns > 0 && self.record.len() > 1 {
-                self.empty_rows.get_or_insert((self.line, 0)).1 += 1;
+                self.empty_rows.get_or_insert(EmptyRows { first_line: self.line, count: 0 }).count += 1;
             }
         }
 
@@ -284,15 +293,16 @@ impl Csv {
         let as_field = |name: &String| field_name(name, &header_names, &options.fields).to_owned();
         let names: Vec<String> = header_names.iter().map(as_field).collect();
         let key = options.key.as_ref().map(as_field);
-        let options = &CsvOptions { key, text: options.text.iter().map(as_field).collect(), ..options.clone() };
-        if let Some(unknown) = options.text.iter().find(|name| !names.contains(name)) {
+        let options =
+            &CsvOptions { key, text_columns: options.text_columns.iter().map(as_field).collect(), ..options.clone() };
+        if let Some(unknown) = options.text_columns.iter().find(|name| !names.contains(name)) {
             return Err(InputError(format!("it has no column {unknown:?}: its columns are {}", names.join(", "))));
         }
 
         let Survey { columns: mut seen, odd_rows: odd, row_count: count } =
             survey(&mut rows, &names, options, &mut notices)?;
         add_row_notices(&rows, &mut notices);
-        let skipped = skip_non_data_rows(odd, count, &names, &mut seen, options, &mut notices);
+        let skipped_rows = skip_non_data_rows(odd, count, &names, &mut seen, options, &mut notices);
 
         let file_decimal = file_decimal(&seen);
         let mut columns = Vec::new();
@@ -312,7 +322,7 @@ impl Csv {
             rows_above_records: above,
             key,
             columns,
-            skipped,
+            skipped_rows,
             row_count: count,
             notices,
         })
@@ -320,7 +330,7 @@ impl Csv {
 
     /// Returns the number of records.
     pub fn record_count(&self) -> u64 {
-        self.row_count - self.skipped.len() as u64
+        self.row_count - self.skipped_rows.len() as u64
     }
 
     /// Reads the same file again, and returns its records.
@@ -339,7 +349,7 @@ impl Csv {
         let mut json = Vec::new();
         Ok(batches(move |pairs| {
             let has_row = row < self.row_count && rows.next().map_err(ArrowError::CsvError)?;
-            if has_row && !self.skipped.contains(&row) {
+            if has_row && !self.skipped_rows.contains(&row) {
                 write_row(&fields, &rows.record, &mut json);
                 let key = self.key.and_then(|key| rows.record.get(key)).filter(|key| !key.trim().is_empty());
                 pairs.push(key, &raw::lossy(Cow::Borrowed(&json)));
@@ -544,7 +554,7 @@ fn add_row_notices<R: Read>(rows: &Rows<R>, notices: &mut Vec<String>) {
                  them become one cell: quote the entire cell, and double the marks within it"
         ));
     }
-    if let Some((line, count)) = rows.empty_rows {
+    if let Some(EmptyRows { first_line: line, count }) = rows.empty_rows {
         let others = if count == 1 { String::new() } else { format!(" (and {} more)", count - 1) };
         notices.push(format!("line {line}{others} is not sent: it has no values"));
     }
@@ -559,7 +569,7 @@ fn skip_non_data_rows(
     options: &CsvOptions,
     notices: &mut Vec<String>,
 ) -> BTreeSet<u64> {
-    let is_text = |index: usize| options.text.contains(&names[index]);
+    let is_text = |index: usize| options.text_columns.contains(&names[index]);
     let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
     // With `skip_footer`, pass an impossibly large row count, so that no row is detected as a trailing total.
     let [mut skipped, sent] = odd.skipped(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
@@ -623,7 +633,7 @@ fn typed_column(
     options: &CsvOptions,
     notices: &mut Vec<String>,
 ) -> Option<(String, Type)> {
-    if options.text.contains(&name) || options.declared[0].contains(&name) {
+    if options.text_columns.contains(&name) || options.declared_text_fields.contains(&name) {
         return Some((name, Type::Text));
     }
 
@@ -641,7 +651,7 @@ fn typed_column(
 
     let kind = match seen.kind(options.decimal, file_decimal) {
         // Parse the column as numbers anyway, so that the schema rejects only the non-numeric cells.
-        Some(Type::Text) if options.declared[1].contains(&name) => {
+        Some(Type::Text) if options.declared_number_fields.contains(&name) => {
             Type::Number(options.decimal.or(file_decimal).unwrap_or(DecimalSeparator::Point))
         }
         kind => kind.unwrap_or_else(unclear),

@@ -13,7 +13,7 @@ use strandline_common::shutdown::Shutdown;
 use strandline_connection::{ResponseBuffers, TrafficCounters};
 use strandline_network::NetworkClient;
 use strandline_network::config::{Backoff, NetworkConfig, Partitioner};
-use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
+use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST, epoch_end, list_offsets};
 use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource};
 use strandline_scan::{ColumnForm, KafkaFetchSource, LocalLogSource, ScanError, ValueSchemas};
 
@@ -21,7 +21,7 @@ use super::IcebergTables;
 use super::table_dir::{Result, TableError};
 
 /// Retry and reconnect backoff for requests to other brokers.
-const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
+const BACKOFF: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(1) };
 
 /// A partition's record source and readable offset range.
 #[derive(Debug, Clone)]
@@ -137,8 +137,11 @@ impl IcebergTables {
             Arc::new(KafkaFetchSource::new(network.clone(), topic, within).with_id(id).until(stop));
         let ends = async {
             let at = |timestamp| others.iter().map(move |name| (name.clone(), timestamp)).collect::<HashMap<_, _>>();
-            let starts = list_offsets(&network, &at(EARLIEST), false, within).await?;
-            Ok::<_, ClientError>((starts, list_offsets(&network, &at(LATEST), true, within).await?))
+            let starts = list_offsets(&network, &at(EARLIEST), IsolationLevel::ReadUncommitted, within).await?;
+            Ok::<_, ClientError>((
+                starts,
+                list_offsets(&network, &at(LATEST), IsolationLevel::ReadCommitted, within).await?,
+            ))
         };
         let (starts, ends) = ends.await.map_err(ScanError::from)?;
         for name in &others {

@@ -5,7 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::{Value, json};
 use strandline_admin::Admin;
-use strandline_admin::balance::{BalanceReport, BrokerLoad, ReassignmentOptions, ReassignmentProgress};
+use strandline_admin::balance::{
+    BalanceReport, BrokerLoad, BrokerLoadChange, ReassignmentOptions, ReassignmentProgress,
+};
 use strandline_common::ids::NodeId;
 
 use super::Failure;
@@ -22,7 +24,7 @@ pub(super) struct Balance {
     #[arg(long)]
     dry_run: bool,
     /// Limit reassignment traffic to this many bytes per second per broker until the moves complete
-    #[arg(long, value_name = "BYTES", value_parser = super::connect::throttle::<1>)]
+    #[arg(long, value_name = "BYTES", value_parser = super::connect::parse_throttle::<1>)]
     throttle: Option<u64>,
 }
 
@@ -69,7 +71,9 @@ impl Balance {
                 |load: &BrokerLoad| json!({"bytes": load.bytes, "replicas": load.replicas, "leaders": load.leaders});
             let brokers = report.brokers.iter();
             let brokers =
-                brokers.map(|(id, before, after)| json!({"broker": id, "before": load(before), "after": load(after)}));
+                brokers.map(|BrokerLoadChange { id, before, after }| {
+json!({"broker": id, "before": load(before), "after": load(after)})
+});
             let moves = moves.map(|row| move_columns.iter().map(|name| (*name).to_owned()).zip(row).collect::<Value>());
             let summary = json!({
                 "dry_run": self.dry_run,
@@ -84,12 +88,12 @@ impl Balance {
         if self.dry_run && !report.moves.is_empty() {
             let mut table = Table::new(&move_columns);
             moves.for_each(|row| table.row(row));
-            table.write(output, false)?;
+            table.write_text(output)?;
             writeln!(output)?;
         }
 
         let mut table = Table::new(&["broker", "bytes", "replicas", "leaders"]);
-        for (id, before, after) in &report.brokers {
+        for BrokerLoadChange { id, before, after } in &report.brokers {
             let change = |metric: fn(&BrokerLoad) -> u64| match (metric(before), metric(after)) {
                 (before, after) if before == after => json!(before.to_string()),
                 (before, after) => json!(format!("{before} -> {after}")),
@@ -98,7 +102,7 @@ impl Balance {
             let leaders = change(|load| load.leaders as u64);
             table.row([json!(id), change(|load| load.bytes), replicas, leaders]);
         }
-        table.write(output, false)?;
+        table.write_text(output)?;
 
         let partitions = counted(report.moves.len() as u64, "partition", "partitions");
         match (report.moves.is_empty(), self.dry_run) {
@@ -115,9 +119,12 @@ impl Drain {
         let options = self.moves.options();
         let report = with_progress(admin, &options, admin.drain(&self.brokers, self.keep_vote, &options)).await?;
         self.moves.write(&report, output, json)?;
+        if json || self.moves.dry_run {
+            return Ok(());
+        }
 
         let may_stop = |id: &&NodeId| !self.keep_vote && !report.voters.contains(id);
-        for id in self.brokers.iter().filter(may_stop).filter(|_| !json && !self.moves.dry_run) {
+        for id in self.brokers.iter().filter(may_stop) {
             writeln!(
                 output,
                 "Broker {id} is empty. To remove it, stop it and run `strandline cluster unregister {id}`."

@@ -37,7 +37,7 @@ impl Doctor {
             Some(servers) => self.connect.values_at(servers, ConfigScope::Admin)?,
             None => self.connect.values(ConfigScope::Admin, &[])?,
         };
-        let scope = DiagnosisScope { topics: self.topics, group: self.group, reader: None };
+        let scope = DiagnosisScope { topics: self.topics, group: self.group, idle_consumer: None };
 
         connect::run(async |connector| {
             let config = NetworkConfig::new(&connector, &values)?;
@@ -55,7 +55,7 @@ fn write(report: &DiagnosticReport, as_json: bool) -> Result<(), Failure> {
         for finding in &report.findings {
             table.row([json!(finding.severity.name()), json!(finding.code.name()), json!(finding.text)]);
         }
-        table.write(&mut output, true)?;
+        table.write_json(&mut output)?;
     } else {
         writeln!(output, "{report}")?;
     }

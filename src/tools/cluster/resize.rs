@@ -13,13 +13,14 @@ use strandline_admin::nodes::VoterChange;
 use strandline_admin::quorum::NewVoter;
 use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
+use strandline_config::listener::ListenerEndpoint;
 use strandline_controller::QuorumNode;
 use strandline_network::offsets::retrying;
 use strandline_protocol::ErrorCode;
 
 use super::access::CONTROLLERS;
 use super::fork::run_blocking;
-use super::local::{LocalCluster, LocalError, Member, format, voters};
+use super::local::{LocalCluster, LocalError, Member, format, voter_count};
 use super::members::Roster;
 use super::orders::BrokerCommand;
 use super::runner::BrokerState;
@@ -74,9 +75,9 @@ impl LocalCluster {
 
     async fn start_new(&self, id: NodeId) -> Result<(), LocalError> {
         let member = self.member(id)?;
-        let _guard = member.turn.lock().await;
+        let _guard = member.lifecycle_lock.lock().await;
 
-        let started = member.runner.start(&self.birth().await).await;
+        let started = member.runner.start(&self.startup_info().await).await;
         match &started {
             Ok(addresses) => member.bootstrap.lock().clone_from(addresses),
             Err(_) => member.runner.kill().await,
@@ -137,21 +138,24 @@ impl LocalCluster {
 
     /// Promotes running observers to voters until the cluster, excluding `leaving`, has enough voters for its size.
     async fn fill_voters(&self, admin: &Admin, leaving: Option<NodeId>) -> Result<(), LocalError> {
-        let target_count = voters(self.members.len() - usize::from(leaving.is_some()));
+        let target_count = voter_count(self.members.len() - usize::from(leaving.is_some()));
         let quorum = admin.describe_quorum().await?;
         let mut count = quorum.voters.iter().filter(|voter| Some(voter.id) != leaving).count();
 
         for observer in quorum.observers.iter().filter(|observer| Some(observer.id) != leaving) {
+            if count >= target_count {
+                continue;
+            }
+
             let running = self.member(observer.id).ok().filter(|member| member.state() == BrokerState::Running);
-            let Some(HostPort { host, port }) =
-                running.and_then(|member| member.controller.clone()).filter(|_| count < target_count)
-            else {
+            let Some(HostPort { host, port }) = running.and_then(|member| member.controller_address.clone()) else {
                 continue;
             };
 
             let id = observer.id;
             let directory_id = observer.directory_id;
-            let voter = NewVoter { id, directory_id, listener: (CONTROLLERS.to_owned(), host.clone(), port) };
+            let listener = ListenerEndpoint { name: CONTROLLERS.to_owned(), host: host.clone(), port };
+            let voter = NewVoter { id, directory_id, listener };
             match retrying(admin.network(), admin.timeout(), || admin.add_voter(&voter)).await {
                 // An earlier attempt succeeded, but its response was lost.
                 Err(error) if error.code() == Some(ErrorCode::DUPLICATE_VOTER) => {}

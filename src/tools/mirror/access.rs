@@ -61,11 +61,11 @@ impl Access {
         let existing = Access::read(target).await?;
 
         for quota in self.quotas.iter().filter(|quota| !existing.quotas.contains(quota)) {
-            target.alter_quotas(&quota.entity, &[(quota.name.clone(), Some(quota.limit))], false).await?;
+            target.alter_quotas(&quota.entity, &[(quota.name.clone(), Some(quota.limit))]).await?;
         }
         for quota in previous.quotas.iter().filter(|quota| existing.quotas.contains(quota)) {
             if !self.quotas.iter().any(|kept| kept.entity == quota.entity && kept.name == quota.name) {
-                target.alter_quotas(&quota.entity, &[(quota.name.clone(), None)], false).await?;
+                target.alter_quotas(&quota.entity, &[(quota.name.clone(), None)]).await?;
             }
         }
 
@@ -98,7 +98,7 @@ impl Mirror {
     /// Copies ACLs and quotas if enabled. `previous` holds the source's entries from the previous round, and is updated
     /// to the current entries.
     pub(super) async fn copy_access(&self, previous: &mut Access) -> Result<(), MirrorError> {
-        if !self.options.has_acls {
+        if !self.options.copies_acls {
             return Ok(());
         }
 

@@ -24,7 +24,7 @@ use strandline_python_scan::scan::ScanArguments;
 use strandline_python_scan::scannable;
 use strandline_python_scan::stream::StreamArguments;
 use strandline_python_scan::{guesses, scan, stream};
-use strandline_python_source::{ClusterSource, PickleReduction, reduced};
+use strandline_python_source::{ClusterSource, PickleReduction, reduce_via_client};
 
 use crate::clients::{client, described};
 
@@ -48,7 +48,7 @@ pub(crate) struct Topic {
 }
 
 /// Unwraps the result of an admin call that was made for a single item.
-fn only<K, T>(results: Result<Vec<(K, Result<T>)>>) -> Result<T> {
+fn single_result<K, T>(results: Result<Vec<(K, Result<T>)>>) -> Result<T> {
     let unanswered = || Err(ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, "the broker did not respond"));
     results?.into_iter().next().map_or_else(unanswered, |(_, result)| result)
 }
@@ -69,14 +69,15 @@ impl Topic {
     fn view(&self, py: Python<'_>) -> PyResult<Arc<CachedTopicMetadata>> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
-        runtime::wait(py, async { only(admin.describe_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
+        runtime::wait(py, async { single_result(admin.describe_topics(&[name.to_owned()]).await) })?
+            .map_err(errors::client)
     }
 
     fn offsets(&self, py: Python<'_>, timestamp: i64) -> PyResult<Vec<Offset>> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let asking = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
             offsets(admin, &view, timestamp).await
         };
         runtime::wait(py, asking)?.map_err(errors::client)
@@ -113,9 +114,14 @@ async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> R
     Ok(if counts.iter().all(|count| count.is_exact) { total } else { format!("about {total}") })
 }
 
-/// Returns the local and remote-only size of the leaders' logs, in bytes. The remote size is `None` if the object store
-/// does not respond.
-async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Option<i64>)> {
+/// The size of the leaders' logs, in bytes.
+struct TopicSizes {
+    local: i64,
+    /// The records that exist only in the object store; `None` if the store does not respond.
+    remote: Option<i64>,
+}
+
+async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<TopicSizes> {
     let mut local = 0;
     let mut remote = Some(0);
     let names = partitions(view);
@@ -131,7 +137,7 @@ async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Optio
         }
     }
 
-    Ok((local, remote))
+    Ok(TopicSizes { local, remote })
 }
 
 fn no_remote_size() -> PyErr {
@@ -140,11 +146,11 @@ fn no_remote_size() -> PyErr {
 }
 
 impl Topic {
-    fn sizes(&self, py: Python<'_>) -> PyResult<(i64, Option<i64>)> {
+    fn sizes(&self, py: Python<'_>) -> PyResult<TopicSizes> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let asking = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
             sizes(admin, &view).await
         };
         runtime::wait(py, asking)?.map_err(errors::client)
@@ -155,7 +161,7 @@ impl Topic {
 async fn summary(admin: &Client, name: &str) -> Result<String> {
     // The size is optional, so its lookup must not use up the time limit of the whole summary.
     let deadline = tokio::time::Instant::now() + PATIENCE * 9 / 10;
-    let view = match only(admin.describe_topics(&[name.to_owned()]).await) {
+    let view = match single_result(admin.describe_topics(&[name.to_owned()]).await) {
         Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Ok("not there".to_owned()),
         view => view?,
     };
@@ -173,11 +179,13 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
         tokio::join!(estimated_record_count(admin, &view), tokio::time::timeout_at(deadline, sizes(admin, &view)));
     let records = records?;
     let size = match sizes {
-        Ok(Ok((local, Some(0)))) => bytes(local),
-        Ok(Ok((local, Some(remote)))) => {
+        Ok(Ok(TopicSizes { local, remote: Some(0) })) => bytes(local),
+        Ok(Ok(TopicSizes { local, remote: Some(remote) })) => {
             format!("{} ({} local, {} remote)", bytes(local + remote), bytes(local), bytes(remote))
         }
-        Ok(Ok((local, None))) => format!("{} local, and more in an object store that does not respond", bytes(local)),
+        Ok(Ok(TopicSizes { local, remote: None })) => {
+            format!("{} local, and more in an object store that does not respond", bytes(local))
+        }
         Ok(Err(error)) if error.is_unavailable() => "size unknown".to_owned(),
         Ok(Err(error)) => format!("size unknown ({error})"),
         Err(_) => "size unknown (a broker has not responded)".to_owned(),
@@ -222,7 +230,7 @@ impl Topic {
         let admin = source.admin()?;
 
         let lookup = async {
-            let connection = admin.network().any().await?;
+            let connection = admin.network().any_connection().await?;
             if connection.version(ApiKey::Metadata)? < WITH_OPERATIONS {
                 return Ok::<_, ClientError>(false);
             }
@@ -248,7 +256,7 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let asking = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
             record_count(admin, &view).await
         };
         runtime::wait(py, asking)?.map_err(errors::client)
@@ -257,14 +265,14 @@ impl Topic {
     /// The total size in bytes, before replication. This is `local_size` plus `remote_size`.
     #[getter]
     fn size(&self, py: Python<'_>) -> PyResult<i64> {
-        let (local, remote) = self.sizes(py)?;
+        let TopicSizes { local, remote } = self.sizes(py)?;
         Ok(local + remote.ok_or_else(no_remote_size)?)
     }
 
     /// The size in bytes of the records on broker disks, before replication.
     #[getter]
     fn local_size(&self, py: Python<'_>) -> PyResult<i64> {
-        Ok(self.sizes(py)?.0)
+        Ok(self.sizes(py)?.local)
     }
 
     /// The size in bytes of the records that exist only in tiered storage.
@@ -272,7 +280,7 @@ impl Topic {
     /// Always 0 on Apache Kafka, which does not report it.
     #[getter]
     fn remote_size(&self, py: Python<'_>) -> PyResult<i64> {
-        self.sizes(py)?.1.ok_or_else(no_remote_size)
+        self.sizes(py)?.remote.ok_or_else(no_remote_size)
     }
 
     /// Return another topic of the same cluster.
@@ -324,7 +332,7 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let lookup = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
             admin.records_over_time(&partitions(&view), buckets).await
         };
 
@@ -624,8 +632,8 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let request = async {
-            let view = only(admin.describe_topics(&[name.to_owned()]).await)?;
-            let reach = admin.reach(&view).await;
+            let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
+            let reach = admin.replica_offsets(&view).await;
             Ok((view, reach))
         };
         let (view, reach) = runtime::wait(py, request)?.map_err(errors::client)?;
@@ -654,7 +662,7 @@ impl Topic {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         let resource = [ConfigResource::Topic(name.to_owned())];
-        let asking = async { only(admin.describe_configs(&resource, false).await) };
+        let asking = async { single_result(admin.describe_configs(&resource).await) };
         described::configs(py, &runtime::wait(py, asking)?.map_err(errors::client)?)
     }
 
@@ -662,12 +670,13 @@ impl Topic {
     fn delete(&self, py: Python<'_>) -> PyResult<()> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
-        runtime::wait(py, async { only(admin.delete_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
+        runtime::wait(py, async { single_result(admin.delete_topics(&[name.to_owned()]).await) })?
+            .map_err(errors::client)
     }
 
     fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<PickleReduction<'py>> {
         let (source, name) = self.parts()?;
-        reduced(py, source, "topic", Some(name))
+        reduce_via_client(py, source, "topic", Some(name))
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {

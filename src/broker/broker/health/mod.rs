@@ -128,7 +128,7 @@ impl HealthMonitor {
         let expiries = server_certificates.iter().filter_map(|(listener, server_certificates)| {
             let first = server_certificates.first_to_expire.as_ref()?;
             let subject = Str::from(&first.subject);
-            let left_ms = first.until.saturating_sub(node.socket_clock.now());
+            let left_ms = first.expires_at.saturating_sub(node.socket_clock.now());
             Some(CertificateHealth { listener: listener.clone(), subject, left_ms })
         });
         let voter =
@@ -154,7 +154,7 @@ impl HealthMonitor {
         };
 
         let unreadable =
-            server_certificates.iter().filter_map(|(_, server_certificates)| server_certificates.unreadable.as_ref());
+            server_certificates.iter().filter_map(|(_, server_certificates)| server_certificates.reload_error.as_ref());
         let mut lost_logs = replicas.lost_logs();
         lost_logs.retain(|(id, _)| {
             metadata.read(|image| {

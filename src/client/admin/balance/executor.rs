@@ -14,7 +14,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 use super::inventory::BalancerClusterModel;
 use super::{PartitionMove, ReassignmentOptions, ReassignmentProgress};
 use crate::configs::ConfigResource;
-use crate::{Admin, PerItemResults, outcome};
+use crate::{Admin, PerItemResults, item_result};
 
 /// Maximum number of partitions copied concurrently. A moving partition uses disk space on both its old and new
 /// brokers.
@@ -25,6 +25,13 @@ const MAX_PARTITIONS_PER_REQUEST: usize = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a broker's metadata to catch up with the controller.
 const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether a move may change a partition's replication factor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReplicationFactorChange {
+    Allowed,
+    Forbidden,
+}
 
 /// Executes the plans of one balance, drain or reassign call, and tracks their combined progress.
 #[derive(Debug)]
@@ -43,24 +50,25 @@ impl<'a> ReassignmentExecutor<'a> {
     /// was skipped.
     ///
     /// A move is skipped if its topic was deleted, or if the partition's replication factor has changed since planning
-    /// and `may_change_factor` is not set.
+    /// and `factor_change` does not allow that.
     pub(super) async fn run(
         &mut self,
         survey: &BalancerClusterModel,
         moves: &[PartitionMove],
-        may_change_factor: bool,
+        factor_change: ReplicationFactorChange,
     ) -> Result<bool> {
+        let may_change_factor = factor_change == ReplicationFactorChange::Allowed;
         self.progress.partitions += moves.len();
         self.progress.bytes =
             moves.iter().fold(self.progress.bytes, |sum, partition_move| sum.saturating_add(partition_move.bytes));
 
-        if !survey.misdirected.is_empty() {
-            let cancelled: Vec<_> = survey.misdirected.iter().map(|partition| (partition.clone(), None)).collect();
+        if !survey.moves_to_cancel.is_empty() {
+            let cancelled: Vec<_> = survey.moves_to_cancel.iter().map(|partition| (partition.clone(), None)).collect();
             let ended_codes = [ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
             skipped_items(self.admin.alter_reassignments(&cancelled).await?, &ended_codes)?;
         }
 
-        let (resumed, new) = moves.split_at(survey.moving.len());
+        let (resumed, new) = moves.split_at(survey.ongoing_moves.len());
         if !resumed.is_empty() {
             self.throttle(&[]).await?;
             self.wait_for_moves(0, &mut resumed.iter().collect()).await?;
@@ -79,7 +87,7 @@ impl<'a> ReassignmentExecutor<'a> {
                 batch.push(next);
             }
 
-            self.admin.list_topics(true).await?;
+            self.admin.list_all_topics().await?;
             let view = self.admin.network.view();
             batch.retain(|partition_move| survey.is_same_topic(&partition_move.partition, &view));
 
@@ -91,7 +99,7 @@ impl<'a> ReassignmentExecutor<'a> {
         }
 
         self.wait_for_moves(0, &mut started).await?;
-        self.confirm(survey, &submitted).await?;
+        self.wait_for_target_replicas(survey, &submitted).await?;
         Ok(submitted.len() == new.len())
     }
 
@@ -157,11 +165,11 @@ impl<'a> ReassignmentExecutor<'a> {
 
     /// Waits until the metadata shows the target replicas of all `moves`. Fails on timeout, as when another client has
     /// cancelled a move.
-    async fn confirm(&self, survey: &BalancerClusterModel, moves: &[&PartitionMove]) -> Result<()> {
+    async fn wait_for_target_replicas(&self, survey: &BalancerClusterModel, moves: &[&PartitionMove]) -> Result<()> {
         let clock = &self.admin.network.connector().clock;
         let deadline = clock.monotonic() + METADATA_LAG_TIMEOUT;
         loop {
-            self.admin.list_topics(true).await?;
+            self.admin.list_all_topics().await?;
             let view = self.admin.network.view();
             let mut surviving = moves.iter().filter(|planned| survey.is_same_topic(&planned.partition, &view));
             let mismatch = surviving.find_map(|planned| {
@@ -190,7 +198,7 @@ impl<'a> ReassignmentExecutor<'a> {
         let among: Option<BTreeSet<&TopicPartition>> =
             among.map(|moves| moves.iter().map(|partition_move| &partition_move.partition).collect());
         let mut due = Vec::new();
-        for topic in self.admin.list_topics(true).await? {
+        for topic in self.admin.list_all_topics().await? {
             for (index, view) in (0..).zip(&topic.partitions) {
                 let preferred_can_lead = view
                     .replicas
@@ -222,8 +230,8 @@ impl<'a> ReassignmentExecutor<'a> {
             ..Default::default()
         };
 
-        let response = self.admin.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(ApiKey::ElectLeaders, response.error_code, None, || "elect preferred leaders".to_owned(), ())?;
+        let response = self.admin.call_until(&request, |response| Some(response.error_code)).await?;
+        item_result(ApiKey::ElectLeaders, response.error_code, None, || "elect preferred leaders".to_owned(), ())?;
 
         // These errors are harmless: they mean that the partition changed after the metadata was read.
         let outdated = [
@@ -234,7 +242,7 @@ impl<'a> ReassignmentExecutor<'a> {
         for topic in response.replica_election_results {
             for result in topic.partition_result.iter().filter(|result| !outdated.contains(&result.error_code)) {
                 let context = || format!("elect the preferred leader of {}-{}", topic.topic, result.partition_id);
-                outcome(ApiKey::ElectLeaders, result.error_code, result.error_message.as_ref(), context, ())?;
+                item_result(ApiKey::ElectLeaders, result.error_code, result.error_message.as_ref(), context, ())?;
             }
         }
         Ok(())
@@ -245,7 +253,7 @@ impl<'a> ReassignmentExecutor<'a> {
     ///
     /// If this call set no throttle, an existing throttle is kept, because an operator may have set it for another
     /// reason.
-    pub(super) async fn finish(self) -> Result<Option<String>> {
+    pub(super) async fn remove_throttle(self) -> Result<Option<String>> {
         let admin = self.admin;
         if self.options.throttle.is_none() {
             let note = "an existing replication throttle remains in place: a run that sets a throttle removes it on \
@@ -259,7 +267,7 @@ impl<'a> ReassignmentExecutor<'a> {
         }
 
         let mut topics = Vec::new();
-        for topic in admin.list_topics(true).await? {
+        for topic in admin.list_all_topics().await? {
             match admin.is_throttled(&topic.name).await {
                 Err(error) if error.is_missing_topic() => {}
                 is_throttled => topics.extend(is_throttled?.then(|| topic.name.to_string())),
@@ -275,7 +283,7 @@ impl<'a> ReassignmentExecutor<'a> {
 async fn has_throttle_rate(admin: &Admin) -> Result<bool> {
     let brokers: Vec<ConfigResource> =
         admin.running_brokers().await?.into_iter().map(|id| ConfigResource::Broker(Some(id))).collect();
-    let described = admin.describe_configs(&brokers, false).await?;
+    let described = admin.describe_configs(&brokers).await?;
     // Ignore per-broker errors: moving partitions must not require permission to describe configs.
     let mut configs = described.into_iter().filter_map(|(_, configs)| configs.ok()).flatten();
     Ok(configs.any(|config| config.name.ends_with(".replication.throttled.rate") && !config.is_default()))

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use super::Admin;
 use super::nodes::VoterChange;
-use executor::ReassignmentExecutor;
+use executor::{ReassignmentExecutor, ReplicationFactorChange};
 use inventory::BalancerClusterModel;
 
 /// Maximum number of planning rounds in a drain. A drain replans if the leaving brokers still have replicas after a
@@ -99,13 +99,24 @@ pub struct BrokerLoad {
     pub leaders: usize,
 }
 
+/// The effect of the moves on one broker's load.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BrokerLoadChange {
+    /// The broker id.
+    pub id: NodeId,
+    /// The load before the moves.
+    pub before: BrokerLoad,
+    /// The load after the moves.
+    pub after: BrokerLoad,
+}
+
 /// The result of a balance, drain or reassignment. For a dry run, this is the plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BalanceReport {
     /// The moves that were already in progress, followed by the new moves.
     pub moves: Vec<PartitionMove>,
-    /// Each broker's id, load before the moves, and load after the moves, sorted by id.
-    pub brokers: Vec<(NodeId, BrokerLoad, BrokerLoad)>,
+    /// The change in each broker's load, sorted by broker id.
+    pub brokers: Vec<BrokerLoadChange>,
     /// Messages for the operator about goals that were not met and any follow-up work.
     pub notes: Vec<String>,
     /// Drained brokers that remain voters because the metadata quorum needs them.
@@ -123,19 +134,19 @@ impl Admin {
         let plan = plan::balance(&survey.brokers, &survey.partitions);
 
         let mut report = survey.report(&plan.moves);
-        report.notes.extend(survey.closed.iter().cloned());
-        if !plan.is_even {
+        report.notes.extend(survey.ineligible_broker_notes.iter().cloned());
+        if !plan.is_balanced {
             let note = "disk usage remains more than 10% out of balance because of rack placement or partition sizes";
             report.notes.push(note.to_owned());
         }
 
         if !options.dry_run {
             let mut executor = ReassignmentExecutor::new(self, options);
-            if !executor.run(&survey, &report.moves, false).await? {
+            if !executor.run(&survey, &report.moves, ReplicationFactorChange::Forbidden).await? {
                 report.notes.push("some partitions changed concurrently and were not moved: balance again".to_owned());
             }
             executor.elect_preferred(None).await?;
-            report.notes.extend(executor.finish().await?);
+            report.notes.extend(executor.remove_throttle().await?);
         }
         Ok(report)
     }
@@ -170,13 +181,13 @@ impl Admin {
             let mut executor = ReassignmentExecutor::new(self, options);
             let mut moves = report.moves.clone();
             for round in 1.. {
-                executor.run(&survey, &moves, false).await?;
+                executor.run(&survey, &moves, ReplicationFactorChange::Forbidden).await?;
                 // A topic may have been created before the cordon took effect.
                 survey = BalancerClusterModel::load(self, leaving).await?;
                 moves = survey.plan_drain()?.moves;
                 let is_from_leaving =
                     |partition_move: &PartitionMove| partition_move.before.iter().any(|id| leaving.contains(id));
-                if survey.misdirected.is_empty() && !moves.iter().any(is_from_leaving) {
+                if survey.moves_to_cancel.is_empty() && !moves.iter().any(is_from_leaving) {
                     break;
                 }
 
@@ -189,7 +200,7 @@ impl Admin {
             }
 
             executor.elect_preferred(Some(&report.moves)).await?;
-            report.notes.extend(executor.finish().await?);
+            report.notes.extend(executor.remove_throttle().await?);
         }
 
         let votes = if keeps_vote {
@@ -222,7 +233,7 @@ impl Admin {
         for (partition, target) in targets {
             let unknown =
                 |_| ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("reassign {partition}"));
-            let index = survey.names.binary_search(partition).map_err(unknown)?;
+            let index = survey.partition_names.binary_search(partition).map_err(unknown)?;
 
             let distinct: BTreeSet<&NodeId> = target.iter().collect();
             let is_known = |id: &NodeId| survey.brokers.iter().any(|broker| broker.id == *id);
@@ -234,7 +245,7 @@ impl Admin {
             }
 
             let is_new = |id: &&NodeId| !survey.partitions[index].replicas.contains(id);
-            if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned.contains(id)) {
+            if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned_brokers.contains(id)) {
                 let message = format!("broker {id} is cordoned: run `strandline cluster uncordon {id}` first");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&message)));
@@ -249,10 +260,10 @@ impl Admin {
         let mut report = survey.report(&planned);
         if !options.dry_run {
             let mut executor = ReassignmentExecutor::new(self, options);
-            if !executor.run(&survey, &report.moves, true).await? {
+            if !executor.run(&survey, &report.moves, ReplicationFactorChange::Allowed).await? {
                 report.notes.push("some topics were deleted concurrently and were not moved".to_owned());
             }
-            report.notes.extend(executor.finish().await?);
+            report.notes.extend(executor.remove_throttle().await?);
         }
         Ok(report)
     }

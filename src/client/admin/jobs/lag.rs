@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::metadata::CachedTopicMetadata;
+use strandline_network::offsets::IsolationLevel;
 
 use super::status::is_topic;
 use super::{StreamingJobDescription, StreamingJobRunReport};
@@ -18,7 +19,7 @@ use crate::record_counts::OffsetRange;
 type TopicsByName = HashMap<String, Arc<CachedTopicMetadata>>;
 
 /// Returns the unread offset ranges of a job's inputs, or `None` if any range is unknown.
-fn unread(
+fn unread_ranges(
     report: &StreamingJobRunReport,
     topics: &TopicsByName,
     logs: &HashMap<TopicPartition, Range<Offset>>,
@@ -48,7 +49,7 @@ impl Admin {
                 Ok(())
             };
             // A timeout is not an error: it leaves the lags unset.
-            let _ = self.limited("the lag of jobs", within, measuring).await;
+            let _ = self.with_timeout("the lag of jobs", within, measuring).await;
         })
     }
 
@@ -72,13 +73,13 @@ impl Admin {
         for (name, topic) in &topics {
             partitions.extend((0..topic.partitions.len() as i32).map(|index| TopicPartition::new(name, index)));
         }
-        let logs = self.log_ranges(&partitions, true, step_limit).await;
+        let logs = self.log_ranges(&partitions, IsolationLevel::ReadCommitted, step_limit).await;
 
         let mut measurable = Vec::new();
         let mut distinct = BTreeSet::new();
         for job in jobs {
             if !job.report.positions.is_empty()
-                && let Some(ranges) = unread(&job.report, &topics, &logs)
+                && let Some(ranges) = unread_ranges(&job.report, &topics, &logs)
                 && self.has_same_inputs(job, &topics).await
             {
                 distinct.extend(ranges.iter().cloned());
@@ -106,7 +107,7 @@ impl Admin {
     }
 
     async fn is_mirror_of(&self, topic: &str, id: &str) -> bool {
-        let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())], false).await;
+        let described = self.describe_configs(&[ConfigResource::Topic(topic.to_owned())]).await;
         let configs = described.ok().and_then(|mut each| each.pop()?.1.ok()).unwrap_or_default();
         let mut origins = configs.iter().filter(|config| config.name == "mirror.origin");
         origins.any(|config| config.value.as_ref().is_some_and(|ids| ids.contains(id)))

@@ -62,13 +62,21 @@ pub struct ConsumerGroupMetadata {
 
 impl ConsumerGroupMetadata {
     /// Creates the identity of a non-member, such as a consumer with manually assigned partitions or an admin client.
-    pub fn anyone(group: impl Into<String>) -> ConsumerGroupMetadata {
+    pub fn non_member(group: impl Into<String>) -> ConsumerGroupMetadata {
         ConsumerGroupMetadata { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
     }
 }
 
-/// Returns a group's committed offsets for `partitions`, or for all partitions if `None`. With `stable`, waits for
-/// offsets that are pending in an open transaction (if the broker supports that), so that no record is read twice.
+/// How a lookup treats offsets that are pending in an open transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PendingOffsets {
+    /// Returns the offsets that were committed before them.
+    Ignore,
+    /// Waits for the transaction to end (if the broker supports that), so that no record is read twice.
+    Await,
+}
+
+/// Returns a group's committed offsets for `partitions`, or for all partitions if `None`.
 ///
 /// # Errors
 /// The group's error, or the first partition error.
@@ -76,9 +84,10 @@ pub fn committed<'a>(
     network: &'a NetworkClient,
     group: &'a str,
     partitions: Option<&'a [TopicPartition]>,
-    stable: bool,
+    pending: PendingOffsets,
     within: Duration,
 ) -> BoxFuture<'a, Result<HashMap<TopicPartition, CommittedOffset>>> {
+    let stable = pending == PendingOffsets::Await;
     Box::pin(async move { retrying(network, within, || committed_once(network, group, partitions, stable)).await })
 }
 
@@ -283,7 +292,7 @@ pub fn commit_request(
         group_id: committer.group.as_str().into(),
         generation_id_or_member_epoch: committer.generation,
         member_id: committer.member_id.as_str().into(),
-        group_instance_id: committer.instance_id.as_deref().filter(|_| version >= 7).map(Str::from),
+        group_instance_id: if version >= 7 { committer.instance_id.as_deref().map(Str::from) } else { None },
         topics: topics.collect(),
         ..Default::default()
     }
@@ -329,7 +338,7 @@ pub fn commit<'a>(
             let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
             if error.is_missing_topic() {
                 // The coordinator may not know a new topic yet, so check the metadata before giving up.
-                let view = network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
+                let view = network.refresh(MetadataRequestScope::Topics(&topics)).await?;
                 if topics.iter().any(|topic| !view.topics.contains_key(topic)) {
                     return Ok(Err(error));
                 }
@@ -341,7 +350,7 @@ pub fn commit<'a>(
 }
 
 /// Adds the likely cause and a remedy to the error for a member's rejected commit.
-pub fn explained(error: ClientError) -> ClientError {
+pub fn with_commit_advice(error: ClientError) -> ClientError {
     let advice = match error.code() {
         Some(
             ErrorCode::UNKNOWN_MEMBER_ID
