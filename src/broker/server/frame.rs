@@ -220,7 +220,7 @@ impl FrameReader {
 
     /// Returns whether no part of the next request has been read.
     pub fn is_between_frames(&self) -> bool {
-        self.stash.is_empty() && self.body.is_none()
+        self.unparsed.is_empty() && self.partial_frame.is_none()
     }
 
     /// Returns the next complete request without its length prefix, or `None` if the client closed the connection
