@@ -69,7 +69,7 @@ pub use error::{ConfigError, ConfigOwner, ConfigRuleError};
 pub use key::{ConfigScope, ConfigType, Key, KeyDef};
 pub use listener_overrides::is_of_listener;
 pub use value::{IntMs, Password, ThrottledReplicas, split_list};
-pub use values::{ConfigSource, ConfigValues, DescribedConfig, DescribedSynonym, check, shown};
+pub use values::{ConfigSource, ConfigValues, DescribedConfig, DescribedSynonym, check, redacted};
 
 /// Returns a scope's key tables. For producers, consumers and admin clients, the common client keys come first.
 fn tables(scope: ConfigScope) -> &'static [&'static [&'static KeyDef]] {
@@ -123,7 +123,7 @@ pub fn find(scope: ConfigScope, name: &str) -> Option<&'static KeyDef> {
         }
 
         for scope in client_scopes {
-            for (alias, key) in names::others() {
+            for (alias, key) in names::all_aliases() {
                 if let Some(def) = index.get(&(scope, key)).copied() {
                     index.insert((scope, alias), def);
                 }

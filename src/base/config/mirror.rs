@@ -58,7 +58,7 @@ pub fn earlier_ids<'a>(origin: Option<&'a str>, source: Option<&'a str>) -> Opti
 }
 
 /// Appends an entry to a `mirror.origin` or `mirror.failovers` value.
-pub fn extended(history: Option<&str>, entry: &str) -> String {
+pub fn append_entry(history: Option<&str>, entry: &str) -> String {
     match history {
         None | Some("") => entry.to_owned(),
         Some(earlier) => format!("{earlier},{entry}"),

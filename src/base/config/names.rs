@@ -95,7 +95,7 @@ const UNDOCUMENTED_ALIASES: &[(&str, &str)] = &[
 ];
 
 /// Returns every alias as an (alias, key) pair.
-pub fn others() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub fn all_aliases() -> impl Iterator<Item = (&'static str, &'static str)> {
     let librdkafka = NAMES.iter().map(|names| (names.librdkafka, names.key));
     let librdkafka = librdkafka.filter(|(other, key)| !other.is_empty() && other != key);
     librdkafka.chain(DOTTED.iter().copied()).chain(UNDOCUMENTED_ALIASES.iter().copied())
@@ -137,7 +137,7 @@ mod tests {
                 assert!(other.is_empty() || find(ConfigScope::Producer, other) == Some(key), "{other}");
             }
         }
-        for (other, key) in others() {
+        for (other, key) in all_aliases() {
             let has = |scope| find(scope, other).is_some_and(|def| def.name == key);
             assert!(has(ConfigScope::Producer) || has(ConfigScope::Consumer), "{other}");
         }

@@ -105,7 +105,7 @@ impl TopicOrigin {
 
     /// Returns the origin's own origin as a direct origin of the new incarnation, limited to the records that all three
     /// share.
-    pub fn skipped(&self) -> Option<TopicOrigin> {
+    pub fn skip_to_earlier_origin(&self) -> Option<TopicOrigin> {
         let mut origin = TopicOrigin::clone(self.earlier.as_ref()?);
         for (partition, end) in (0..).zip(origin.ends.as_mut()?) {
             *end = self.end_of(partition)?.min(*end);

@@ -87,7 +87,7 @@ impl<'a> SecurityConfigReader<'a> {
     /// Returns the value of a key.
     pub fn get<K: ValueType>(&self, key: Key<K>) -> K::Output {
         let Some(_) = self.prefixes else { return self.values.get(key) };
-        match self.own(key) {
+        match self.prefixed_value(key) {
             Some(value) => value,
             None if key.name() == SASL_JAAS_CONFIG.name() => default(key),
             None => self.values.get_named(key),
@@ -95,7 +95,7 @@ impl<'a> SecurityConfigReader<'a> {
     }
 
     /// Returns a key's value if it is set specifically for this listener or mechanism.
-    pub fn own<K: ValueType>(&self, key: Key<K>) -> Option<K::Output> {
+    pub fn prefixed_value<K: ValueType>(&self, key: Key<K>) -> Option<K::Output> {
         self.prefixes.iter().flatten().find_map(|prefix| self.values.get_prefixed(prefix, key))
     }
 

@@ -39,7 +39,7 @@ impl ConfigValues {
             match check(&owner, key.as_ref(), text.as_ref()) {
                 Ok((def, value)) => drop(layer.insert(def.name, value)),
                 Err(error) => {
-                    layer.extend(keeping_records(&owner, key.as_ref()));
+                    layer.extend(record_preserving_fallback(&owner, key.as_ref()));
                     rejected.push(error);
                 }
             }
@@ -96,7 +96,7 @@ impl ConfigValues {
     }
 }
 
-fn keeping_records(owner: &ConfigOwner, key: &str) -> Option<(&'static str, Value)> {
+fn record_preserving_fallback(owner: &ConfigOwner, key: &str) -> Option<(&'static str, Value)> {
     let (_, keeps) = KEEPS_RECORDS.iter().find(|(known, _)| *known == key)?;
     let def = find(owner.scope, key)?;
     Some((def.name, def.parse(keeps).ok()?))

@@ -424,7 +424,7 @@ fn debug_output_redacts_passwords() {
         assert!(text.contains("num.partitions=4711") && text.contains("ssl.keystore.password=***"), "{text}");
         assert!(!text.contains("hush"), "{text}");
     }
-    assert_eq!(shown(ConfigScope::Broker, "vendor.secret", "hush"), "***");
+    assert_eq!(redacted(ConfigScope::Broker, "vendor.secret", "hush"), "***");
 }
 
 #[test]

@@ -54,9 +54,9 @@ pub struct ConfigValues {
     /// The layers in order of precedence.
     layers: Vec<(ConfigSource, ConfigLayer)>,
     /// Dynamic broker configs for plug-ins, with their sources. Their values are never shown.
-    foreign: BTreeMap<String, ConfigSource>,
+    unknown_configs: BTreeMap<String, ConfigSource>,
     /// Per-listener overrides.
-    of_listeners: ListenerOverrides,
+    listener_configs: ListenerOverrides,
     /// For a topic or group, the broker configuration to fall back to.
     base: Option<Arc<ConfigValues>>,
 }
@@ -65,18 +65,18 @@ impl fmt::Debug for ConfigValues {
     /// Formats the explicit values with passwords redacted, because the output may be logged.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pair = |name: &str, value: &Value| match value.text() {
-            Some(text) => format!("{name}={}", shown(self.owner.scope, name, &text)),
+            Some(text) => format!("{name}={}", redacted(self.owner.scope, name, &text)),
             None => format!("{name} is not set"),
         };
         let layer = |(source, layer): &(ConfigSource, ConfigLayer)| {
             (*source, layer.iter().map(|(name, value)| pair(name, value)).collect::<Vec<_>>())
         };
-        let of_listeners = self.of_listeners.iter().map(|((name, _), value)| pair(name, value));
+        let of_listeners = self.listener_configs.iter().map(|((name, _), value)| pair(name, value));
 
         f.debug_struct("Values")
             .field("owner", &self.owner)
             .field("layers", &self.layers.iter().map(layer).collect::<Vec<_>>())
-            .field("foreign", &self.foreign)
+            .field("foreign", &self.unknown_configs)
             .field("of_listeners", &of_listeners.collect::<Vec<_>>())
             .field("base", &self.base)
             .finish()
@@ -162,7 +162,13 @@ impl ConfigValues {
         };
         let layers = vec![(source, layer)];
         let base = Some(broker);
-        ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners: ListenerOverrides::new(), base }
+        ConfigValues {
+            owner,
+            layers,
+            unknown_configs: BTreeMap::new(),
+            listener_configs: ListenerOverrides::new(),
+            base,
+        }
     }
 
     fn standalone<P, K, V>(
@@ -178,9 +184,9 @@ impl ConfigValues {
         let owner = ConfigOwner::new(scope, "");
         let (prefixed, pairs): (Vec<_>, Vec<_>) =
             pairs.into_iter().partition(|(name, _)| is_of_listener(scope, name.as_ref()));
-        let mut of_listeners = ListenerOverrides::new();
+        let mut listener_configs = ListenerOverrides::new();
         for (name, text) in prefixed {
-            listener_overrides::add(&mut of_listeners, &owner, source, name.as_ref(), text.as_ref())?;
+            listener_overrides::add(&mut listener_configs, &owner, source, name.as_ref(), text.as_ref())?;
         }
 
         let (mut layer, notices) = check_layer(&owner, pairs)?;
@@ -189,7 +195,7 @@ impl ConfigValues {
         }
 
         let layers = vec![(source, layer)];
-        let mut values = ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners, base: None };
+        let mut values = ConfigValues { owner, layers, unknown_configs: BTreeMap::new(), listener_configs, base: None };
         if scope == ConfigScope::Broker {
             let mut defaults = rules::session_timer_defaults(&values);
             defaults.extend(bucket::url(&values).iter().flat_map(|url| bucket::defaults(url)));
@@ -211,12 +217,12 @@ impl ConfigValues {
         K: AsRef<str>,
         V: AsRef<str>,
     {
-        let mut of_listeners = self.of_listeners.clone();
-        of_listeners.retain(|(_, known), _| *known != source);
+        let mut listener_configs = self.listener_configs.clone();
+        listener_configs.retain(|(_, known), _| *known != source);
         let (prefixed, others): (Vec<_>, Vec<_>) =
             pairs.into_iter().partition(|(name, _)| is_of_listener(self.owner.scope, name.as_ref()));
         for (name, text) in prefixed {
-            listener_overrides::add(&mut of_listeners, &self.owner, source, name.as_ref(), text.as_ref())?;
+            listener_overrides::add(&mut listener_configs, &self.owner, source, name.as_ref(), text.as_ref())?;
         }
 
         let (foreign, known_keys): (Vec<_>, Vec<_>) =
@@ -241,14 +247,14 @@ impl ConfigValues {
             }
         }
 
-        let mut values = ConfigValues { of_listeners, ..self.clone() };
+        let mut values = ConfigValues { listener_configs, ..self.clone() };
         values.layers.retain(|(known, _)| *known != source);
         values.layers.push((source, layer));
         values.layers.sort_by_key(|(source, _)| *source);
 
-        values.foreign.retain(|_, known| *known != source);
+        values.unknown_configs.retain(|_, known| *known != source);
         for (name, _) in foreign {
-            let strongest = values.foreign.entry(name.as_ref().to_owned()).or_insert(source);
+            let strongest = values.unknown_configs.entry(name.as_ref().to_owned()).or_insert(source);
             *strongest = source.min(*strongest);
         }
 
@@ -268,7 +274,7 @@ impl ConfigValues {
 
         let applies =
             |source: &ConfigSource| def.update != UpdateMode::OnlyWhileRunning || *source != ConfigSource::StaticBroker;
-        let read = match self.set(def.name).filter(|(_, source)| applies(source)) {
+        let read = match self.explicit_value(def.name).filter(|(_, source)| applies(source)) {
             Some((value, _)) => K::read(value),
             None => K::read(&self.inherited(def).unwrap_or_else(|| def.default_value())),
         };
@@ -279,7 +285,7 @@ impl ConfigValues {
     /// Looks up `key` by name, even if it was declared for another scope. Both declarations must have the same type and
     /// default.
     pub(super) fn get_named<K: ValueType>(&self, key: Key<K>) -> K::Output {
-        let set = self.set(key.name()).map(|(value, _)| value.clone());
+        let set = self.explicit_value(key.name()).map(|(value, _)| value.clone());
         let value = set.unwrap_or_else(|| key.def().default_value());
         K::read(&value).unwrap_or_else(|| unreachable!("{} holds a value of another type", key.name()))
     }
@@ -287,16 +293,16 @@ impl ConfigValues {
     /// Returns the value of a key that is set for a listener; `prefix` ends with a dot.
     pub(super) fn get_prefixed<K: ValueType>(&self, prefix: &str, key: Key<K>) -> Option<K::Output> {
         let mut name = (format!("{prefix}{}", key.name()), ConfigSource::DynamicBroker);
-        let value = self.of_listeners.get(&name).or_else(|| {
+        let value = self.listener_configs.get(&name).or_else(|| {
             name.1 = ConfigSource::StaticBroker;
-            self.of_listeners.get(&name)
+            self.listener_configs.get(&name)
         });
         K::read(value?)
     }
 
     /// Returns whether a key was set explicitly.
     pub fn is_set<K: ValueType>(&self, key: Key<K>) -> bool {
-        self.set(key.name()).is_some()
+        self.explicit_value(key.name()).is_some()
     }
 
     /// For a topic or group, returns the underlying broker configuration.
@@ -310,7 +316,7 @@ impl ConfigValues {
     }
 
     /// Returns the values that `source` sets explicitly, as normalized strings.
-    pub fn given(&self, source: ConfigSource) -> impl Iterator<Item = (&'static str, String)> {
+    pub fn values_from(&self, source: ConfigSource) -> impl Iterator<Item = (&'static str, String)> {
         let layer = self.layers.iter().find(|(known, _)| *known == source);
         layer.into_iter().flat_map(|(_, layer)| layer).filter_map(|(name, value)| Some((*name, value.text()?)))
     }
@@ -319,13 +325,13 @@ impl ConfigValues {
     /// not set.
     pub fn describe(&self, name: &str) -> Option<DescribedConfig> {
         let def = find(self.owner.scope, name)?;
-        let synonyms = self.chain(def);
+        let synonyms = self.precedence_chain(def);
         if def.update == UpdateMode::OnlyWhileRunning && synonyms.is_empty() {
             return None;
         }
 
         let source = synonyms.first().map_or(ConfigSource::Default, |synonym| synonym.source);
-        let value = match self.set(def.name) {
+        let value = match self.explicit_value(def.name) {
             Some((value, _)) => value.text(),
             None => self.inherited(def).unwrap_or_else(|| def.default_value()).text(),
         };
@@ -351,23 +357,25 @@ impl ConfigValues {
         dynamic.flat_map(|(_, layer)| layer).filter_map(|(name, value)| {
             let def = find(self.owner.scope, name)?;
             match def.support {
-                SupportLevel::NoEffect(why) if *value != def.default_value() => Some(no_effect(&self.owner, def, why)),
+                SupportLevel::NoEffect(why) if *value != def.default_value() => {
+                    Some(no_effect_warning(&self.owner, def, why))
+                }
                 _ => None,
             }
         })
     }
 
     /// Describes the per-listener overrides, keyed by their full names.
-    pub fn of_listeners(&self) -> Vec<(String, DescribedConfig)> {
+    pub fn listener_configs(&self) -> Vec<(String, DescribedConfig)> {
         let mut described: Vec<(String, DescribedConfig)> = Vec::new();
-        for ((name, source), value) in &self.of_listeners {
+        for ((name, source), value) in &self.listener_configs {
             let Some((_, def)) = find_prefixed(self.owner.scope, name) else { continue };
             let value = value.text().filter(|_| !def.is_sensitive());
             let synonym = DescribedSynonym { name: name.clone().into(), value: value.clone(), source: *source };
             match described.last_mut().filter(|(last, _)| last == name) {
                 Some((_, known)) => known.synonyms.insert(1, synonym),
                 None => {
-                    let synonyms = std::iter::once(synonym).chain(self.chain(def)).collect();
+                    let synonyms = std::iter::once(synonym).chain(self.precedence_chain(def)).collect();
                     let config = DescribedConfig { def, value, source: *source, read_only: true, synonyms };
                     described.push((name.clone(), config));
                 }
@@ -377,12 +385,12 @@ impl ConfigValues {
     }
 
     /// Returns the dynamic broker configs that Kafka does not define, with their sources.
-    pub fn foreign(&self) -> impl Iterator<Item = (&str, ConfigSource)> {
-        self.foreign.iter().map(|(name, source)| (name.as_str(), *source))
+    pub fn unknown_configs(&self) -> impl Iterator<Item = (&str, ConfigSource)> {
+        self.unknown_configs.iter().map(|(name, source)| (name.as_str(), *source))
     }
 
     /// Returns the highest-precedence explicit value for `name`, and its source.
-    fn set(&self, name: &str) -> Option<(&Value, ConfigSource)> {
+    fn explicit_value(&self, name: &str) -> Option<(&Value, ConfigSource)> {
         self.layers.iter().find_map(|(source, layer)| layer.get(name).map(|value| (value, *source)))
     }
 
@@ -393,7 +401,7 @@ impl ConfigValues {
         let given = def
             .synonyms
             .iter()
-            .find_map(|synonym| broker.set(synonym.name).map(|(value, _)| (value.clone(), synonym.factor)));
+            .find_map(|synonym| broker.explicit_value(synonym.name).map(|(value, _)| (value.clone(), synonym.factor)));
         let (value, factor) = given.or_else(|| {
             def.synonyms.iter().find_map(|synonym| {
                 let value = find(ConfigScope::Broker, synonym.name)?.default_value();
@@ -412,7 +420,7 @@ impl ConfigValues {
     ///
     /// This follows Kafka, including a surprising detail: the chain starts at the key itself (for a topic key, at its
     /// first synonym). If only a lower-precedence synonym is set, its value applies but is not listed.
-    fn chain(&self, def: &'static KeyDef) -> Vec<DescribedSynonym> {
+    fn precedence_chain(&self, def: &'static KeyDef) -> Vec<DescribedSynonym> {
         let show = |value: &Value| value.text().filter(|_| !def.is_sensitive());
         let broker = self.base.as_deref().unwrap_or(self);
         let names = if self.base.is_some() { synonym_names(def) } else { broker_synonyms(def) };
@@ -446,7 +454,7 @@ impl ConfigValues {
             chain.push(DescribedSynonym { name: Cow::Borrowed(def.name), value, source: ConfigSource::Default });
         }
         if self.base.is_some()
-            && let Some((value, source)) = self.set(def.name)
+            && let Some((value, source)) = self.explicit_value(def.name)
         {
             chain.insert(0, DescribedSynonym { name: Cow::Borrowed(def.name), value: show(value), source });
         }
@@ -487,12 +495,12 @@ impl Value {
     }
 }
 
-fn no_effect(owner: &ConfigOwner, def: &KeyDef, why: &str) -> ConfigWarning {
+fn no_effect_warning(owner: &ConfigOwner, def: &KeyDef, why: &str) -> ConfigWarning {
     format!("{} for {owner} has no effect: {why}", def.name)
 }
 
 /// Returns `value` in a form that is safe to display: `***` for a password or an unknown key.
-pub fn shown<'a>(scope: ConfigScope, name: &str, value: &'a str) -> &'a str {
+pub fn redacted<'a>(scope: ConfigScope, name: &str, value: &'a str) -> &'a str {
     let of_listener = || find_prefixed(scope, name).map(|(_, def)| def);
     match find(scope, name).or_else(of_listener) {
         Some(def) if !def.is_sensitive() => value,
@@ -519,7 +527,7 @@ where
         if let SupportLevel::NoEffect(why) = def.support
             && value != def.default_value()
         {
-            notices.push(no_effect(owner, def, why));
+            notices.push(no_effect_warning(owner, def, why));
         }
         if def.update == UpdateMode::OnlyWhileRunning {
             let why =

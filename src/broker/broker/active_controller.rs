@@ -240,10 +240,10 @@ impl ActiveController {
     pub(super) async fn record_disk_state(&self, id: NodeId, is_full: bool) {
         // The first step records the state, and the second moves the partitions.
         for _ in 0..2 {
-            if self.metadata.read(|image| plan::report_room(image, id, is_full).is_empty()) {
+            if self.metadata.read(|image| plan::report_disk_state(image, id, is_full).is_empty()) {
                 return;
             }
-            let decide = move |image: &MetadataImage| Ok(((), plan::report_room(image, id, is_full)));
+            let decide = move |image: &MetadataImage| Ok(((), plan::report_disk_state(image, id, is_full)));
             if let Err(refusal) = self.metadata.change(decide).await {
                 // The next heartbeat tries again.
                 return tracing::debug!(broker = id, %refusal, "could not record the state of a broker's disk");
@@ -296,7 +296,7 @@ impl ActiveController {
 
         {
             let mut sessions = self.sessions.lock();
-            sessions.begin(timeouts, now);
+            sessions.reset(timeouts, now);
             if let Some((id, silent)) = predecessor {
                 sessions.silent_for(id, silent);
             }
@@ -381,7 +381,7 @@ impl ActiveController {
 
     /// Returns whether a broker must wait for its current session to end before it registers again.
     pub(super) fn holds_session(&self, id: NodeId) -> bool {
-        self.sessions.lock().holds(id, self.node.socket_clock.monotonic())
+        self.sessions.lock().blocks_registration(id, self.node.socket_clock.monotonic())
     }
 
     /// Ends a broker's session: no more heartbeats are expected.
@@ -393,7 +393,7 @@ impl ActiveController {
     pub(super) fn handle_disconnect(self: &Arc<Self>, connection: &Connection) {
         let id = connection.heartbeat_broker_id.load(std::sync::atomic::Ordering::Relaxed);
         if id >= 0 && id != self.node.id && self.metadata.is_active_controller() && !self.node.shutdown.has_begun() {
-            self.sessions.lock().broke(id);
+            self.sessions.lock().record_disconnect(id);
             let is_predecessor = false;
             self.probe_soon(id, is_predecessor);
         }

@@ -373,7 +373,7 @@ impl MetadataPublisher {
 
         self.metadata.read(|image| {
             let is_affected = |topic: &&str| kind == ResourceType::Broker || *topic == name;
-            for topic in image.configured(ResourceType::Topic).filter(is_affected) {
+            for topic in image.resources_with_configs(ResourceType::Topic).filter(is_affected) {
                 warn_of_refused(&plan::topic_values(image, &self.node.values(), topic).1);
             }
         });

@@ -487,7 +487,7 @@ fn controller_options(
     let voters = if has_quorum { options.voters.clone() } else { vec![node.clone()] };
 
     let snapshot_bytes = properties.get(key::METADATA_LOG_MAX_RECORD_BYTES_BETWEEN_SNAPSHOTS);
-    let limits = SnapshotThresholds {
+    let snapshot_thresholds = SnapshotThresholds {
         bytes: u64::try_from(snapshot_bytes).unwrap_or(u64::MAX),
         interval_ms: properties.get(key::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS),
     };
@@ -498,13 +498,13 @@ fn controller_options(
         cluster_id: Some(meta.cluster_id.clone()),
         bootstrap_servers: config.bootstrap_servers.clone(),
         wants_vote: properties.get(key::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE),
-        fetches: options.controller_listener.is_none() && !listener::has_role(properties, "controller"),
+        fetches_log: options.controller_listener.is_none() && !listener::has_role(properties, "controller"),
         dialer,
         network: None,
         clock: options.clock.clone(),
-        durable: options.sync_metadata,
-        limits,
-        timing: QuorumTimeouts::from_config(properties),
+        sync_writes: options.sync_metadata,
+        snapshot_thresholds,
+        timeouts: QuorumTimeouts::from_config(properties),
         repair_timeout: config.repair_timeout,
     }
 }

@@ -68,23 +68,23 @@ pub(crate) struct ObjectStoreFsState {
     pub(crate) tasks: Shutdown,
     cancel: Shutdown,
     clients: Arc<ObjectStoreClients>,
-    /// Whether this process has claimed the data directory, in which case `table` is the latest state.
+    /// Whether this process has claimed the data directory, in which case `manifest` is the latest state.
     pub(crate) is_writer: AtomicBool,
     /// The chunks that the journal referred to when a chunk was last found missing.
     pub(crate) live_chunks: tokio::sync::Mutex<Option<BTreeSet<ChunkObjectName>>>,
     /// The client for upload rounds and claim checks.
     pub(crate) upload_client: RetryingStoreClient,
     /// The client for all other requests.
-    pub(crate) brief: RetryingStoreClient,
+    pub(crate) request_client: RetryingStoreClient,
     pub(crate) cache: Arc<CacheDirectory>,
     pub(crate) cache_bytes: u64,
-    pub(crate) table: Arc<Mutex<DataDirManifest>>,
+    pub(crate) manifest: Arc<Mutex<DataDirManifest>>,
     /// Lock order: acquire a file's `copy` lock before this one, never after.
     pub(crate) files: Mutex<DataDirInodeTable>,
     /// Notified when the next round may be due earlier.
     pub(crate) wake: Arc<Notify>,
     /// Held during an upload round, because the bytes that the round has captured must not be overwritten.
-    pub(crate) round: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) round_lock: Arc<tokio::sync::Mutex<()>>,
     pub(crate) before_round: OnceLock<PreUploadHook>,
     pub(crate) progress: watch::Sender<UploadRoundProgress>,
 }
@@ -93,9 +93,9 @@ pub(crate) struct ObjectStoreFsState {
 #[derive(Debug, Default)]
 pub(crate) struct UploadRoundProgress {
     /// The number of the last confirmed round.
-    pub(crate) confirmed: u64,
+    pub(crate) confirmed_round: u64,
     /// Set once uploads have stopped permanently. `Ok` means that the final round closed the data directory.
-    ended: Option<Result<(), BucketErrorKind>>,
+    final_result: Option<Result<(), BucketErrorKind>>,
 }
 
 impl ObjectStoreFs {
@@ -131,7 +131,7 @@ impl ObjectStoreFs {
             }
         };
 
-        bucket.shared.adopt(table);
+        bucket.shared.install_manifest(table);
         bucket.finish_startup();
         Ok(Some((bucket, note)))
     }
@@ -144,7 +144,7 @@ impl ObjectStoreFs {
         let bucket = ObjectStoreFs::new(options)?;
         let shared = bucket.shared.clone();
         let reading = bucket.shared.run_step(async move {
-            if protocol::may_have_writer(&shared.brief).await? {
+            if protocol::may_have_writer(&shared.request_client).await? {
                 shared.read_state(PREVIEW_WAIT).await
             } else {
                 Ok(JournalReadOutcome::Absent)
@@ -155,13 +155,13 @@ impl ObjectStoreFs {
             return Ok(None);
         };
 
-        bucket.shared.adopt(table);
+        bucket.shared.install_manifest(table);
         Ok(Some(bucket))
     }
 
     /// Switches to the short retry policy, so that reads fail within seconds instead of stalling clients.
     pub fn finish_startup(&self) {
-        self.shared.brief.set_retry_policy(RetryPolicy::Brief);
+        self.shared.request_client.set_retry_policy(RetryPolicy::Brief);
     }
 
     /// Adds credentials to try when the store rejects the current ones.
@@ -169,7 +169,7 @@ impl ObjectStoreFs {
     /// # Errors
     /// The options contain no usable credentials.
     pub fn offer_credentials(&self, options: ObjectStoreOptions) -> Result<(), OpenStoreError> {
-        self.shared.clients.offer(options)
+        self.shared.clients.offer_credentials(options)
     }
 
     fn new(options: BucketOptions) -> Result<Arc<ObjectStoreFs>, BucketError> {
@@ -190,7 +190,7 @@ impl ObjectStoreFs {
         let clients = Arc::new(ObjectStoreClients::new(store));
         let shared = ObjectStoreFsState {
             upload_client: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Until(timeout)),
-            brief: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Startup(timeout)),
+            request_client: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Startup(timeout)),
             is_writer: AtomicBool::new(false),
             live_chunks: tokio::sync::Mutex::default(),
             clients,
@@ -198,8 +198,8 @@ impl ObjectStoreFs {
             files: Mutex::new(DataDirInodeTable::from_manifest(&DataDirManifest::default(), wake.clone())),
             runtime: runtime.handle().clone(),
             tasks: Shutdown::new(),
-            table: Arc::default(),
-            round: Arc::default(),
+            manifest: Arc::default(),
+            round_lock: Arc::default(),
             before_round: OnceLock::new(),
             progress: watch::Sender::default(),
             url,
@@ -230,13 +230,13 @@ impl ObjectStoreFs {
     }
 
     /// Returns the object store's error while uploads are failing.
-    pub fn trouble(&self) -> Option<String> {
-        self.shared.upload_client.trouble()
+    pub fn upload_error(&self) -> Option<String> {
+        self.shared.upload_client.persistent_error()
     }
 
     /// Returns the error that stopped the data directory, if any.
     pub fn failure(&self) -> Option<BucketError> {
-        match &self.shared.progress.borrow().ended {
+        match &self.shared.progress.borrow().final_result {
             Some(Err(cause)) if *cause != BucketErrorKind::Closed => Some(self.shared.error(cause.clone())),
             _ => None,
         }
@@ -253,7 +253,10 @@ impl ObjectStoreFs {
         let shared = self.shared.clone();
         let mut progress = self.shared.progress.subscribe();
         async move {
-            let ended = progress.wait_for(|progress| progress.ended.is_some()).await.map(|latest| latest.ended.clone());
+            let ended = progress
+                .wait_for(|progress| progress.final_result.is_some())
+                .await
+                .map(|latest| latest.final_result.clone());
             ended.ok().flatten().unwrap_or(Err(BucketErrorKind::Closed)).map_err(|cause| shared.error(cause))
         }
     }
@@ -275,7 +278,8 @@ impl ObjectStoreFs {
     /// The last round was not confirmed.
     pub fn close_blocking(&self) -> Result<(), BucketError> {
         self.shared.files.lock().close();
-        let ended = self.shared.wait(self.ended()).unwrap_or_else(|_| Err(self.shared.error(BucketErrorKind::Closed)));
+        let ended =
+            self.shared.block_on(self.ended()).unwrap_or_else(|_| Err(self.shared.error(BucketErrorKind::Closed)));
         self.kill();
         ended
     }
@@ -315,7 +319,7 @@ impl RemoteFs for ObjectStoreFs {
     fn stored(&self) -> BoxFuture<'static, io::Result<()>> {
         let shared = self.shared.clone();
         let round = shared.files.lock().need_round(shared.clock.monotonic());
-        Box::pin(async move { shared.until(|progress| progress.confirmed >= round).await })
+        Box::pin(async move { shared.wait_for_progress(|progress| progress.confirmed_round >= round).await })
     }
 
     fn before_each_round(&self, before: PreUploadHook) {
@@ -336,43 +340,45 @@ impl ObjectStoreFsState {
     /// Records that uploads have stopped permanently. Later calls have no effect.
     pub(crate) fn end(&self, ended: Result<(), BucketErrorKind>) {
         self.progress.send_modify(|progress| {
-            progress.ended.get_or_insert(ended);
+            progress.final_result.get_or_insert(ended);
         });
     }
 
     /// Returns an error if uploads have stopped permanently.
     pub(crate) fn check_open(&self) -> Result<(), BucketError> {
-        match &self.progress.borrow().ended {
+        match &self.progress.borrow().final_result {
             None => Ok(()),
             Some(ended) => Err(self.error(ended.clone().err().unwrap_or(BucketErrorKind::Closed))),
         }
     }
 
     /// Waits until the upload progress satisfies `holds`, or uploads stop.
-    async fn until(&self, holds: impl Fn(&UploadRoundProgress) -> bool) -> io::Result<()> {
+    async fn wait_for_progress(&self, holds: impl Fn(&UploadRoundProgress) -> bool) -> io::Result<()> {
         let mut progress = self.progress.subscribe();
-        let waiting = progress.wait_for(|progress| holds(progress) || progress.ended.is_some());
+        let waiting = progress.wait_for(|progress| holds(progress) || progress.final_result.is_some());
         if waiting.await.is_ok_and(|progress| holds(&progress)) { Ok(()) } else { Ok(self.check_open()?) }
     }
 
     /// Applies backpressure: blocks while the upload backlog exceeds [`MAX_UNSTORED_COPIES`].
-    pub(crate) fn wait_for_room(self: &Arc<Self>) -> io::Result<()> {
+    pub(crate) fn wait_for_space(self: &Arc<Self>) -> io::Result<()> {
         loop {
             let round = {
                 let mut files = self.files.lock();
                 if files.unstored_bytes() <= MAX_UNSTORED_COPIES {
                     return Ok(());
                 }
-                if files.bytes_in_round > 0 { files.rounds } else { files.need_round(self.clock.monotonic()) }
+                if files.bytes_in_round > 0 { files.started_rounds } else { files.need_round(self.clock.monotonic()) }
             };
 
             let shared = self.clone();
-            self.wait(async move { shared.until(|progress| progress.confirmed >= round).await })??;
+            self.block_on(
+                async move { shared.wait_for_progress(|progress| progress.confirmed_round >= round).await },
+            )??;
         }
     }
 
     /// Runs `work` on the data directory's runtime, and blocks until it completes.
-    pub(crate) fn wait<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
+    pub(crate) fn block_on<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
         if self.cache.is_inherited() {
             return Err(io::Error::other(format!(
                 "{} was opened before this process was forked: open it again",
@@ -398,38 +404,39 @@ impl ObjectStoreFsState {
         };
 
         let cancel = self.cancel.clone();
-        let outcome = self.wait(async move { cancel.unless_begun(step).await });
+        let outcome = self.block_on(async move { cancel.unless_begun(step).await });
         outcome.ok().flatten().unwrap_or(Err(BucketErrorKind::Closed)).map_err(|cause| self.error(cause))
     }
 
     /// Installs a loaded manifest as the data directory's state.
-    fn adopt(&self, table: DataDirManifest) {
+    fn install_manifest(&self, table: DataDirManifest) {
         *self.files.lock() = DataDirInodeTable::from_manifest(&table, self.wake.clone());
-        *self.table.lock() = table;
+        *self.manifest.lock() = table;
     }
 
     /// Claims an epoch, loads the manifest, writes it as the epoch's first checkpoint, and starts the upload task.
     async fn start(self: Arc<Self>, scheduler: UploadScheduler) -> Result<(), BucketErrorKind> {
         let bytes = format::encode_claim(&Uuid::random().to_string(), &host_name(), self.clock.now());
-        let claim = WriterEpochClaim::take(&self.brief, bytes).await?;
+        let claim = WriterEpochClaim::claim_epoch(&self.request_client, bytes).await?;
         self.is_writer.store(true, Ordering::Relaxed);
 
-        if let Some(loaded) = claim.load(&self.brief).await? {
+        if let Some(loaded) = claim.load(&self.request_client).await? {
             if !loaded.is_closed
-                && let Some(WriterEpochOwner { host, time }) = protocol::read_claim(&self.brief, loaded.epoch).await?
+                && let Some(WriterEpochOwner { host, time }) =
+                    protocol::read_claim(&self.request_client, loaded.epoch).await?
             {
                 let url = &self.url;
                 tracing::warn!(
                     "the broker that started on host {host} at {time} has not closed {url}: if it is still running, it will stop"
                 );
             }
-            self.adopt(loaded.table);
+            self.install_manifest(loaded.manifest);
         }
 
-        let mut writer = JournalWriter::new(claim.clone(), self.table.clone(), LIMITS);
-        writer.round(&self.brief, DataDirChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
+        let mut writer = JournalWriter::new(claim.clone(), self.manifest.clone(), LIMITS);
+        writer.run_round(&self.request_client, DataDirChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
 
-        let chunks = self.table.lock().chunks();
+        let chunks = self.manifest.lock().chunks();
         self.tasks.spawn(self.clone().run(claim, writer, chunks, scheduler));
         Ok(())
     }
@@ -439,7 +446,7 @@ impl ObjectStoreFsState {
     pub(crate) async fn read_state(self: Arc<Self>, wait: Duration) -> Result<JournalReadOutcome, BucketErrorKind> {
         let mut deadline = None;
         loop {
-            let reading = protocol::read(&self.brief).await;
+            let reading = protocol::read(&self.request_client).await;
             // The wait starts after the first attempt, which may be slow.
             let deadline = *deadline.get_or_insert(self.clock.monotonic() + wait);
             match reading {

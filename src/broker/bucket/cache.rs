@@ -35,13 +35,13 @@ pub(crate) struct CacheDirectory {
     pub(crate) dir: PathBuf,
     lock: Mutex<Option<Box<dyn FileLock>>>,
     /// The thread that removes cache directories left by killed processes.
-    tidying: Mutex<Option<JoinHandle<()>>>,
+    cleanup_thread: Mutex<Option<JoinHandle<()>>>,
     /// The total size of the local copies.
     pub(crate) bytes: AtomicU64,
     pub(crate) copies: AtomicU64,
     /// Whether the disk was low on space when it was last measured.
     pub(crate) is_disk_small: AtomicBool,
-    process: u32,
+    process_id: u32,
 }
 
 impl CacheDirectory {
@@ -52,28 +52,28 @@ impl CacheDirectory {
         fs.set_access(&dir, None)?;
 
         let lock = fs.lock(&dir.join(LOCK))?;
-        let process = std::process::id();
-        lock.set_holder(&process.to_string())?;
+        let process_id = std::process::id();
+        lock.set_holder(&process_id.to_string())?;
 
         let mut abandoned = abandoned_dirs(fs.as_ref(), parent)?;
         abandoned.retain(|other| *other != dir);
-        let tidying = remove_in_background(fs.clone(), abandoned).into();
+        let cleanup_thread = remove_in_background(fs.clone(), abandoned).into();
 
         Ok(CacheDirectory {
             fs,
             dir,
             lock: Mutex::new(Some(lock)),
-            tidying,
+            cleanup_thread,
             bytes: 0.into(),
             copies: 0.into(),
             is_disk_small: false.into(),
-            process,
+            process_id,
         })
     }
 
     /// Returns whether this process is a forked child of the process that owns the directory.
     pub(crate) fn is_inherited(&self) -> bool {
-        self.process != std::process::id()
+        self.process_id != std::process::id()
     }
 
     /// Removes the directory, and waits for the background removal of abandoned caches.
@@ -86,7 +86,7 @@ impl CacheDirectory {
             tracing::warn!(dir = %self.dir.display(), %error, "could not remove the data directory cache");
         }
 
-        if let Some(tidying) = self.tidying.lock().take() {
+        if let Some(tidying) = self.cleanup_thread.lock().take() {
             let _ = tidying.join();
         }
     }
@@ -142,9 +142,9 @@ pub(crate) struct CachedInode {
     /// When the copy was last loaded or used, in microseconds of the monotonic clock.
     pub(crate) used_at: AtomicU64,
     /// The number of open handles and memory maps.
-    pub(crate) users: AtomicUsize,
+    pub(crate) open_count: AtomicUsize,
     /// The local copy. Locked while it is being loaded, written or evicted.
-    pub(crate) copy: DiskMutex<Option<DiskCacheFile>>,
+    pub(crate) local_copy: DiskMutex<Option<DiskCacheFile>>,
 }
 
 impl CachedInode {
@@ -160,13 +160,13 @@ impl CachedInode {
             is_cached: false.into(),
             was_used: false.into(),
             used_at: 0.into(),
-            users: 0.into(),
-            copy: DiskMutex::new(None),
+            open_count: 0.into(),
+            local_copy: DiskMutex::new(None),
         })
     }
 
     /// Returns the inode of an uploaded file that has no local copy.
-    pub(crate) fn stored(id: FileId, file: &UploadedFile) -> Arc<CachedInode> {
+    pub(crate) fn uploaded(id: FileId, file: &UploadedFile) -> Arc<CachedInode> {
         let inode = CachedInode::empty(id, file.modified);
         inode.len.store(file.len, Relaxed);
         inode.stored_len.store(file.len, Relaxed);
@@ -195,8 +195,8 @@ impl CachedInode {
     /// Closes the local copy if no handle or map uses it. If another thread holds the lock, that thread closes the copy
     /// after unlocking.
     pub(crate) fn close_if_unused(&self) {
-        if self.users.load(Relaxed) == 0
-            && let Some(copy) = self.copy.try_lock().as_deref_mut().and_then(Option::as_mut)
+        if self.open_count.load(Relaxed) == 0
+            && let Some(copy) = self.local_copy.try_lock().as_deref_mut().and_then(Option::as_mut)
         {
             copy.close();
         }

@@ -29,7 +29,7 @@ impl ObjectStoreClients {
     }
 
     /// Makes the credentials in `options` the next ones to try.
-    pub(crate) fn offer(&self, options: ObjectStoreOptions) -> Result<(), OpenStoreError> {
+    pub(crate) fn offer_credentials(&self, options: ObjectStoreOptions) -> Result<(), OpenStoreError> {
         let mut last_offer = self.last_offer.lock();
         if last_offer.as_ref() != Some(&options) {
             let store = self.current().with_credentials(&options)?;
@@ -42,7 +42,7 @@ impl ObjectStoreClients {
     }
 
     /// Switches to the next client, unless a concurrent request has already done so.
-    pub(crate) fn rejected(&self, store: &Arc<Store>) {
+    pub(crate) fn switch_after_rejection(&self, store: &Arc<Store>) {
         let mut queue = self.queue.lock();
         if Arc::ptr_eq(&queue[0], store) {
             queue.rotate_left(1);
@@ -64,7 +64,7 @@ mod tests {
                 scope.spawn(move || {
                     let options =
                         ObjectStoreOptions::from_iter([("access_key_id".to_owned(), format!("key-{number}"))]);
-                    clients.offer(options).unwrap();
+                    clients.offer_credentials(options).unwrap();
                 });
             }
         });

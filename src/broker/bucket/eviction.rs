@@ -78,7 +78,7 @@ impl ObjectStoreFsState {
     }
 
     fn prefetch(self: &Arc<Self>, inode: &CachedInode, name: &str) {
-        let mut slot = inode.copy.lock();
+        let mut slot = inode.local_copy.lock();
         // The reader may have loaded the file first, and that copy may already have been evicted.
         if inode.is_cached.load(Relaxed) {
             // Ignore errors. The reader gets the same error when it loads the file itself.
@@ -139,7 +139,7 @@ impl ObjectStoreFsState {
     /// Evicts the part of a local copy that has already been uploaded.
     pub(crate) fn evict_file(&self, inode: &CachedInode) -> io::Result<()> {
         // A write holds this lock until it has updated the file's length.
-        let Some(mut slot) = inode.copy.try_lock() else { return Ok(()) };
+        let Some(mut slot) = inode.local_copy.try_lock() else { return Ok(()) };
         let Some(copy) = slot.as_mut().filter(|_| inode.has_stored_name.load(Relaxed)) else { return Ok(()) };
 
         if inode.is_stored() {
@@ -151,7 +151,7 @@ impl ObjectStoreFsState {
 
         // A file that is appended to continuously is never fully uploaded, so replace its copy with one that holds only
         // the tail.
-        let chunked = self.table.lock().files.get(&inode.id()).map_or(0, |file| file.chunked);
+        let chunked = self.manifest.lock().files.get(&inode.id()).map_or(0, |file| file.chunked_len);
         if chunked > copy.start {
             let mut shorter = DiskCacheFile::create(&self.cache, chunked)?;
             shorter.fill_from(copy)?;

@@ -42,11 +42,11 @@ pub(crate) fn is_stored(name: &str) -> bool {
 pub(crate) struct DataDirInodeTable {
     pub(crate) names: BTreeMap<String, DataDirEntry>,
     changed_names: BTreeSet<String>,
-    grown: BTreeMap<FileId, Arc<CachedInode>>,
+    grown_files: BTreeMap<FileId, Arc<CachedInode>>,
     last_id: FileId,
     pub(crate) pending: PendingUploadChanges,
     /// The number of rounds started so far.
-    pub(crate) rounds: u64,
+    pub(crate) started_rounds: u64,
     /// The number of bytes that the current round is uploading.
     pub(crate) bytes_in_round: u64,
     /// Whether the next round is the last one.
@@ -61,17 +61,17 @@ impl DataDirInodeTable {
         let to_entry = |entry: &DataDirManifestEntry| match entry {
             DataDirManifestEntry::Directory => Some(DataDirEntry::Directory),
             DataDirManifestEntry::File(id) => {
-                table.files.get(id).map(|file| DataDirEntry::File(CachedInode::stored(*id, file)))
+                table.files.get(id).map(|file| DataDirEntry::File(CachedInode::uploaded(*id, file)))
             }
         };
 
         DataDirInodeTable {
             names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), to_entry(entry)?))).collect(),
             changed_names: BTreeSet::new(),
-            grown: BTreeMap::new(),
+            grown_files: BTreeMap::new(),
             last_id: table.files.keys().max().copied().unwrap_or(0),
             pending: PendingUploadChanges::default(),
-            rounds: 0,
+            started_rounds: 0,
             bytes_in_round: 0,
             is_closing: false,
             wake,
@@ -83,7 +83,7 @@ impl DataDirInodeTable {
     }
 
     /// Returns all descendants of a directory, with their names relative to that directory.
-    pub(crate) fn below<'a>(&'a self, dir: &str) -> impl Iterator<Item = (&'a str, &'a DataDirEntry)> + use<'a> {
+    pub(crate) fn descendants<'a>(&'a self, dir: &str) -> impl Iterator<Item = (&'a str, &'a DataDirEntry)> + use<'a> {
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
         let from = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         from.map_while(move |(name, node)| Some((name.strip_prefix(&prefix)?, node)))
@@ -112,13 +112,13 @@ impl DataDirInodeTable {
     pub(crate) fn insert(&mut self, name: &str, node: DataDirEntry, now: Duration) -> Option<DataDirEntry> {
         let replaced = self.remove(name, now);
         match &node {
-            DataDirEntry::Directory => self.name_changed(name, 0, now),
+            DataDirEntry::Directory => self.record_name_change(name, 0, now),
             DataDirEntry::File(inode) if is_stored(name) => {
                 inode.has_stored_name.store(true, Relaxed);
                 // A file's existing bytes join the upload backlog once, when it first gets a name that is uploaded.
-                // Later growth is counted by `written`.
+                // Later growth is counted by `record_write`.
                 let bytes = if inode.is_counted.swap(true, Relaxed) { 0 } else { inode.len() };
-                self.name_changed(name, bytes, now);
+                self.record_name_change(name, bytes, now);
             }
             DataDirEntry::File(_) => {}
         }
@@ -134,7 +134,7 @@ impl DataDirInodeTable {
             DataDirEntry::File(inode) => inode.has_stored_name.swap(false, Relaxed),
         };
         if was_stored {
-            self.name_changed(name, 0, now);
+            self.record_name_change(name, 0, now);
         }
         Some(node)
     }
@@ -142,51 +142,51 @@ impl DataDirInodeTable {
     /// Unlinks `name` and all its descendants. Returns each node with the part of its name that follows `name`.
     pub(crate) fn remove_tree(&mut self, name: &str, now: Duration) -> Vec<(String, DataDirEntry)> {
         let mut suffixes = vec![String::new()];
-        suffixes.extend(self.below(name).map(|(rest, _)| format!("/{rest}")));
+        suffixes.extend(self.descendants(name).map(|(rest, _)| format!("/{rest}")));
         let remove = |suffix: String| self.remove(&format!("{name}{suffix}"), now).map(|node| (suffix, node));
         suffixes.into_iter().filter_map(remove).collect()
     }
 
     /// Records a write that left the file `len` bytes long.
-    pub(crate) fn written(&mut self, inode: &Arc<CachedInode>, len: u64, modified: Timestamp, now: Duration) {
+    pub(crate) fn record_write(&mut self, inode: &Arc<CachedInode>, len: u64, modified: Timestamp, now: Duration) {
         let before = inode.len.swap(len, Relaxed);
         inode.modified.store(modified, Relaxed);
         if inode.has_stored_name.load(Relaxed) {
-            self.grown.entry(inode.id()).or_insert_with(|| inode.clone());
-            self.changed(len.saturating_sub(before), now);
+            self.grown_files.entry(inode.id()).or_insert_with(|| inode.clone());
+            self.record_change(len.saturating_sub(before), now);
         }
     }
 
     /// Records that a file was overwritten or truncated. It gets a new ID, and is uploaded again as a new file.
-    pub(crate) fn rewritten(&mut self, inode: &Arc<CachedInode>, now: Duration) {
-        self.grown.remove(&inode.id());
+    pub(crate) fn record_rewrite(&mut self, inode: &Arc<CachedInode>, now: Duration) {
+        self.grown_files.remove(&inode.id());
         inode.id.store(self.next_id(), Relaxed);
         inode.stored_len.store(0, Relaxed);
 
         let is_same_inode =
             |node: &DataDirEntry| matches!(node, DataDirEntry::File(other) if Arc::ptr_eq(other, inode));
         if let Some(name) = self.names.iter().find(|(_, node)| is_same_inode(node)).map(|(name, _)| name.clone()) {
-            self.name_changed(&name, inode.len(), now);
+            self.record_name_change(&name, inode.len(), now);
         }
     }
 
-    fn name_changed(&mut self, name: &str, bytes: u64, now: Duration) {
+    fn record_name_change(&mut self, name: &str, bytes: u64, now: Duration) {
         self.changed_names.insert(name.to_owned());
-        self.changed(bytes, now);
+        self.record_change(bytes, now);
     }
 
-    fn changed(&mut self, bytes: u64, now: Duration) {
-        if self.pending.change(bytes, now) {
+    fn record_change(&mut self, bytes: u64, now: Duration) {
+        if self.pending.record_change(bytes, now) {
             self.wake.notify_one();
         }
     }
 
     /// Records that a request is waiting for the next round, and returns that round's number.
     pub(crate) fn need_round(&mut self, now: Duration) -> u64 {
-        if self.pending.need(now) {
+        if self.pending.record_waiter(now) {
             self.wake.notify_one();
         }
-        self.rounds + 1
+        self.started_rounds + 1
     }
 
     /// Makes the next round the final one, and starts it immediately.
@@ -197,7 +197,7 @@ impl DataDirInodeTable {
 
     /// Starts a round. Returns the changes since the last round, and the inodes of the changed files.
     pub(crate) fn begin_round(&mut self) -> (DataDirChangeSet, BTreeMap<FileId, Arc<CachedInode>>) {
-        let mut inodes = std::mem::take(&mut self.grown);
+        let mut inodes = std::mem::take(&mut self.grown_files);
         inodes.retain(|_, inode| inode.has_stored_name.load(Relaxed));
 
         let mut names = Vec::with_capacity(self.changed_names.len());
@@ -219,7 +219,7 @@ impl DataDirInodeTable {
             modified: inode.modified(),
         };
         self.bytes_in_round = self.pending.take_changes();
-        self.rounds += 1;
+        self.started_rounds += 1;
 
         let files = inodes.values().map(pending_upload).collect();
         (DataDirChangeSet { names, files, is_last: self.is_closing }, inodes)

@@ -49,7 +49,7 @@ impl ObjectStoreFs {
         };
 
         drop(files);
-        Ok(Arc::new(BucketFile { user: OpenFileHandle::new(shared, inode, name), mode }))
+        Ok(Arc::new(BucketFile { handle: OpenFileHandle::new(shared, inode, name), mode }))
     }
 
     fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
@@ -121,7 +121,7 @@ impl FileSystem for ObjectStoreFs {
             None => return Err(io::ErrorKind::NotFound.into()),
         }
 
-        let children = files.below(&name).filter(|(rest, _)| !rest.contains('/'));
+        let children = files.descendants(&name).filter(|(rest, _)| !rest.contains('/'));
         let entries = children.map(|(name, entry)| DirEntry {
             name: name.to_owned(),
             is_dir: matches!(entry, DataDirEntry::Directory),
@@ -285,21 +285,21 @@ struct OpenFileHandle {
 
 impl OpenFileHandle {
     fn new(shared: &Arc<ObjectStoreFsState>, inode: Arc<CachedInode>, name: String) -> OpenFileHandle {
-        inode.users.fetch_add(1, Relaxed);
+        inode.open_count.fetch_add(1, Relaxed);
         OpenFileHandle { shared: shared.clone(), inode, name }
     }
 }
 
 impl Drop for OpenFileHandle {
     fn drop(&mut self) {
-        self.inode.users.fetch_sub(1, Relaxed);
+        self.inode.open_count.fetch_sub(1, Relaxed);
         self.inode.close_if_unused();
     }
 }
 
 #[derive(Debug)]
 struct BucketFile {
-    user: OpenFileHandle,
+    handle: OpenFileHandle,
     mode: OpenMode,
 }
 
@@ -312,7 +312,7 @@ impl BucketFile {
         len: impl FnOnce(u64) -> u64,
         write: impl FnOnce(&dyn File, u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        let OpenFileHandle { shared, inode, name } = &self.user;
+        let OpenFileHandle { shared, inode, name } = &self.handle;
         if self.mode == OpenMode::Read {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -321,11 +321,11 @@ impl BucketFile {
         // Throttle compaction and restores, which write new files at disk speed. Producers are already throttled by
         // waiting for their rounds.
         if has_stored_name && self.mode == OpenMode::Fresh {
-            shared.wait_for_room()?;
+            shared.wait_for_space()?;
         }
 
         let rewrites = has_stored_name && position < inode.len();
-        let _no_round = rewrites.then(|| shared.wait(shared.round.clone().lock_owned())).transpose()?;
+        let _no_round = rewrites.then(|| shared.block_on(shared.round_lock.clone().lock_owned())).transpose()?;
         // A rewritten file is uploaded again from its first byte.
         let from = if position < inode.len() { 0 } else { position };
         shared.with_copy(inode, name, from, |copy| {
@@ -337,10 +337,10 @@ impl BucketFile {
             let now = shared.clock.monotonic();
             let mut files = shared.files.lock();
             if written.is_ok() {
-                files.written(inode, len, shared.clock.now(), now);
+                files.record_write(inode, len, shared.clock.now(), now);
             }
             if rewrites {
-                files.rewritten(inode, now);
+                files.record_rewrite(inode, now);
             }
             written
         })
@@ -356,7 +356,7 @@ impl File for BucketFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let OpenFileHandle { shared, inode, name } = &self.user;
+        let OpenFileHandle { shared, inode, name } = &self.handle;
         let len = inode.len().saturating_sub(position).min(buffer.len() as u64) as usize;
         if len == 0 {
             return Ok(0);
@@ -365,12 +365,12 @@ impl File for BucketFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.user.inode.len())
+        Ok(self.handle.inode.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         // Bytes left by a failed write are not part of the length, and the next write overwrites them.
-        if len == self.user.inode.len() { Ok(()) } else { self.change(len, |_| len, |file, at| file.set_len(at)) }
+        if len == self.handle.inode.len() { Ok(()) } else { self.change(len, |_| len, |file, at| file.set_len(at)) }
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -378,21 +378,21 @@ impl File for BucketFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        let OpenFileHandle { shared, inode, name } = &self.user;
-        Ok(Arc::new(BucketMappedFile { user: OpenFileHandle::new(shared, inode.clone(), name.clone()), len }))
+        let OpenFileHandle { shared, inode, name } = &self.handle;
+        Ok(Arc::new(BucketMappedFile { handle: OpenFileHandle::new(shared, inode.clone(), name.clone()), len }))
     }
 }
 
 #[derive(Debug)]
 struct BucketMappedFile {
-    user: OpenFileHandle,
+    handle: OpenFileHandle,
     len: u64,
 }
 
 impl BucketMappedFile {
     /// Returns the map of a local copy that includes `position`, and the corresponding position in that map.
     fn local(&self, position: u64) -> io::Result<(Arc<dyn MappedFile>, u64)> {
-        let OpenFileHandle { shared, inode, name } = &self.user;
+        let OpenFileHandle { shared, inode, name } = &self.handle;
         // An empty slice at the end of the file still needs a non-empty map.
         let from = position.min(self.len.saturating_sub(1));
         shared.with_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))
@@ -409,7 +409,7 @@ impl MappedFile for BucketMappedFile {
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
         let (map, position) = self.local(start)?;
         let bytes = unsafe { map.slice(position, len) }?;
-        let is_disk_small = self.user.shared.cache.is_disk_small.load(Relaxed);
+        let is_disk_small = self.handle.shared.cache.is_disk_small.load(Relaxed);
         Ok(if is_disk_small { Bytes::copy_from_slice(&bytes) } else { bytes })
     }
 
@@ -420,6 +420,6 @@ impl MappedFile for BucketMappedFile {
     }
 
     fn weak_ref(&self) -> Option<WeakMmapRef> {
-        self.user.inode.copy.lock().as_ref()?.weak_ref()
+        self.handle.inode.local_copy.lock().as_ref()?.weak_ref()
     }
 }

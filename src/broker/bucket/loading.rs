@@ -27,7 +27,7 @@ impl ObjectStoreFsState {
         from: u64,
         work: impl FnOnce(&mut DiskCacheFile) -> io::Result<T>,
     ) -> io::Result<T> {
-        let mut slot = inode.copy.lock();
+        let mut slot = inode.local_copy.lock();
         if !inode.was_used.swap(true, Relaxed) && inode.stored_len.load(Relaxed) > 0 {
             self.read_ahead(name);
         }
@@ -82,11 +82,11 @@ impl ObjectStoreFsState {
             return DiskCacheFile::create(&self.cache, 0);
         }
 
-        let Some(stored) = self.table.lock().files.get(&inode.id()).cloned() else {
+        let Some(stored) = self.manifest.lock().files.get(&inode.id()).cloned() else {
             return Err(self.error(BucketErrorKind::Superseded(name.to_owned())).into());
         };
 
-        let missing_end = shorter.as_ref().map_or(stored.chunked, |copy| copy.start);
+        let missing_end = shorter.as_ref().map_or(stored.chunked_len, |copy| copy.start);
         let mut missing = Vec::new();
         let mut start = 0;
         let mut chunk_end = 0;
@@ -106,11 +106,11 @@ impl ObjectStoreFsState {
         self.evict();
 
         if !missing.is_empty() {
-            self.wait(self.clone().download_chunks(missing, file.clone(), name.to_owned()))??;
+            self.block_on(self.clone().download_chunks(missing, file.clone(), name.to_owned()))??;
         }
         match shorter {
             Some(shorter) => copy.fill_from(shorter)?,
-            None => file.write_at(stored.chunked - start, &mut [IoSlice::new(&stored.tail.concat())])?,
+            None => file.write_at(stored.chunked_len - start, &mut [IoSlice::new(&stored.tail.concat())])?,
         }
         Ok(copy)
     }
@@ -137,7 +137,7 @@ impl ObjectStoreFsState {
         file: &dyn File,
         name: &str,
     ) -> io::Result<()> {
-        let cause = match protocol::read_chunk(&self.brief, chunk, name).await {
+        let cause = match protocol::read_chunk(&self.request_client, chunk, name).await {
             Ok(bytes) => return in_place(|| file.write_at(position, &mut [IoSlice::new(&bytes)])),
             Err(damage @ BucketErrorKind::Damaged(_)) => match self.is_live(chunk).await {
                 Ok(true) => damage,
@@ -152,7 +152,7 @@ impl ObjectStoreFsState {
     /// Returns whether the latest manifest refers to `chunk`. If not, the broker was allowed to delete the chunk.
     async fn is_live(self: &Arc<Self>, chunk: UploadedFileChunk) -> Result<bool, BucketErrorKind> {
         if self.is_writer.load(Relaxed) {
-            return Ok(self.table.lock().chunks().contains(&chunk.name));
+            return Ok(self.manifest.lock().chunks().contains(&chunk.name));
         }
         let mut live = self.live_chunks.lock().await;
         if live.as_ref().is_some_and(|live| !live.contains(&chunk.name)) {

@@ -15,12 +15,12 @@ use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct UploadRoundLimits {
     /// The maximum chunk size.
-    pub(crate) chunk: u64,
+    pub(crate) max_chunk_bytes: u64,
     /// A file that grew by at least this much in one round is uploaded directly as chunks.
-    pub(crate) growth: u64,
+    pub(crate) min_chunk_growth: u64,
     /// A checkpoint moves a file's tail into a chunk if the tail is at least this large.
-    pub(crate) tail: u64,
-    /// Replaces `tail` for files that have not grown since the last checkpoint.
+    pub(crate) min_tail_bytes: u64,
+    /// Replaces `min_tail_bytes` for files that have not grown since the last checkpoint.
     pub(crate) resting_tail: u64,
     /// The number of journal objects after which the next round writes a checkpoint.
     pub(crate) journal_objects: usize,
@@ -29,9 +29,9 @@ pub(crate) struct UploadRoundLimits {
 }
 
 pub(crate) const LIMITS: UploadRoundLimits = UploadRoundLimits {
-    chunk: 8 << 20,
-    growth: 1 << 20,
-    tail: 128 << 10,
+    max_chunk_bytes: 8 << 20,
+    min_chunk_growth: 1 << 20,
+    min_tail_bytes: 128 << 10,
     resting_tail: 1 << 10,
     journal_objects: 256,
     journal_bytes: 32 << 20,
@@ -72,7 +72,7 @@ impl FileRangeToUpload {
 }
 
 /// Returns the ranges that a round uploads. Each file's ranges are in ascending order.
-pub(crate) fn pieces(
+pub(crate) fn ranges_to_upload(
     table: &DataDirManifest,
     change_set: &DataDirChangeSet,
     is_checkpoint: bool,
@@ -87,8 +87,8 @@ pub(crate) fn pieces(
         }
         grown.insert(file.id);
 
-        let (chunked, len) = stored.map_or((0, 0), |stored| (stored.chunked, stored.len));
-        if file.len - len >= limits.growth || is_checkpoint && file.len - chunked >= limits.tail {
+        let (chunked, len) = stored.map_or((0, 0), |stored| (stored.chunked_len, stored.len));
+        if file.len - len >= limits.min_chunk_growth || is_checkpoint && file.len - chunked >= limits.min_tail_bytes {
             pieces.extend(chunks(*file, chunked, limits));
         } else {
             pieces.push(FileRangeToUpload {
@@ -103,10 +103,10 @@ pub(crate) fn pieces(
     if is_checkpoint {
         let removed = table.removed_by(change_set.names.iter().map(|(name, entry)| (name, *entry)));
         for (id, file) in &table.files {
-            let min_tail = if file.has_grown { limits.tail } else { limits.resting_tail };
-            if file.len - file.chunked >= min_tail && !grown.contains(id) && !removed.contains(id) {
+            let min_tail = if file.has_grown { limits.min_tail_bytes } else { limits.resting_tail };
+            if file.len - file.chunked_len >= min_tail && !grown.contains(id) && !removed.contains(id) {
                 let upload = FilePendingUpload { id: *id, len: file.len, modified: file.modified };
-                pieces.extend(chunks(upload, file.chunked, limits));
+                pieces.extend(chunks(upload, file.chunked_len, limits));
             }
         }
     }
@@ -115,7 +115,7 @@ pub(crate) fn pieces(
 
 /// Splits a file into chunks, from position `from` to its end.
 fn chunks(file: FilePendingUpload, from: u64, limits: &UploadRoundLimits) -> impl Iterator<Item = FileRangeToUpload> {
-    let size = limits.chunk;
+    let size = limits.max_chunk_bytes;
     (from..file.len).step_by(size as usize).map(move |start| {
         let bytes = start..file.len.min(start + size);
         FileRangeToUpload { file: file.id, modified: file.modified, bytes, is_chunk: true }
@@ -137,7 +137,7 @@ mod tests {
             files: vec![FilePendingUpload { id: 1, len, modified: 0 }],
             ..DataDirChangeSet::default()
         };
-        pieces(&table, &change_set, is_checkpoint, &LIMITS)
+        ranges_to_upload(&table, &change_set, is_checkpoint, &LIMITS)
             .into_iter()
             .map(|piece| (piece.bytes, piece.is_chunk))
             .collect()

@@ -67,7 +67,7 @@ pub(crate) struct WriterEpochClaim {
 
 impl WriterEpochClaim {
     /// Claims the first unclaimed epoch after the newest epoch in the journal, writing `bytes` as the claim object.
-    pub(crate) async fn take(
+    pub(crate) async fn claim_epoch(
         objects: &dyn ObjectStoreOperations,
         bytes: Bytes,
     ) -> Result<WriterEpochClaim, BucketErrorKind> {
@@ -136,7 +136,7 @@ impl WriterEpochClaim {
     /// Returns the garbage left by earlier epochs: their journal objects, and their chunks that are not in `chunks`.
     ///
     /// `chunks` must come from this epoch's first checkpoint, which must already be confirmed.
-    pub(crate) async fn leftovers(
+    pub(crate) async fn garbage_of_earlier_epochs(
         &self,
         objects: &dyn ObjectStoreOperations,
         chunks: &BTreeSet<ChunkObjectName>,
@@ -169,7 +169,7 @@ async fn check_no_chunks(objects: &dyn ObjectStoreOperations) -> Result<(), Buck
 /// The manifest as of the newest journal object.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveredManifest {
-    pub(crate) table: DataDirManifest,
+    pub(crate) manifest: DataDirManifest,
     pub(crate) epoch: WriterEpoch,
     /// Whether the writer of that object closed the data directory cleanly.
     pub(crate) is_closed: bool,
@@ -182,14 +182,14 @@ async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<RecoveredMan
 
     let read = |(name, len): (JournalObjectName, u64)| async move {
         let bytes = objects.get(ObjectName::Journal(name), len).await?;
-        let content = format::decode(name, bytes.ok_or_else(|| missing(ObjectName::Journal(name)))?)?;
+        let content = format::decode(name, bytes.ok_or_else(|| missing_object_error(ObjectName::Journal(name)))?)?;
         Ok::<_, BucketErrorKind>((name, content))
     };
     let mut contents = stream::iter(chain).map(read).buffered(CONCURRENT_READS);
 
     let mut loaded = RecoveredManifest { epoch, ..RecoveredManifest::default() };
     while let Some((name, content)) = contents.try_next().await? {
-        loaded.table.apply(&content.changes, name.is_checkpoint);
+        loaded.manifest.apply(&content.changes, name.is_checkpoint);
         loaded.is_closed = content.is_closed;
     }
     Ok(Some(loaded))
@@ -218,7 +218,7 @@ fn newest_chain(mut listed: Vec<(ObjectName, u64)>) -> Result<Vec<(JournalObject
     }
 }
 
-fn missing(object: ObjectName) -> BucketErrorKind {
+fn missing_object_error(object: ObjectName) -> BucketErrorKind {
     BucketErrorKind::Damaged(format!("{object} is missing"))
 }
 
@@ -244,8 +244,8 @@ pub(crate) async fn read(objects: &dyn ObjectStoreOperations) -> Result<JournalR
         (None, Some(_)) => Err(BucketErrorKind::Damaged(format!(
             "it has no checkpoint in {JOURNAL}/ (unless its first broker never finished starting)"
         ))),
-        (Some(loaded), None) => Ok(JournalReadOutcome::Certain(loaded.table)),
-        (Some(loaded), Some(claimant)) => Ok(JournalReadOutcome::Uncertain(loaded.table, claimant)),
+        (Some(loaded), None) => Ok(JournalReadOutcome::Certain(loaded.manifest)),
+        (Some(loaded), Some(claimant)) => Ok(JournalReadOutcome::Uncertain(loaded.manifest, claimant)),
     }
 }
 

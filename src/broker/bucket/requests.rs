@@ -69,7 +69,7 @@ struct StoreRetryState {
 
 impl RetryPolicy {
     /// Returns the final error if the request must not be retried.
-    fn exhausted(self, attempts: StoreRetryState, error: &str) -> Option<BucketErrorKind> {
+    fn final_error(self, attempts: StoreRetryState, error: &str) -> Option<BucketErrorKind> {
         let StoreRetryState { count, elapsed, failure, has_responded } = attempts;
         match self {
             // Always retry once, because the process may have been paused during the first attempt.
@@ -99,7 +99,7 @@ pub(crate) struct RetryingStoreClient {
     downloads: TransferLimiter,
     /// The last error of a request that keeps failing. That request owns the string, so the error clears when the
     /// request ends.
-    trouble: Mutex<std::sync::Weak<String>>,
+    persistent_error: Mutex<std::sync::Weak<String>>,
 }
 
 impl RetryingStoreClient {
@@ -116,7 +116,7 @@ impl RetryingStoreClient {
             has_responded: AtomicBool::new(false),
             uploads: TransferLimiter::new(),
             downloads: TransferLimiter::new(),
-            trouble: Mutex::default(),
+            persistent_error: Mutex::default(),
         }
     }
 
@@ -125,8 +125,8 @@ impl RetryingStoreClient {
     }
 
     /// Returns the error of a request that has failed repeatedly, and has not succeeded since.
-    pub(crate) fn trouble(&self) -> Option<String> {
-        self.trouble.lock().upgrade().map(|error| error.to_string())
+    pub(crate) fn persistent_error(&self) -> Option<String> {
+        self.persistent_error.lock().upgrade().map(|error| error.to_string())
     }
 
     fn path(&self, name: &str) -> Path {
@@ -178,7 +178,7 @@ impl RetryingStoreClient {
                 Err((failure, error)) => (failure, Arc::new(error)),
             };
             if failure == StoreRequestFailure::Rejected {
-                self.clients.rejected(&store);
+                self.clients.switch_after_rejection(&store);
             }
 
             failures += 1;
@@ -190,7 +190,7 @@ impl RetryingStoreClient {
                 has_responded: self.has_responded.load(Ordering::Relaxed),
             };
             let retry_policy = *self.retry_policy.lock();
-            if let Some(cause) = retry_policy.exhausted(attempts, &error) {
+            if let Some(cause) = retry_policy.final_error(attempts, &error) {
                 return Err(cause);
             }
 
@@ -199,11 +199,11 @@ impl RetryingStoreClient {
                 // A running broker reports this through its health checks.
                 if matches!(retry_policy, RetryPolicy::Startup(_))
                     && failure != StoreRequestFailure::Rejected
-                    && self.trouble().is_none()
+                    && self.persistent_error().is_none()
                 {
                     tracing::warn!(url = store.url, %error, "the object store is unavailable: retrying");
                 }
-                *self.trouble.lock() = Arc::downgrade(&error);
+                *self.persistent_error.lock() = Arc::downgrade(&error);
                 _trouble = Some(error);
             }
 
@@ -241,13 +241,13 @@ impl RetryingStoreClient {
     }
 
     /// Lists the objects under `prefix`, and counts them in `listed`.
-    fn listing<'a>(&self, prefix: &Path, listed: &'a AtomicUsize) -> BoxStream<'a, Result<ObjectMeta, Error>> {
+    fn list_and_count<'a>(&self, prefix: &Path, listed: &'a AtomicUsize) -> BoxStream<'a, Result<ObjectMeta, Error>> {
         let objects = self.store().objects().list(Some(prefix));
         objects.inspect_ok(move |_| _ = listed.fetch_add(1, Ordering::Relaxed)).boxed()
     }
 
     async fn write(&self, path: &Path, bytes: &Bytes) -> Result<(), Error> {
-        let part = LIMITS.chunk as usize;
+        let part = LIMITS.max_chunk_bytes as usize;
         // In a local directory, a multipart upload would be visible before it is complete.
         if bytes.len() <= part || self.store().is_local_dir() {
             return self.store().objects().put(path, bytes.clone().into()).await.map(drop);
@@ -305,7 +305,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
         Box::pin(async move {
             let path = self.path(prefix);
             let count = AtomicUsize::new(0);
-            let list = || self.listing(&path, &count).try_collect::<Vec<_>>();
+            let list = || self.list_and_count(&path, &count).try_collect::<Vec<_>>();
             let listed = self.with_retries(AttemptLimit::Listing(&count), list).await?;
 
             let objects = listed
@@ -319,7 +319,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
         Box::pin(async move {
             let count = AtomicUsize::new(0);
             let list = || async {
-                let mut listed = self.listing(&self.root, &count);
+                let mut listed = self.list_and_count(&self.root, &count);
                 while let Some(object) = listed.try_next().await? {
                     // Cloud consoles represent a directory as an empty object with the directory's name.
                     let name = self.name(&object.location);
@@ -364,7 +364,7 @@ mod tests {
         let timeout = Duration::from_secs(100);
         let is_retried = |failure, has_responded, seconds| {
             let attempts = StoreRetryState { count: 50, elapsed: Duration::from_secs(seconds), failure, has_responded };
-            RetryPolicy::Startup(timeout).exhausted(attempts, "error").is_none()
+            RetryPolicy::Startup(timeout).final_error(attempts, "error").is_none()
         };
         assert!(is_retried(StoreRequestFailure::Unavailable, true, 99));
         assert!(is_retried(StoreRequestFailure::Unreachable, true, 99));

@@ -61,7 +61,7 @@ impl ObjectStoreFsState {
     ) -> Result<(), BucketErrorKind> {
         loop {
             self.until_due(&scheduler).await;
-            let running = self.round.lock().await;
+            let running = self.round_lock.lock().await;
 
             // The hook may miss any append after this point, so such an append's request must stay pending for the next
             // round.
@@ -71,13 +71,13 @@ impl ObjectStoreFsState {
                 let mut files = self.files.lock();
                 let has_changes = files.pending.has_changes();
                 let (change_set, inodes) = files.begin_round();
-                (has_changes, change_set, inodes, files.rounds)
+                (has_changes, change_set, inodes, files.started_rounds)
             };
 
             let is_last = change_set.is_last;
             let files = change_set.files.clone();
             if has_changes || is_last {
-                scheduler.begin(self.clock.monotonic());
+                scheduler.begin_round(self.clock.monotonic());
                 let read = |id: FileId, range| {
                     let inode =
                         inodes.get(&id).ok_or_else(|| BucketErrorKind::Cache(format!("file {id} was not noted")))?;
@@ -85,7 +85,7 @@ impl ObjectStoreFsState {
                     bytes.map_err(|error| BucketErrorKind::Cache(error.to_string()))
                 };
                 // The receiver is dropped only with this task.
-                let _ = garbage.send(writer.round(&self.upload_client, change_set, &read).await?);
+                let _ = garbage.send(writer.run_round(&self.upload_client, change_set, &read).await?);
             }
 
             for (file, inode) in files.iter().zip(inodes.values()) {
@@ -94,11 +94,11 @@ impl ObjectStoreFsState {
             {
                 let mut files = self.files.lock();
                 let confirmed_bytes = std::mem::take(&mut files.bytes_in_round);
-                files.pending.follow(confirmed_bytes, self.clock.monotonic());
+                files.pending.record_confirmed_round(confirmed_bytes, self.clock.monotonic());
             }
             drop(running);
 
-            self.progress.send_modify(|progress| progress.confirmed = number);
+            self.progress.send_modify(|progress| progress.confirmed_round = number);
             if is_last {
                 return Ok(());
             }
@@ -120,7 +120,7 @@ impl ObjectStoreFsState {
         loop {
             let due = {
                 let files = self.files.lock();
-                if files.is_closing { Some(Duration::ZERO) } else { scheduler.due(&files.pending) }
+                if files.is_closing { Some(Duration::ZERO) } else { scheduler.due_at(&files.pending) }
             };
             match due {
                 Some(at) if at <= self.clock.monotonic() => return,
@@ -147,14 +147,15 @@ impl ObjectStoreFsState {
         chunks: BTreeSet<ChunkObjectName>,
         mut rounds: mpsc::UnboundedReceiver<Vec<ObjectName>>,
     ) {
-        let mut next = Some(self.keep_trying(|| claim.leftovers(&self.brief, &chunks)).await);
+        let mut next =
+            Some(self.retry_until_done(|| claim.garbage_of_earlier_epochs(&self.request_client, &chunks)).await);
         while let Some(garbage) = next {
-            self.keep_trying(|| protocol::delete(&self.brief, &garbage)).await;
+            self.retry_until_done(|| protocol::delete(&self.request_client, &garbage)).await;
             next = rounds.recv().await;
         }
     }
 
-    async fn keep_trying<T, F: Future<Output = Result<T, BucketErrorKind>>>(&self, step: impl Fn() -> F) -> T {
+    async fn retry_until_done<T, F: Future<Output = Result<T, BucketErrorKind>>>(&self, step: impl Fn() -> F) -> T {
         loop {
             match step().await {
                 Ok(done) => return done,

@@ -25,10 +25,10 @@ const REFILLING: Duration = Duration::from_millis(60);
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PendingUploadChanges {
     /// The times of the first and the latest change.
-    changed: Option<(Duration, Duration)>,
+    change_times: Option<(Duration, Duration)>,
     pub(crate) bytes: u64,
     /// When a request first waited for the round, or the round became [`LARGE`].
-    needed: Option<Duration>,
+    needed_since: Option<Duration>,
     /// The round is delayed until this many bytes are pending.
     expected_bytes: u64,
     /// The deadline for reaching `expected_bytes`.
@@ -37,27 +37,27 @@ pub(crate) struct PendingUploadChanges {
 
 impl PendingUploadChanges {
     pub(crate) fn has_changes(&self) -> bool {
-        self.changed.is_some()
+        self.change_times.is_some()
     }
 
     /// Records a change that adds this many bytes. Returns whether the round may be due earlier.
-    pub(crate) fn change(&mut self, bytes: u64, now: Duration) -> bool {
-        let is_first = self.changed.is_none();
+    pub(crate) fn record_change(&mut self, bytes: u64, now: Duration) -> bool {
+        let is_first = self.change_times.is_none();
         let reaches = |limit| self.bytes < limit && self.bytes + bytes >= limit;
         let becomes_large = reaches(LARGE);
         let is_refilled = reaches(self.expected_bytes);
 
-        self.changed = Some((self.changed.map_or(now, |(first, _)| first), now));
+        self.change_times = Some((self.change_times.map_or(now, |(first, _)| first), now));
         self.bytes += bytes;
         if becomes_large {
-            self.need(now);
+            self.record_waiter(now);
         }
         is_first || becomes_large || is_refilled
     }
 
     /// Records that the previous round was confirmed. If that round was [`FULL`], the next one waits for a similar
     /// amount of new data.
-    pub(crate) fn follow(&mut self, confirmed_bytes: u64, now: Duration) {
+    pub(crate) fn record_confirmed_round(&mut self, confirmed_bytes: u64, now: Duration) {
         if confirmed_bytes >= FULL {
             // The new requests may be slightly smaller than the acknowledged ones.
             self.expected_bytes = self.bytes + confirmed_bytes / 8 * 7;
@@ -66,21 +66,21 @@ impl PendingUploadChanges {
     }
 
     /// Records that a request is waiting for the round. Returns whether the round may be due earlier.
-    pub(crate) fn need(&mut self, now: Duration) -> bool {
-        let is_first = self.needed.is_none();
-        self.needed.get_or_insert(now);
+    pub(crate) fn record_waiter(&mut self, now: Duration) -> bool {
+        let is_first = self.needed_since.is_none();
+        self.needed_since.get_or_insert(now);
         is_first
     }
 
     /// Clears the waiting requests, because the round that is starting serves them all.
     pub(crate) fn clear_requests(&mut self) {
-        self.needed = None;
+        self.needed_since = None;
     }
 
     /// Hands the changes to a round, and returns their size in bytes. Requests remain pending.
     pub(crate) fn take_changes(&mut self) -> u64 {
         let taken = std::mem::take(self);
-        self.needed = taken.needed;
+        self.needed_since = taken.needed_since;
         taken.bytes
     }
 }
@@ -100,9 +100,10 @@ impl UploadScheduler {
 
     /// Returns when the next round is due, or `None` if no round is needed. A round without changes sends nothing to
     /// the store, so it is not rate limited.
-    pub(crate) fn due(&self, pending: &PendingUploadChanges) -> Option<Duration> {
-        let Some((first, last)) = pending.changed else { return pending.needed };
-        let mut gathered = pending.needed.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
+    pub(crate) fn due_at(&self, pending: &PendingUploadChanges) -> Option<Duration> {
+        let Some((first, last)) = pending.change_times else { return pending.needed_since };
+        let mut gathered =
+            pending.needed_since.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
         if pending.bytes < pending.expected_bytes {
             gathered = gathered.max(pending.expected_until);
         }
@@ -111,7 +112,7 @@ impl UploadScheduler {
     }
 
     /// Consumes a token when a round with changes starts.
-    pub(crate) fn begin(&mut self, now: Duration) {
+    pub(crate) fn begin_round(&mut self, now: Duration) {
         let max_paid_at = now.saturating_add(self.interval.saturating_mul(BURST_ROUNDS));
         self.paid_at = self.paid_at.max(now).saturating_add(self.interval).min(max_paid_at);
     }
@@ -126,10 +127,10 @@ mod tests {
     /// Simulates a write and a waiting request at `now`, and returns when their round starts.
     fn round(scheduler: &mut UploadScheduler, bytes: u64, now: Duration) -> Duration {
         let mut pending = PendingUploadChanges::default();
-        pending.change(bytes, now);
-        pending.need(now);
-        let start = scheduler.due(&pending).unwrap();
-        scheduler.begin(start);
+        pending.record_change(bytes, now);
+        pending.record_waiter(now);
+        let start = scheduler.due_at(&pending).unwrap();
+        scheduler.begin_round(start);
         start
     }
 
@@ -162,11 +163,11 @@ mod tests {
     fn unawaited_changes_are_due_after_a_fixed_delay() {
         let scheduler = UploadScheduler::new(INTERVAL);
         let mut pending = PendingUploadChanges::default();
-        assert_eq!(scheduler.due(&pending), None);
+        assert_eq!(scheduler.due_at(&pending), None);
         for second in 0..20 {
-            pending.change(1, Duration::from_secs(second));
+            pending.record_change(1, Duration::from_secs(second));
         }
-        assert_eq!(scheduler.due(&pending), Some(UNAWAITED));
+        assert_eq!(scheduler.due_at(&pending), Some(UNAWAITED));
     }
 
     #[test]
@@ -175,28 +176,28 @@ mod tests {
         let end = Duration::from_secs(1);
         let waiting = |confirmed_bytes| {
             let mut pending = PendingUploadChanges::default();
-            pending.change(1_000_000, Duration::ZERO);
-            pending.need(Duration::ZERO);
-            pending.follow(confirmed_bytes, end);
+            pending.record_change(1_000_000, Duration::ZERO);
+            pending.record_waiter(Duration::ZERO);
+            pending.record_confirmed_round(confirmed_bytes, end);
             pending
         };
-        assert_eq!(scheduler.due(&waiting(FULL - 1)), Some(QUIET));
+        assert_eq!(scheduler.due_at(&waiting(FULL - 1)), Some(QUIET));
         let mut pending = waiting(4_000_000);
         for _ in 0..3 {
-            pending.change(1_000_000, end);
-            assert_eq!(scheduler.due(&pending), Some(end + REFILLING));
+            pending.record_change(1_000_000, end);
+            assert_eq!(scheduler.due_at(&pending), Some(end + REFILLING));
         }
-        assert!(pending.change(1_000_000, end));
-        assert!(scheduler.due(&pending) <= Some(end));
+        assert!(pending.record_change(1_000_000, end));
+        assert!(scheduler.due_at(&pending) <= Some(end));
     }
 
     #[test]
     fn continuous_changes_delay_a_round_only_briefly() {
         let mut pending = PendingUploadChanges::default();
-        pending.need(Duration::ZERO);
+        pending.record_waiter(Duration::ZERO);
         for millis in 0..100 {
-            pending.change(1, Duration::from_millis(millis));
+            pending.record_change(1, Duration::from_millis(millis));
         }
-        assert_eq!(UploadScheduler::new(INTERVAL).due(&pending), Some(GATHERING));
+        assert_eq!(UploadScheduler::new(INTERVAL).due_at(&pending), Some(GATHERING));
     }
 }

@@ -34,7 +34,7 @@ pub(crate) struct UploadedFile {
     pub(crate) modified: Timestamp,
     pub(crate) chunks: Vec<UploadedFileChunk>,
     /// The total length of the chunks.
-    pub(crate) chunked: u64,
+    pub(crate) chunked_len: u64,
     pub(crate) tail: Vec<Bytes>,
     pub(crate) len: u64,
     /// Whether the file has grown since the last checkpoint.
@@ -95,9 +95,9 @@ impl DataDirManifest {
             DataDirManifestEdit::Chunk(id, modified, chunk) => {
                 let file = self.grow(*id, *modified);
                 file.chunks.push(*chunk);
-                file.chunked += u64::from(chunk.len);
+                file.chunked_len += u64::from(chunk.len);
                 file.tail.clear();
-                file.len = file.chunked;
+                file.len = file.chunked_len;
             }
         }
     }

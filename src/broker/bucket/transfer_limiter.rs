@@ -53,7 +53,7 @@ impl TransferLimiter {
     pub(crate) async fn admit(&self, len: u64) -> InFlightTransfer<'_> {
         let permit = self.permits.acquire_many(self.weight(len)).await.ok();
         self.state.lock().bytes_in_flight += len;
-        InFlightTransfer { link: self, len, _permit: permit }
+        InFlightTransfer { limiter: self, len, _permit: permit }
     }
 
     fn weight(&self, len: u64) -> u32 {
@@ -64,7 +64,7 @@ impl TransferLimiter {
 
 /// One transfer in flight.
 pub(crate) struct InFlightTransfer<'a> {
-    link: &'a TransferLimiter,
+    limiter: &'a TransferLimiter,
     len: u64,
     _permit: Option<SemaphorePermit<'a>>,
 }
@@ -72,7 +72,7 @@ pub(crate) struct InFlightTransfer<'a> {
 impl InFlightTransfer<'_> {
     /// Returns when the transfer times out. The deadline moves as other transfers start and complete.
     pub(crate) fn deadline(&self, began: Duration) -> Duration {
-        let state = self.link.state.lock();
+        let state = self.limiter.state.lock();
         let stalled_at = began.max(state.last_completion) + time_for(state.bytes_in_flight);
         // Other traffic must not keep a hung request alive forever. Only a fast link exceeds the initial window.
         stalled_at.min(began + time_for(self.len.max(INITIAL_WINDOW)))
@@ -80,7 +80,7 @@ impl InFlightTransfer<'_> {
 
     /// Records the transfer's outcome, and adjusts the window.
     pub(crate) fn finish(self, began: Duration, now: Duration, has_succeeded: bool) {
-        let mut state = self.link.state.lock();
+        let mut state = self.limiter.state.lock();
         if has_succeeded {
             state.last_completion = now;
         }
@@ -97,7 +97,7 @@ impl InFlightTransfer<'_> {
 
 impl Drop for InFlightTransfer<'_> {
     fn drop(&mut self) {
-        self.link.state.lock().bytes_in_flight -= self.len;
+        self.limiter.state.lock().bytes_in_flight -= self.len;
     }
 }
 
@@ -117,14 +117,14 @@ mod tests {
     #[test]
     fn window_admits_one_chunk_on_a_slow_link_and_eight_on_a_fast_link() {
         let link = TransferLimiter::new();
-        let concurrent_chunks = || PERMITS / link.weight(LIMITS.chunk);
+        let concurrent_chunks = || PERMITS / link.weight(LIMITS.max_chunk_bytes);
         let transfer = |len, millis| admit(&link, len).finish(START, Duration::from_millis(millis), true);
         assert_eq!(concurrent_chunks(), 2);
-        transfer(LIMITS.chunk, 16_000);
+        transfer(LIMITS.max_chunk_bytes, 16_000);
         assert_eq!(concurrent_chunks(), 1);
         transfer(100, 20);
         assert_eq!(concurrent_chunks(), 1);
-        (0..5).for_each(|_| transfer(LIMITS.chunk, 100));
+        (0..5).for_each(|_| transfer(LIMITS.max_chunk_bytes, 100));
         assert_eq!(concurrent_chunks(), 8);
     }
 
@@ -145,7 +145,7 @@ mod tests {
     fn a_hung_transfer_times_out_soon_after_the_others_complete() {
         let link = TransferLimiter::new();
         let hung = admit(&link, 100);
-        admit(&link, LIMITS.chunk).finish(START, Duration::from_secs(1), true);
+        admit(&link, LIMITS.max_chunk_bytes).finish(START, Duration::from_secs(1), true);
         assert_eq!(hung.deadline(START), Duration::from_secs(5));
     }
 

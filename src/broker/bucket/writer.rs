@@ -31,7 +31,7 @@ pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<
 pub(crate) struct JournalWriter {
     claim: WriterEpochClaim,
     /// The manifest as of the last confirmed round. It is also used to download files that are not cached.
-    table: Arc<Mutex<DataDirManifest>>,
+    manifest: Arc<Mutex<DataDirManifest>>,
     limits: UploadRoundLimits,
     /// The last checkpoint and the journal objects after it. `journal_bytes` counts the file data in those later
     /// objects.
@@ -41,17 +41,17 @@ pub(crate) struct JournalWriter {
 }
 
 impl JournalWriter {
-    /// Creates the writer for a claimed epoch. `table` must have been loaded after the claim.
+    /// Creates the writer for a claimed epoch. `manifest` must have been loaded after the claim.
     pub(crate) fn new(
         claim: WriterEpochClaim,
-        table: Arc<Mutex<DataDirManifest>>,
+        manifest: Arc<Mutex<DataDirManifest>>,
         limits: UploadRoundLimits,
     ) -> JournalWriter {
-        JournalWriter { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
+        JournalWriter { claim, manifest, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
     }
 
     /// Uploads a change set, and waits until the round is confirmed. Returns the objects that the round made obsolete.
-    pub(crate) async fn round(
+    pub(crate) async fn run_round(
         &mut self,
         objects: &dyn ObjectStoreOperations,
         change_set: DataDirChangeSet,
@@ -67,7 +67,7 @@ impl JournalWriter {
         objects.put(ObjectName::Journal(name), self.encode(name, change_set.is_last, &changes)).await?;
         self.claim.check_next(objects).await?;
 
-        let chunks = self.table.lock().apply(&changes, is_checkpoint);
+        let chunks = self.manifest.lock().apply(&changes, is_checkpoint);
         let mut garbage: Vec<ObjectName> = chunks.into_iter().map(ObjectName::Chunk).collect();
         self.journal_bytes += in_journal;
         if is_checkpoint {
@@ -80,12 +80,16 @@ impl JournalWriter {
 
     /// Returns whether the next round is a checkpoint, and the ranges that it uploads.
     fn plan(&self, change_set: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
-        let table = self.table.lock();
-        let pieces = plan::pieces(&table, change_set, false, &self.limits);
+        let table = self.manifest.lock();
+        let pieces = plan::ranges_to_upload(&table, change_set, false, &self.limits);
         let is_checkpoint = self.journal.is_empty()
             || self.journal.len() >= self.limits.journal_objects
             || self.journal_bytes + bytes_in_journal(&pieces) >= self.limits.journal_bytes;
-        if is_checkpoint { (true, plan::pieces(&table, change_set, true, &self.limits)) } else { (false, pieces) }
+        if is_checkpoint {
+            (true, plan::ranges_to_upload(&table, change_set, true, &self.limits))
+        } else {
+            (false, pieces)
+        }
     }
 
     /// Uploads the ranges that become chunks, and returns the manifest edits for all ranges.
@@ -119,8 +123,8 @@ impl JournalWriter {
     /// Returns the bytes of a range. Reads them from the manifest's tail if possible, because the file may not be
     /// cached.
     fn bytes_of(&self, piece: &FileRangeToUpload, read: FileRangeReader<'_>) -> Result<Bytes, BucketErrorKind> {
-        if let Some(file) = self.table.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
-            let start = (piece.bytes.start - file.chunked) as usize;
+        if let Some(file) = self.manifest.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
+            let start = (piece.bytes.start - file.chunked_len) as usize;
             return Ok(Bytes::from(file.tail.concat()).slice(start..start + piece.len() as usize));
         }
         read(piece.file, piece.bytes.clone())
@@ -130,7 +134,7 @@ impl JournalWriter {
         if !name.is_checkpoint {
             return format::encode(name, is_last, changes);
         }
-        let mut whole = self.table.lock().clone();
+        let mut whole = self.manifest.lock().clone();
         whole.apply(changes, true);
         format::encode(name, is_last, &whole.as_changes())
     }

@@ -22,7 +22,7 @@ const STAMP_LEN: usize = 16;
 /// Kafka's NoOpRecord, including its frame header.
 const NO_OP: [u8; 4] = [1, 20, 0, 0];
 
-/// Encodes `records` as one batch. The base offset and leader epoch are assigned later, by [`stamped`].
+/// Encodes `records` as one batch. The base offset and leader epoch are assigned later, by [`prepare_for_append`].
 pub(super) fn records_batch(records: &[MetadataRecord], now: Timestamp) -> Result<Bytes, ControllerError> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for (offset, record) in (0..).zip(records) {
@@ -39,7 +39,7 @@ pub(super) fn records_batch(records: &[MetadataRecord], now: Timestamp) -> Resul
 
 /// Prepares `entry` for appending at `offset`: builds its batch and sets the base offset and leader epoch. An entry
 /// replicated from a leader already has a batch and is returned unchanged.
-pub(super) fn stamped(
+pub(super) fn prepare_for_append(
     mut entry: LogEntry,
     offset: Offset,
     leader: (NodeId, &[NodeId]),

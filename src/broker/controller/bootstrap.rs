@@ -125,7 +125,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
 
     // The controller repairs these cases itself, and the node keeps its directory ID.
     let is_under_repair = VoterGenerations::read(fs, &dir, &QuorumNode::default())?.is_stale();
-    if is_under_repair || RaftCommitPosition::read(fs, &from_kafka::own_dir(fs, &dir)?).end > 0 {
+    if is_under_repair || RaftCommitPosition::read(fs, &from_kafka::node_log_dir(fs, &dir)?).end_offset > 0 {
         return Ok(false);
     }
 
@@ -149,7 +149,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
 impl ControllerCore {
     /// Creates a new cluster, unless one already exists or another voter creates it first.
     pub(super) async fn bootstrap_quorum(self: &Arc<Self>) -> Result<(), ControllerError> {
-        if self.identity.named.is_empty() {
+        if self.identity.configured_nodes.is_empty() {
             return self.initialize().await;
         }
         // The other nodes may not be running yet.
@@ -170,7 +170,7 @@ impl ControllerCore {
 
         // Voters wait in ID order, so a voter creates the cluster only if the lower IDs have not.
         let rank = self.voters.iter().filter(|voter| voter.id < self.node.id).count();
-        let wait = self.timing.election.1 * 2 * u32::try_from(rank).unwrap_or(1);
+        let wait = self.timeouts.election.1 * 2 * u32::try_from(rank).unwrap_or(1);
         if !wait.is_zero() {
             self.clock.sleep(wait).await;
         }
@@ -194,7 +194,7 @@ impl ControllerCore {
     /// responder has any.
     async fn find_cluster(&self) -> Option<QuorumNode> {
         loop {
-            let responses = self.peers.ask_all(self.identity.named.clone()).await;
+            let responses = self.peers.send_hello_to_all(self.identity.configured_nodes.clone()).await;
             if let Some((node, _)) = responses.iter().find(|(_, answer)| answer.has_entries) {
                 return Some(node.clone());
             }

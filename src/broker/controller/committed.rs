@@ -22,9 +22,9 @@ pub(super) const FILE: &str = "committed-offset";
 /// The position up to which the log is known to be committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct RaftCommitPosition {
-    pub(super) end: Offset,
-    /// The entry before `end`, if it is known.
-    pub(super) last: Option<LogId>,
+    pub(super) end_offset: Offset,
+    /// The entry before `end_offset`, if it is known.
+    pub(super) last_log_id: Option<LogId>,
 }
 
 impl RaftCommitPosition {
@@ -45,8 +45,8 @@ impl RaftCommitPosition {
     }
 
     fn encode(self) -> String {
-        let last = self.last.unwrap_or_default();
-        with_crc(&format!("{:020} {:010} {:020}", self.end, last.leader_id.term, last.index))
+        let last = self.last_log_id.unwrap_or_default();
+        with_crc(&format!("{:020} {:010} {:020}", self.end_offset, last.leader_id.term, last.index))
     }
 
     fn decode(text: &str) -> Option<RaftCommitPosition> {
@@ -54,9 +54,9 @@ impl RaftCommitPosition {
         let text = if has_crc { without_crc(text)? } else { text };
 
         let mut words = text.split_whitespace();
-        let end = words.next()?.parse().ok()?;
+        let end_offset = words.next()?.parse().ok()?;
         let mut last = || Some(log_id(words.next()?.parse().ok()?, words.next()?.parse().ok()?));
-        Some(RaftCommitPosition { end, last: last() })
+        Some(RaftCommitPosition { end_offset, last_log_id: last() })
     }
 }
 
@@ -77,8 +77,8 @@ mod tests {
 
     #[test]
     fn a_torn_overwrite_is_ignored() {
-        let old = RaftCommitPosition { end: 199, last: Some(log_id(3, 99)) };
-        let new = RaftCommitPosition { end: 200, last: Some(log_id(3, 100)) };
+        let old = RaftCommitPosition { end_offset: 199, last_log_id: Some(log_id(3, 99)) };
+        let new = RaftCommitPosition { end_offset: 200, last_log_id: Some(log_id(3, 100)) };
 
         for old_text in [old.encode(), "199 3 99".to_owned()] {
             assert_eq!(RaftCommitPosition::decode(&old_text), Some(old));

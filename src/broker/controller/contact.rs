@@ -31,33 +31,39 @@ pub struct QuorumContactTracker {
 /// Tracks the requests received from leaders, as a state machine without I/O. Positions are entry counts.
 #[derive(Debug)]
 pub(super) struct LeaderContactState {
-    at: Duration,
-    committed: u64,
+    last_contact_at: Duration,
+    committed_index: u64,
     complete_at: Duration,
     /// Whether this node has caught up with a leader's commit position at least once.
     was_complete: bool,
     /// The commit position that this node is catching up to, and when it was received.
-    awaited: Option<(u64, Duration)>,
+    awaited_commit: Option<(u64, Duration)>,
 }
 
 impl LeaderContactState {
     pub(super) fn new(now: Duration) -> LeaderContactState {
-        LeaderContactState { at: now, committed: 0, complete_at: now, was_complete: false, awaited: None }
+        LeaderContactState {
+            last_contact_at: now,
+            committed_index: 0,
+            complete_at: now,
+            was_complete: false,
+            awaited_commit: None,
+        }
     }
 
     /// Records a request from a leader, and the commit position that the request carries, if any.
     fn record_request(&mut self, committed: Option<u64>, applied: u64, now: Duration) {
         self.record_applied(applied);
-        self.at = now;
+        self.last_contact_at = now;
         if let Some(committed) = committed {
-            self.committed = committed;
-            self.awaited.get_or_insert((committed, now));
+            self.committed_index = committed;
+            self.awaited_commit.get_or_insert((committed, now));
         }
     }
 
     /// Records how far this node has applied the log.
     fn record_applied(&mut self, applied: u64) {
-        if let Some((_, at)) = self.awaited.take_if(|(committed, _)| applied >= *committed) {
+        if let Some((_, at)) = self.awaited_commit.take_if(|(committed, _)| applied >= *committed) {
             self.complete_at = at;
             self.was_complete = true;
         }
@@ -72,9 +78,9 @@ impl ControllerCore {
     /// Records an accepted request from leader `id`, whose last committed entry is `committed`.
     pub(super) fn note_leader(&self, id: NodeId, committed: Option<LogId>) {
         let now = self.clock.monotonic();
-        let applied = position(*self.state.applied.borrow());
+        let applied = position(*self.state.last_applied.borrow());
         let committed = committed.is_some().then(|| position(committed));
-        self.heard.lock().record_request(committed, applied, now);
+        self.leader_contact.lock().record_request(committed, applied, now);
 
         self.peers.forget_silences();
         *self.last_leader_contact.lock() = Some((id, now));
@@ -84,13 +90,13 @@ impl ControllerCore {
     /// Returns whether this node is the active controller, or is in contact with a leader, has applied an entry of the
     /// current term, and has caught up with a leader's commit position at least once.
     pub(super) fn is_caught_up(&self) -> bool {
-        let applied = *self.state.applied.borrow();
+        let applied = *self.state.last_applied.borrow();
         let term = self.raft().server_metrics().borrow().vote.leader_id.term;
         // A leader only knows the commit position after it has committed an entry in its own term.
         let applied_in_current_term = applied.is_some_and(|applied| applied.leader_id.term == term);
 
         let has_applied_all = {
-            let mut heard = self.heard.lock();
+            let mut heard = self.leader_contact.lock();
             heard.record_applied(position(applied));
             heard.was_complete
         };
@@ -99,7 +105,7 @@ impl ControllerCore {
 
     /// Returns the latest time by which a majority had responded to this node as leader.
     fn majority_responded_at(&self, now: Duration) -> Option<Duration> {
-        if self.votes_alone() {
+        if self.is_sole_voter() {
             return Some(now);
         }
 
@@ -113,23 +119,23 @@ impl ControllerCore {
 impl Controller {
     /// Returns the other voters with their current addresses. Never waits for disk I/O.
     pub fn other_voters(&self) -> Vec<QuorumNode> {
-        self.core.other_voters().iter().map(|voter| self.core.peers.located(voter)).collect()
+        self.core.other_voters().iter().map(|voter| self.core.peers.with_current_address(voter)).collect()
     }
 
     /// Returns the current state of this node's contact with the quorum.
     pub fn contact(&self) -> QuorumContactTracker {
         let core = &self.core;
         let now = core.clock.monotonic();
-        let applied = position(*core.state.applied.borrow());
+        let applied = position(*core.state.last_applied.borrow());
         let majority_responded_at = core.majority_responded_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
 
-        let mut heard = core.heard.lock();
+        let mut heard = core.leader_contact.lock();
         heard.record_applied(applied);
         QuorumContactTracker {
-            age: now.saturating_sub(heard.at.max(majority_responded_at)),
+            age: now.saturating_sub(heard.last_contact_at.max(majority_responded_at)),
             metadata_age: now.saturating_sub(heard.complete_at.max(majority_responded_at)),
-            lag: heard.committed.saturating_sub(applied),
+            lag: heard.committed_index.saturating_sub(applied),
             voters: ids.into_iter().map(|id| (id, core.peers.silence_of(id))).collect(),
         }
     }
@@ -145,13 +151,13 @@ mod tests {
         let mut heard = LeaderContactState::new(at(0));
         heard.record_request(Some(5), 0, at(1));
         heard.record_request(Some(9), 4, at(2));
-        assert_eq!((heard.at, heard.complete_at), (at(2), at(0)));
+        assert_eq!((heard.last_contact_at, heard.complete_at), (at(2), at(0)));
         // A node that stays one entry behind a busy leader still has fresh metadata.
         heard.record_request(Some(10), 9, at(3));
         heard.record_request(Some(11), 10, at(4));
         assert_eq!(heard.complete_at, at(3));
         heard.record_request(None, 10, at(9));
         heard.record_applied(11);
-        assert_eq!((heard.at, heard.complete_at), (at(9), at(4)));
+        assert_eq!((heard.last_contact_at, heard.complete_at), (at(9), at(4)));
     }
 }

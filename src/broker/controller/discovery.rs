@@ -14,7 +14,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
 
 use super::ControllerCore;
-use super::joining::{HELLO_TIMEOUT, server};
+use super::joining::{HELLO_TIMEOUT, bootstrap_node};
 use super::types::QuorumNode;
 
 /// The retry backoff is a quarter of the time spent searching so far, clamped to these limits.
@@ -34,7 +34,7 @@ pub(super) struct JoinedLeader {
 impl ControllerCore {
     /// Returns the other controllers listed in this node's settings or its log.
     pub(super) fn known_controllers(&self) -> Vec<QuorumNode> {
-        let mut controllers = self.identity.named.clone();
+        let mut controllers = self.identity.configured_nodes.clone();
         controllers.extend(self.other_voters());
 
         let mut seen = HashSet::new();
@@ -76,7 +76,7 @@ impl ControllerCore {
                 Err(reason) if elapsed >= QUIET_PERIOD && logged.insert((node.host.clone(), node.port, 0)) => {
                     tracing::warn!(to = %node, reason, "cannot reach a controller");
                     // If a different controller now has this address, it can still report the leader.
-                    discovered.push(server(HostPort::new(&node.host, node.port)));
+                    discovered.push(bootstrap_node(HostPort::new(&node.host, node.port)));
                 }
                 Err(_) => {}
             }
@@ -90,7 +90,7 @@ impl ControllerCore {
         let result = tokio::select! {
             biased;
             result = self.peers.hello(&to, to.id >= 0, false) => result,
-            () = self.clock.sleep(HELLO_TIMEOUT.max(2 * self.timing.answer)) => Err("it did not respond in time".to_owned()),
+            () = self.clock.sleep(HELLO_TIMEOUT.max(2 * self.timeouts.response)) => Err("it did not respond in time".to_owned()),
         };
         (to, result)
     }

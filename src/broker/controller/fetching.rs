@@ -45,7 +45,7 @@ pub(super) async fn follow_leaders(core: Arc<ControllerCore>, controller: Weak<C
             Some(successor) => successor,
             None => core.find_leader(None).await,
         };
-        core.peers.learn(leader.id, &leader.host, leader.port);
+        core.peers.record_address(leader.id, &leader.host, leader.port);
         core.set_reported_leader(Some(leader.clone()));
 
         let following = async {
@@ -99,14 +99,14 @@ impl ControllerCore {
     /// Looks for another leader whenever `leader` is silent.
     async fn find_successor(&self, leader: NodeId) -> JoinedLeader {
         loop {
-            self.clock.sleep(self.timing.election.1).await;
+            self.clock.sleep(self.timeouts.election.1).await;
             if self.has_contact() {
                 continue;
             }
 
             let contact = async {
                 while !self.has_contact() {
-                    self.clock.sleep(self.timing.heartbeat).await;
+                    self.clock.sleep(self.timeouts.heartbeat).await;
                 }
             };
             tokio::select! {
@@ -166,7 +166,7 @@ impl Controller {
                     biased;
                     reply = self.handle_append(request) => reply.to_bytes(VERSION),
                     // Fetching continues, so that a slow disk is not mistaken for a lost quorum.
-                    () = self.core.clock.sleep(self.core.timing.answer) => return Ok(None),
+                    () = self.core.clock.sleep(self.core.timeouts.response) => return Ok(None),
                 }
             }
             Some(ApiKey::QuorumSnapshot) => {

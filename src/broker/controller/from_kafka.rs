@@ -22,7 +22,7 @@ const OWN_DIR: &str = "strandline";
 const KAFKA_END: &str = "kafka-end-offset";
 
 /// Returns the directory of this node's log, given `__cluster_metadata-0`.
-pub(super) fn own_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, StorageError> {
+pub(super) fn node_log_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, StorageError> {
     let path = dir.join(OWN_DIR).join(KAFKA_END);
     let is_taken_over = fs.stat(&path).map_err(StorageError::io("reading", &path))?.is_some();
     Ok(if is_taken_over { dir.join(OWN_DIR) } else { dir.to_owned() })
@@ -30,7 +30,7 @@ pub(super) fn own_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, Storag
 
 /// Returns this node's metadata log: the continuation of `found` if one exists and Kafka has not run since, otherwise
 /// `found` itself.
-pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {
+pub(super) fn open_node_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {
     let fs = dir.file_cache().fs();
     let own_path = found.dir().join(OWN_DIR);
     let path = own_path.join(KAFKA_END);
@@ -50,7 +50,7 @@ pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, S
 }
 
 /// Closes Kafka's log and returns a new, empty log that starts at `end`.
-pub(super) fn continue_beside(
+pub(super) fn start_continuation_log(
     dir: &LogDir,
     kafka_log: &mut Log,
     end: Offset,
@@ -68,7 +68,7 @@ pub(super) fn continue_beside(
 }
 
 /// Records that the log in `own` has a snapshot of Kafka's metadata up to `end`.
-pub(super) fn complete(fs: &dyn FileSystem, own: &Path, end: Offset) -> Result<(), StorageError> {
+pub(super) fn mark_converted(fs: &dyn FileSystem, own: &Path, end: Offset) -> Result<(), StorageError> {
     let path = own.join(KAFKA_END);
     replace_file(fs, &path, end.to_string().as_bytes(), FsyncMode::Synced)
         .map_err(StorageError::io("writing", &path))?;

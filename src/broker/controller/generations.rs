@@ -33,42 +33,46 @@ type VoterKey = (NodeId, Uuid);
 /// The highest known generation of each voter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct VoterGenerations {
-    us: VoterKey,
-    known: BTreeMap<VoterKey, i64>,
+    local_voter: VoterKey,
+    by_voter: BTreeMap<VoterKey, i64>,
     is_stale: bool,
 }
 
 impl VoterGenerations {
     /// Reads the file in `dir`. A damaged file is treated as missing, so this node becomes stale once a peer reports a
     /// generation for it.
-    pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: &QuorumNode) -> Result<VoterGenerations, StorageError> {
-        let us = (us.id, us.directory_id);
+    pub(super) fn read(
+        fs: &dyn FileSystem,
+        dir: &Path,
+        local_voter: &QuorumNode,
+    ) -> Result<VoterGenerations, StorageError> {
+        let local_voter = (local_voter.id, local_voter.directory_id);
         let path = dir.join(FILE);
         let Some(bytes) = read_file(fs, &path, MAX_LEN).map_err(StorageError::io("reading", &path))? else {
-            return Ok(VoterGenerations { us, ..VoterGenerations::default() });
+            return Ok(VoterGenerations { local_voter, ..VoterGenerations::default() });
         };
 
-        Ok(VoterGenerations::decode(us, &String::from_utf8_lossy(&bytes)).unwrap_or_else(|| {
+        Ok(VoterGenerations::decode(local_voter, &String::from_utf8_lossy(&bytes)).unwrap_or_else(|| {
             tracing::warn!("{} is damaged: rebuilding it from the other voters", path.display());
-            VoterGenerations { us, ..VoterGenerations::default() }
+            VoterGenerations { local_voter, ..VoterGenerations::default() }
         }))
     }
 
-    fn decode(us: VoterKey, text: &str) -> Option<VoterGenerations> {
+    fn decode(local_voter: VoterKey, text: &str) -> Option<VoterGenerations> {
         let mut words = without_crc(text)?.split(' ');
         let is_stale = words.next()? == "stale";
 
-        let mut known = BTreeMap::new();
+        let mut by_voter = BTreeMap::new();
         while let Some(id) = words.next() {
             let key = (id.parse().ok()?, words.next()?.parse().ok()?);
-            known.insert(key, words.next()?.parse().ok()?);
+            by_voter.insert(key, words.next()?.parse().ok()?);
         }
-        Some(VoterGenerations { us, known, is_stale })
+        Some(VoterGenerations { local_voter, by_voter, is_stale })
     }
 
     pub(super) fn write(&self, fs: &dyn FileSystem, dir: &Path, durability: FsyncMode) -> Result<(), StorageError> {
         let mut words = vec![if self.is_stale { "stale" } else { "current" }.to_owned()];
-        for ((id, directory_id), generation) in &self.known {
+        for ((id, directory_id), generation) in &self.by_voter {
             words.push(format!("{id} {directory_id} {generation}"));
         }
 
@@ -88,7 +92,7 @@ impl VoterGenerations {
 
     /// Increments this node's generation and clears the stale flag. Call it after catching up.
     pub(super) fn advance(&mut self) {
-        let generation = self.known.entry(self.us).or_default();
+        let generation = self.by_voter.entry(self.local_voter).or_default();
         *generation = generation.saturating_add(1);
         self.is_stale = false;
     }
@@ -98,11 +102,11 @@ impl VoterGenerations {
         let mut has_changed = false;
         for voter in reported {
             let key = (voter.node_id, voter.directory_id);
-            let known = self.known.get(&key).copied();
-            let has_capacity = known.is_some() || key == self.us || self.known.len() < MAX_ENTRIES;
+            let known = self.by_voter.get(&key).copied();
+            let has_capacity = known.is_some() || key == self.local_voter || self.by_voter.len() < MAX_ENTRIES;
             if has_capacity && voter.generation > known.unwrap_or(0) {
-                self.known.insert(key, voter.generation);
-                self.is_stale |= key == self.us;
+                self.by_voter.insert(key, voter.generation);
+                self.is_stale |= key == self.local_voter;
                 has_changed = true;
             }
         }
@@ -110,7 +114,7 @@ impl VoterGenerations {
     }
 
     pub(super) fn to_message(&self) -> Vec<QuorumGeneration> {
-        let known = self.known.iter();
+        let known = self.by_voter.iter();
         known
             .map(|(&(node_id, directory_id), &generation)| QuorumGeneration { node_id, directory_id, generation })
             .collect()
@@ -127,7 +131,7 @@ mod tests {
         let entry = |node_id| QuorumGeneration { node_id, directory_id: Uuid::ZERO, generation: 1 };
 
         generations.merge(&(1..2000).map(entry).collect::<Vec<_>>());
-        assert_eq!(generations.known.len(), MAX_ENTRIES);
+        assert_eq!(generations.by_voter.len(), MAX_ENTRIES);
         assert!(!generations.is_stale());
 
         generations.merge(&[entry(0)]);

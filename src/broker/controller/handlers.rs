@@ -34,10 +34,10 @@ impl Controller {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }
         // A stale node may only appear to be the sole voter, because it is still replaying old entries.
-        if self.core.votes_alone() && !self.core.peers.staleness.is_stale() {
+        if self.core.is_sole_voter() && !self.core.peers.staleness.is_stale() {
             // Every observer polls the voters when it restarts (`staleness`), so this needs no warning.
             if self.core.observer(way).is_some() {
-                self.core.identity.note_stranger(way);
+                self.core.identity.record_unknown_sender(way);
                 return Err(ErrorCode::INCONSISTENT_VOTER_SET);
             }
             return self.reject(way, ErrorCode::INCONSISTENT_VOTER_SET, "this controller is the only voter");
@@ -56,8 +56,8 @@ impl Controller {
         }
 
         // A fetching node keeps using the address that it connected to.
-        if !self.core.peers.fetches {
-            self.core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
+        if !self.core.peers.fetches_log {
+            self.core.peers.record_address(way.sender_id, &way.sender_host, way.sender_port);
         }
         Ok(())
     }
@@ -65,10 +65,10 @@ impl Controller {
     /// Returns `code` as an error. Logs only when the reason for this sender changes, because senders retry many times
     /// a second.
     fn reject(&self, way: &QuorumWay, code: ErrorCode, reason: &'static str) -> Result<(), ErrorCode> {
-        if self.core.rejected.lock().insert(way.sender_id, reason) != Some(reason) {
+        if self.core.last_rejections.lock().insert(way.sender_id, reason) != Some(reason) {
             tracing::warn!(sender = way.sender_id, target = way.target_id, "rejected a quorum request: {reason}");
         }
-        self.core.identity.note_stranger(way);
+        self.core.identity.record_unknown_sender(way);
         Err(code)
     }
 

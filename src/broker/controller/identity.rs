@@ -25,7 +25,7 @@ use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
 use strandline_protocol::messages::quorum_vote::QuorumWay;
 use tokio::sync::{Notify, watch};
 
-use super::joining::server;
+use super::joining::bootstrap_node;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore, wire};
 
@@ -38,23 +38,27 @@ const MAX_STRANGERS: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct QuorumIdentity {
     /// The other nodes listed in this node's settings.
-    pub(super) named: Vec<QuorumNode>,
+    pub(super) configured_nodes: Vec<QuorumNode>,
     /// The addresses of unknown nodes that contacted this node since the last check, and may lead another quorum.
-    strangers: Mutex<BTreeSet<HostPort>>,
-    has_strangers: Notify,
+    unknown_senders: Mutex<BTreeSet<HostPort>>,
+    has_unknown_senders: Notify,
     /// Whether this node must not act as leader, because a rival has been found or not yet ruled out.
     is_in_doubt: AtomicBool,
     /// The reason this node has permanently stopped leading, if it has.
-    superseded: watch::Sender<Option<String>>,
+    superseded_reason: watch::Sender<Option<String>>,
 }
 
 impl QuorumIdentity {
     /// Creates the state for `node`. A restarted node is in doubt until it has queried the other configured nodes.
-    pub(super) fn new(node: &QuorumNode, named: impl Iterator<Item = QuorumNode>, restarts: bool) -> QuorumIdentity {
-        let named = other_nodes(node, named);
+    pub(super) fn new(
+        node: &QuorumNode,
+        configured_nodes: impl Iterator<Item = QuorumNode>,
+        restarts: bool,
+    ) -> QuorumIdentity {
+        let configured_nodes = other_nodes(node, configured_nodes);
         QuorumIdentity {
-            is_in_doubt: AtomicBool::new(restarts && !named.is_empty()),
-            named,
+            is_in_doubt: AtomicBool::new(restarts && !configured_nodes.is_empty()),
+            configured_nodes,
             ..QuorumIdentity::default()
         }
     }
@@ -65,14 +69,14 @@ impl QuorumIdentity {
     }
 
     /// Records the sender of a request that no member of this quorum would send.
-    pub(super) fn note_stranger(&self, way: &QuorumWay) {
-        self.queue_stranger(way.sender_host.to_string(), way.sender_port);
+    pub(super) fn record_unknown_sender(&self, way: &QuorumWay) {
+        self.queue_unknown_sender(way.sender_host.to_string(), way.sender_port);
     }
 
-    fn queue_stranger(&self, host: String, port: u16) {
-        let mut strangers = self.strangers.lock();
+    fn queue_unknown_sender(&self, host: String, port: u16) {
+        let mut strangers = self.unknown_senders.lock();
         if strangers.len() < MAX_STRANGERS && !host.is_empty() && strangers.insert(HostPort { host, port }) {
-            self.has_strangers.notify_one();
+            self.has_unknown_senders.notify_one();
         }
     }
 }
@@ -109,13 +113,13 @@ impl ControllerCore {
     /// log dir while this node was away. The leader of a second cluster has fewer voters, or is behind this node's log.
     pub(super) async fn has_rejoined(&self, leader: &QuorumWay) -> bool {
         let Some(known) = self.voter(leader.sender_id) else { return false };
-        let mut node = self.peers.located(&known);
-        if !self.peers.fetches && !leader.sender_host.is_empty() {
+        let mut node = self.peers.with_current_address(&known);
+        if !self.peers.fetches_log && !leader.sender_host.is_empty() {
             node.host = leader.sender_host.to_string();
             node.port = leader.sender_port;
         }
         node.directory_id = leader.sender_directory_id;
-        let Some((_, response)) = self.peers.ask_all(vec![node]).await.pop() else { return false };
+        let Some((_, response)) = self.peers.send_hello_to_all(vec![node]).await.pop() else { return false };
 
         let (voters, applied_end) = self.size();
         let own_last_entry = self.raft().data_metrics().borrow().last_log;
@@ -133,7 +137,7 @@ impl ControllerCore {
         if self.voter(self.node.id).is_none() || voters.is_empty() {
             return false;
         }
-        self.peers.ask_all(vec![other.clone()]).await.iter().any(|(_, response)| {
+        self.peers.send_hello_to_all(vec![other.clone()]).await.iter().any(|(_, response)| {
             let is_known = voters.iter().any(|voter| voter.directory_id == response.directory_id);
             !is_known && (1..self.size().0).contains(&response.voters)
         })
@@ -142,7 +146,7 @@ impl ControllerCore {
     /// Asks non-followers for their leader, then queries those leaders. Returns the rival with the largest quorum.
     async fn find_rival(&self) -> Option<ForeignQuorumLeader> {
         let leaders = self.reported_leaders(self.nodes_to_query()).await;
-        let responses = self.peers.ask_all(leaders).await;
+        let responses = self.peers.send_hello_to_all(leaders).await;
 
         let rivals = responses.into_iter().filter_map(|(node, response)| self.as_rival(node, &response));
         rivals.max_by_key(|rival| rival.size)
@@ -153,19 +157,19 @@ impl ControllerCore {
         let mut followers = self.other_voters();
         followers.retain(|voter| self.is_responsive(voter.id));
         let is_follower = |node: &QuorumNode| {
-            let mut located = followers.iter().map(|voter| self.peers.located(voter));
+            let mut located = followers.iter().map(|voter| self.peers.with_current_address(voter));
             located.any(|voter| voter.host == node.host && voter.port == node.port)
         };
 
-        let strangers = std::mem::take(&mut *self.identity.strangers.lock());
-        let nodes = self.identity.named.iter().cloned().chain(strangers.into_iter().map(server));
+        let strangers = std::mem::take(&mut *self.identity.unknown_senders.lock());
+        let nodes = self.identity.configured_nodes.iter().cloned().chain(strangers.into_iter().map(bootstrap_node));
         nodes.filter(|node| !is_follower(node)).collect()
     }
 
     /// Returns the distinct leaders that `nodes` report, except for this node.
     async fn reported_leaders(&self, nodes: Vec<QuorumNode>) -> Vec<QuorumNode> {
         let mut reported = BTreeSet::new();
-        for (_, response) in self.peers.ask_all(nodes).await {
+        for (_, response) in self.peers.send_hello_to_all(nodes).await {
             if response.error_code.is_none() && response.leader_id >= 0 {
                 reported.insert((response.leader_id, response.leader_host.to_string(), response.leader_port));
             }
@@ -200,7 +204,7 @@ impl ControllerCore {
             size.0
         );
         self.set_in_doubt(true);
-        self.identity.superseded.send_replace(Some(reason));
+        self.identity.superseded_reason.send_replace(Some(reason));
     }
 }
 
@@ -230,17 +234,17 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
                 );
                 logged.clone_from(&seen);
             }
-            Some(rival) => core.identity.queue_stranger(rival.node.host.clone(), rival.node.port),
+            Some(rival) => core.identity.queue_unknown_sender(rival.node.host.clone(), rival.node.port),
             None => {}
         }
 
-        if rival.is_none_or(|rival| rival.size < core.size()) && (term.is_some() || !core.votes_alone()) {
+        if rival.is_none_or(|rival| rival.size < core.size()) && (term.is_some() || !core.is_sole_voter()) {
             core.set_in_doubt(false);
         }
         previously_seen = seen;
 
-        if core.identity.named.is_empty() {
-            core.identity.has_strangers.notified().await;
+        if core.identity.configured_nodes.is_empty() {
+            core.identity.has_unknown_senders.notified().await;
         }
         core.clock.sleep(CHECK_INTERVAL).await;
     }
@@ -249,8 +253,8 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
 impl Controller {
     /// Waits until this node detects that it leads a duplicate cluster with the real cluster's ID, and returns an error
     /// message. The node must then stop serving. Returns `None` if the controller is dropped first.
-    pub fn superseded(&self) -> impl Future<Output = Option<String>> + Send + use<> {
-        let mut superseded = self.core.identity.superseded.subscribe();
+    pub fn wait_until_superseded(&self) -> impl Future<Output = Option<String>> + Send + use<> {
+        let mut superseded = self.core.identity.superseded_reason.subscribe();
         async move { superseded.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()) }
     }
 }
@@ -266,12 +270,12 @@ mod tests {
             for port in 0..4 {
                 scope.spawn(move || {
                     for number in 0..MAX_STRANGERS {
-                        identity.queue_stranger(format!("node-{number}"), port);
+                        identity.queue_unknown_sender(format!("node-{number}"), port);
                     }
                 });
             }
         });
 
-        assert_eq!(identity.strangers.lock().len(), MAX_STRANGERS);
+        assert_eq!(identity.unknown_senders.lock().len(), MAX_STRANGERS);
     }
 }

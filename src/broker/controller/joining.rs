@@ -39,19 +39,19 @@ const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration:
 #[derive(Debug, Default)]
 pub(super) struct QuorumJoinState {
     /// Bootstrap servers to query for the leader, in addition to the nodes in the log.
-    pub(super) servers: Vec<QuorumNode>,
+    pub(super) bootstrap_servers: Vec<QuorumNode>,
     /// Whether to request promotion whenever this node is not a voter.
     wants_vote: bool,
     /// Whether to request promotion only once, because this node is a configured voter with a new log.
     wants_first_vote: bool,
     /// The leader according to another node's response.
     reported_leader: Mutex<Option<QuorumNode>>,
-    turn: AtomicUsize,
+    next_node_index: AtomicUsize,
 }
 
 impl QuorumJoinState {
-    pub(super) fn new(servers: Vec<QuorumNode>, wants_vote: bool, wants_first_vote: bool) -> QuorumJoinState {
-        QuorumJoinState { servers, wants_vote, wants_first_vote, ..QuorumJoinState::default() }
+    pub(super) fn new(bootstrap_servers: Vec<QuorumNode>, wants_vote: bool, wants_first_vote: bool) -> QuorumJoinState {
+        QuorumJoinState { bootstrap_servers, wants_vote, wants_first_vote, ..QuorumJoinState::default() }
     }
 
     /// Returns the leader according to another node's response.
@@ -61,7 +61,7 @@ impl QuorumJoinState {
 }
 
 /// Converts a bootstrap server address to a node with an unknown ID (-1).
-pub(super) fn server(address: HostPort) -> QuorumNode {
+pub(super) fn bootstrap_node(address: HostPort) -> QuorumNode {
     QuorumNode { id: -1, host: address.host, port: address.port, ..QuorumNode::default() }
 }
 
@@ -70,7 +70,7 @@ pub(super) fn server(address: HostPort) -> QuorumNode {
 struct QuorumJoinRejection {
     problem: String,
     /// Whether an operator must fix the problem.
-    is_lasting: bool,
+    is_permanent: bool,
 }
 
 /// The node to ask next.
@@ -114,12 +114,12 @@ impl ControllerCore {
         let metrics = metrics.borrow();
         let us = self.node.id;
         let known: Vec<QuorumNode> =
-            metrics.membership_config.nodes().map(|(_, voter)| self.peers.located(voter)).collect();
+            metrics.membership_config.nodes().map(|(_, voter)| self.peers.with_current_address(voter)).collect();
         let leader = || known.iter().find(|voter| Some(voter.id) == metrics.current_leader).cloned();
 
         let preferred = match next {
-            QuorumJoinTarget::Leader => leader().or_else(|| self.joining.reported_leader()),
-            QuorumJoinTarget::Reported => self.joining.reported_leader(),
+            QuorumJoinTarget::Leader => leader().or_else(|| self.join_state.reported_leader()),
+            QuorumJoinTarget::Reported => self.join_state.reported_leader(),
             QuorumJoinTarget::InTurn => None,
         };
         if let Some(preferred) = preferred.filter(|preferred| preferred.id != us) {
@@ -127,23 +127,24 @@ impl ControllerCore {
         }
 
         let voters = known.into_iter().filter(|node| metrics.membership_config.voter_ids().any(|id| id == node.id));
-        let candidates = self.voters.iter().cloned().chain(self.joining.servers.iter().cloned()).chain(voters);
+        let candidates =
+            self.voters.iter().cloned().chain(self.join_state.bootstrap_servers.iter().cloned()).chain(voters);
         let candidates: Vec<QuorumNode> = candidates.filter(|voter| voter.id != us && !voter.host.is_empty()).collect();
 
-        let turn = self.joining.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = self.join_state.next_node_index.fetch_add(1, Ordering::Relaxed);
         candidates.get(turn % candidates.len().max(1)).cloned()
     }
 
     /// Records the leader according to another node's response.
     pub(super) fn set_reported_leader(&self, leader: Option<QuorumNode>) {
-        *self.joining.reported_leader.lock() = leader;
+        *self.join_state.reported_leader.lock() = leader;
         self.publish_leadership();
     }
 
     /// Sends a hello request. Returns `true` if `to` is the leader and accepted this node, or `false` if it redirects
     /// to another leader.
     async fn send_hello(&self, to: &QuorumNode, wants_vote: bool) -> Result<bool, QuorumJoinRejection> {
-        let transient = |problem: String| QuorumJoinRejection { problem, is_lasting: false };
+        let transient = |problem: String| QuorumJoinRejection { problem, is_permanent: false };
         if self.is_of_smaller_quorum(to).await {
             return Err(transient("it belongs to another quorum".to_owned()));
         }
@@ -162,8 +163,8 @@ impl ControllerCore {
             ErrorCode::NOT_CONTROLLER if has_leader => Ok(false),
             code => {
                 let problem = response.error_message.map_or(code.to_string(), |message| message.to_string());
-                let is_lasting = !matches!(code, ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT);
-                Err(QuorumJoinRejection { problem, is_lasting })
+                let is_permanent = !matches!(code, ErrorCode::NOT_CONTROLLER | ErrorCode::REQUEST_TIMED_OUT);
+                Err(QuorumJoinRejection { problem, is_permanent })
             }
         }
     }
@@ -189,7 +190,7 @@ impl JoinAttempts {
     }
 
     /// Sends a hello to the next node, and returns how long to wait before the next attempt.
-    async fn attempt(&mut self, core: &ControllerCore, wants_vote: bool) -> Duration {
+    async fn attempt_join(&mut self, core: &ControllerCore, wants_vote: bool) -> Duration {
         let Some(to) = core.next_node(self.target) else { return LEADER_SILENCE_TIMEOUT };
 
         match core.send_hello(&to, wants_vote).await {
@@ -205,10 +206,10 @@ impl JoinAttempts {
             }
             // The nodes disagree about the leader because an election is in progress.
             Ok(false) => self.back_off(),
-            Err(QuorumJoinRejection { problem, is_lasting }) => {
+            Err(QuorumJoinRejection { problem, is_permanent }) => {
                 tracing::debug!(node = core.node.id, to = %to, problem, "not a member of the quorum yet");
                 // Log each problem once, because it may persist for a long time.
-                if is_lasting && problem != self.logged_problem {
+                if is_permanent && problem != self.logged_problem {
                     tracing::error!(node = core.node.id, to = %to, problem, "the quorum does not accept this node");
                     self.logged_problem = problem;
                 }
@@ -230,14 +231,14 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     let mut attempts = JoinAttempts::new();
-    let mut wants_vote = core.joining.wants_vote || core.joining.wants_first_vote;
+    let mut wants_vote = core.join_state.wants_vote || core.join_state.wants_first_vote;
 
     loop {
         metrics.mark_unchanged();
         let role = core.quorum_role();
         let is_observer = matches!(role, QuorumRole::Observes);
         // An initial voter requests promotion only once, so that it does not undo its own later removal.
-        wants_vote &= core.joining.wants_vote || is_observer;
+        wants_vote &= core.join_state.wants_vote || is_observer;
         let silence = core.clock.monotonic().saturating_sub(*core.last_contact.lock());
         let is_settled = attempts.has_joined && silence < LEADER_SILENCE_TIMEOUT && !wants_vote;
 
@@ -248,7 +249,7 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
             }
             QuorumRole::Votes if attempts.has_joined => None,
             QuorumRole::Observes if is_settled => Some(LEADER_SILENCE_TIMEOUT),
-            _ => Some(attempts.attempt(&core, wants_vote && is_observer).await),
+            _ => Some(attempts.attempt_join(&core, wants_vote && is_observer).await),
         };
 
         tokio::select! {
@@ -271,7 +272,7 @@ impl Controller {
     pub fn is_in_sync(&self) -> bool {
         let core = &self.core;
         let id = core.node.id;
-        let requests_vote = core.joining.wants_vote || core.joining.wants_first_vote;
+        let requests_vote = core.join_state.wants_vote || core.join_state.wants_first_vote;
         let should_vote = core.voter(id).is_some() || requests_vote && !core.state.image.read().is_drained(id);
         let can_vote = core.is_voter(id, core.node.directory_id) && !core.peers.staleness.is_stale();
         core.is_caught_up() && (can_vote || !should_vote)
@@ -354,14 +355,14 @@ impl ControllerCore {
         if request.joins {
             // The voters of a restored cluster have no addresses in its log yet.
             if self.is_voter(id, directory_id) {
-                self.peers.learn(id, &way.sender_host, way.sender_port);
+                self.peers.record_address(id, &way.sender_host, way.sender_port);
             }
             let sender = QuorumNode { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
             return self.admit_node(sender, request.wants_vote).await;
         }
 
         if is_leader && !self.is_voter(id, directory_id) {
-            self.identity.note_stranger(way);
+            self.identity.record_unknown_sender(way);
         }
         if is_leader && request.is_stale {
             self.append_no_op();
@@ -403,7 +404,7 @@ impl ControllerCore {
             let core = self.clone();
             // Promote in the background, because `add_voter` waits for the node to catch up.
             self.spawn(async move {
-                match core.add_voter(sender, core.timing.request).await {
+                match core.add_voter(sender, core.timeouts.request).await {
                     Ok(()) => tracing::info!(node = id, "a controller is a voter now"),
                     Err(refusal) => tracing::debug!(node = id, %refusal, "a controller is not a voter yet"),
                 }

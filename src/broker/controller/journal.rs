@@ -56,22 +56,22 @@ pub(super) struct MetadataLog {
     log: Log,
     fs: SharedFs,
     node: NodeId,
-    limits: SnapshotThresholds,
+    snapshot_thresholds: SnapshotThresholds,
     /// The voters according to the newest membership entry.
     voters: Vec<NodeId>,
-    /// The index of the first entry in `slots`.
-    first: u64,
-    slots: VecDeque<RaftEntryPosition>,
+    /// The index of the first entry in `entry_positions`.
+    first_index: u64,
+    entry_positions: VecDeque<RaftEntryPosition>,
     /// The newest entries.
-    recent: VecDeque<LogEntry>,
+    recent_entries: VecDeque<LogEntry>,
     recent_bytes: usize,
     /// The last purged entry.
-    purged: Option<LogId>,
+    last_purged: Option<LogId>,
     snapshot: Option<LatestSnapshot>,
     /// When the last snapshot attempt started, or when the log was opened if there has been none since.
     snapshot_time: Timestamp,
     /// The bytes appended since the last snapshot attempt. Opening the log initializes it to the log's size.
-    since_snapshot: u64,
+    bytes_since_snapshot: u64,
     committed: RaftCommitPosition,
     /// The committed offset that this process last tried to save.
     saved_committed: Option<Offset>,
@@ -101,23 +101,23 @@ impl RaftEntryPosition {
 #[derive(Debug, Clone)]
 pub(super) struct LatestSnapshot {
     pub(super) id: SnapshotId,
-    pub(super) last: LogId,
+    pub(super) last_log_id: LogId,
     pub(super) membership: StoredMembership,
     /// The content, if it could not be written to disk.
-    unwritten: Option<Bytes>,
+    unwritten_content: Option<Bytes>,
 }
 
 /// The state recovered when the log is opened: the snapshot's image and its position in the log.
 #[derive(Debug, Default)]
 pub(super) struct RestoredMetadataState {
     pub(super) image: MetadataImage,
-    pub(super) last: Option<LogId>,
+    pub(super) last_log_id: Option<LogId>,
     pub(super) membership: StoredMembership,
-    pub(super) end: Offset,
+    pub(super) end_offset: Offset,
     /// The initial voters, if the log dir was formatted with them and has no entries yet.
     pub(super) initial_voters: Vec<QuorumNode>,
     /// This node's entry in the snapshot's membership or initial voters.
-    pub(super) own: Option<QuorumNode>,
+    pub(super) local_node: Option<QuorumNode>,
     /// Extra bootstrap records that the log dir was formatted with.
     pub(super) bootstrap_records: Vec<MetadataRecord>,
 }
@@ -128,7 +128,7 @@ impl MetadataLog {
         dir: &LogDir,
         node: &QuorumNode,
         now: Timestamp,
-        limits: SnapshotThresholds,
+        snapshot_thresholds: SnapshotThresholds,
     ) -> Result<(MetadataLog, RestoredMetadataState), ControllerError> {
         if !dir.is_remote() {
             verify::verify_metadata(dir.file_cache().fs().as_ref(), dir.root(), dir.was_clean())?;
@@ -150,7 +150,7 @@ impl MetadataLog {
             log.set_topic_id(Uuid::METADATA_TOPIC)?;
         }
 
-        let mut log = from_kafka::own_log(dir, log, now)?;
+        let mut log = from_kafka::open_node_log(dir, log, now)?;
         let fs = dir.file_cache().fs().clone();
         let newest = snapshot::newest(fs.as_ref(), log.dir())?;
         if let Some((id, _)) = &newest
@@ -163,17 +163,17 @@ impl MetadataLog {
         let mut journal = MetadataLog {
             committed: RaftCommitPosition::read(fs.as_ref(), log.dir()),
             saved_committed: None,
-            since_snapshot: log.size(),
+            bytes_since_snapshot: log.size(),
             log,
             fs,
             node: node.id,
-            limits,
+            snapshot_thresholds,
             voters: Vec::new(),
-            first: 0,
-            slots: VecDeque::new(),
-            recent: VecDeque::new(),
+            first_index: 0,
+            entry_positions: VecDeque::new(),
+            recent_entries: VecDeque::new(),
             recent_bytes: 0,
-            purged: None,
+            last_purged: None,
             snapshot: None,
             snapshot_time: now,
         };
@@ -194,7 +194,7 @@ impl MetadataLog {
 
     /// Returns whether the vote file is missing even though this node has accepted a leader in a multi-voter quorum.
     pub(super) fn has_lost_vote(&self) -> Result<bool, ControllerError> {
-        let has_voted = self.voters.len() > 1 && self.slots.back().is_some_and(|slot| slot.term > 0);
+        let has_voted = self.voters.len() > 1 && self.entry_positions.back().is_some_and(|slot| slot.term > 0);
         Ok(has_voted && vote::read(self.fs.as_ref(), self.log.dir(), self.node)?.is_none())
     }
 
@@ -220,12 +220,12 @@ impl MetadataLog {
         if let EntryPayload::Membership(membership) = &entry.content {
             self.voters = membership.voter_ids().collect();
         }
-        self.slots.push_back(slot);
+        self.entry_positions.push_back(slot);
         self.recent_bytes += entry.batch.len();
-        self.recent.push_back(entry);
+        self.recent_entries.push_back(entry);
 
-        while self.recent_bytes > RECENT.0 || self.recent.len() > RECENT.1 {
-            let Some(entry) = self.recent.pop_front() else { break };
+        while self.recent_bytes > RECENT.0 || self.recent_entries.len() > RECENT.1 {
+            let Some(entry) = self.recent_entries.pop_front() else { break };
             self.recent_bytes -= entry.batch.len();
         }
     }
@@ -241,31 +241,32 @@ impl MetadataLog {
     }
 
     fn next_index(&self) -> u64 {
-        self.first + self.slots.len() as u64
+        self.first_index + self.entry_positions.len() as u64
     }
 
     /// Returns the last entry, or the last purged entry if the log is empty.
     pub(super) fn last(&self) -> Option<LogId> {
-        self.slots.back().map_or(self.purged, |slot| Some(log_id(slot.term, self.next_index() - 1)))
+        self.entry_positions.back().map_or(self.last_purged, |slot| Some(log_id(slot.term, self.next_index() - 1)))
     }
 
     /// Returns the last purged entry.
-    pub(super) fn purged(&self) -> Option<LogId> {
-        self.purged
+    pub(super) fn last_purged(&self) -> Option<LogId> {
+        self.last_purged
     }
 
     /// Returns the offset after an entry, if known.
     pub(super) fn end_of(&self, index: u64) -> Option<Offset> {
-        if let Some(slot_index) = index.checked_sub(self.first).and_then(|slot_index| usize::try_from(slot_index).ok())
+        if let Some(slot_index) =
+            index.checked_sub(self.first_index).and_then(|slot_index| usize::try_from(slot_index).ok())
         {
-            let next = self.slots.get(slot_index + 1).map(|slot| slot.offset);
-            return self.slots.get(slot_index).map(|_| next.unwrap_or(self.log.log_end_offset()));
+            let next = self.entry_positions.get(slot_index + 1).map(|slot| slot.offset);
+            return self.entry_positions.get(slot_index).map(|_| next.unwrap_or(self.log.log_end_offset()));
         }
 
-        let saved = self.snapshot.as_ref().filter(|saved| saved.last.index == index);
+        let saved = self.snapshot.as_ref().filter(|saved| saved.last_log_id.index == index);
         match saved {
             Some(saved) => Some(saved.id.offset),
-            None if index + 1 == self.first => self.slots.front().map(|slot| slot.offset),
+            None if index + 1 == self.first_index => self.entry_positions.front().map(|slot| slot.offset),
             None => None,
         }
     }
@@ -282,27 +283,27 @@ impl MetadataLog {
     }
 
     fn read_entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
-        let range = range.start.max(self.first)..range.end.min(self.next_index());
+        let range = range.start.max(self.first_index)..range.end.min(self.next_index());
         let mut entries = Vec::new();
         let mut index = range.start;
         let mut remaining_bytes = bytes;
-        let recent_from = self.next_index() - self.recent.len() as u64;
+        let recent_from = self.next_index() - self.recent_entries.len() as u64;
         let reader = self.log.reader();
 
         while index < range.end && (entries.is_empty() || remaining_bytes > 0) {
             if index >= recent_from {
-                let entry = &self.recent[(index - recent_from) as usize];
+                let entry = &self.recent_entries[(index - recent_from) as usize];
                 remaining_bytes = remaining_bytes.saturating_sub(entry.batch.len());
                 entries.push(entry.clone());
                 index += 1;
                 continue;
             }
 
-            let offset = self.slots[(index - self.first) as usize].offset;
+            let offset = self.entry_positions[(index - self.first_index) as usize].offset;
             let read = reader.read(offset, READ_CHUNK_BYTES.min(remaining_bytes), Offset::MAX, true)?.records;
             let mut position = 0;
             while position < read.len() && index < range.end {
-                let size = self.slots[(index - self.first) as usize].verify(&read[position..])?;
+                let size = self.entry_positions[(index - self.first_index) as usize].verify(&read[position..])?;
                 // Copied, so that the memory map can be released after the read.
                 entries.push(batches::entry(Bytes::copy_from_slice(&read[position..position + size]), index)?);
                 position += size;
@@ -330,7 +331,7 @@ impl MetadataLog {
                 return Err(ControllerError::Mismatch { offset, problem });
             }
 
-            let entry = batches::stamped(entry, offset, (self.node, &self.voters), now)?;
+            let entry = batches::prepare_for_append(entry, offset, (self.node, &self.voters), now)?;
             let batch = parse(&entry.batch, offset)?;
             let base_offset = batch.base_offset();
             let term = batch.partition_leader_epoch();
@@ -356,20 +357,20 @@ impl MetadataLog {
         };
 
         let appended = self.log.append_as_follower(bytes, now)?;
-        self.since_snapshot += appended.size as u64;
+        self.bytes_since_snapshot += appended.size as u64;
         for (slot, entry) in stamped {
             self.index_entry(slot, entry);
         }
         Ok(())
     }
 
-    /// Returns the job that syncs all entries. Run it without locking the journal, then call [`MetadataLog::flushed`].
+    /// Returns the job that syncs all entries. Run it without locking the journal, then call [`MetadataLog::complete_flush`].
     pub(super) fn flush_job(&self) -> Option<FlushJob> {
         self.log.flush_job()
     }
 
     /// Handles the result of [`FlushJob::run`].
-    pub(super) fn flushed(
+    pub(super) fn complete_flush(
         &mut self,
         result: Result<FlushResult, strandline_log::StorageError>,
         now: Timestamp,
@@ -382,19 +383,19 @@ impl MetadataLog {
         Ok(self.log.flush(now)?)
     }
 
-    /// Records that the entries before `offset` are committed. `last` is the last committed entry.
-    pub(super) fn note_committed(&mut self, offset: Offset, last: Option<LogId>) {
-        if offset >= self.committed.end {
-            self.committed = RaftCommitPosition { end: offset, last };
+    /// Records that the entries before `offset` are committed. `last_log_id` is the last committed entry.
+    pub(super) fn note_committed(&mut self, offset: Offset, last_log_id: Option<LogId>) {
+        if offset >= self.committed.end_offset {
+            self.committed = RaftCommitPosition { end_offset: offset, last_log_id };
         }
     }
 
     /// Saves the committed offset if it has changed. The committed entries must be synced.
     pub(super) fn save_committed(&mut self) {
-        if self.committed.last.is_none() || self.saved_committed == Some(self.committed.end) {
+        if self.committed.last_log_id.is_none() || self.saved_committed == Some(self.committed.end_offset) {
             return;
         }
-        let in_place = self.saved_committed.replace(self.committed.end).is_some();
+        let in_place = self.saved_committed.replace(self.committed.end_offset).is_some();
         if let Err(error) = self.committed.write(self.fs.as_ref(), self.log.dir(), in_place) {
             tracing::warn!(%error, "could not save the committed offset of the metadata log");
         }
@@ -402,8 +403,10 @@ impl MetadataLog {
 
     /// If truncating the log to `end` loses committed entries, logs an error and resets the committed position.
     fn report_loss(&mut self, end: Offset) {
-        if end < self.committed.end {
-            let committed = std::mem::replace(&mut self.committed, RaftCommitPosition { end, last: None }).end;
+        if end < self.committed.end_offset {
+            let committed =
+                std::mem::replace(&mut self.committed, RaftCommitPosition { end_offset: end, last_log_id: None })
+                    .end_offset;
             self.saved_committed = None;
             tracing::error!(
                 end,
@@ -417,44 +420,44 @@ impl MetadataLog {
 
     /// Removes the entry `since` and all later entries, because they conflict with a new leader's log.
     pub(super) fn truncate(&mut self, since: LogId, now: Timestamp) -> Result<(), ControllerError> {
-        let keep = usize::try_from(since.index.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        let Some(slot) = self.slots.get(keep).copied() else { return Ok(()) };
+        let keep = usize::try_from(since.index.saturating_sub(self.first_index)).unwrap_or(usize::MAX);
+        let Some(slot) = self.entry_positions.get(keep).copied() else { return Ok(()) };
 
         self.report_loss(slot.offset);
         self.log.truncate_to(slot.offset, now)?;
-        self.slots.truncate(keep);
+        self.entry_positions.truncate(keep);
 
         let end = self.next_index();
-        while self.recent.back().is_some_and(|entry| entry.log_id.index >= end) {
-            self.recent.pop_back();
+        while self.recent_entries.back().is_some_and(|entry| entry.log_id.index >= end) {
+            self.recent_entries.pop_back();
         }
-        self.recent_bytes = self.recent.iter().map(|entry| entry.batch.len()).sum();
+        self.recent_bytes = self.recent_entries.iter().map(|entry| entry.batch.len()).sum();
         Ok(())
     }
 
     /// Purges the entries up to and including `upto`. They stay on disk until a snapshot that covers them has been
     /// written.
     pub(super) fn purge(&mut self, upto: LogId, now: Timestamp) -> Result<(), ControllerError> {
-        if self.purged.is_some_and(|purged| purged >= upto) {
+        if self.last_purged.is_some_and(|purged| purged >= upto) {
             return Ok(());
         }
 
-        let purged_count = usize::try_from((upto.index + 1).saturating_sub(self.first)).unwrap_or(usize::MAX);
-        self.slots.drain(..purged_count.min(self.slots.len()));
-        self.first = upto.index + 1;
-        self.purged = Some(upto);
+        let purged_count = usize::try_from((upto.index + 1).saturating_sub(self.first_index)).unwrap_or(usize::MAX);
+        self.entry_positions.drain(..purged_count.min(self.entry_positions.len()));
+        self.first_index = upto.index + 1;
+        self.last_purged = Some(upto);
 
-        while self.recent.front().is_some_and(|entry| entry.log_id.index < self.first) {
-            self.recent.pop_front();
+        while self.recent_entries.front().is_some_and(|entry| entry.log_id.index < self.first_index) {
+            self.recent_entries.pop_front();
         }
-        self.recent_bytes = self.recent.iter().map(|entry| entry.batch.len()).sum();
+        self.recent_bytes = self.recent_entries.iter().map(|entry| entry.batch.len()).sum();
         self.clean_up(false, now)
     }
 
     /// Returns whether entries were purged for a snapshot that is not on disk yet. Appends must wait for that snapshot.
     pub(super) fn awaits_snapshot(&self) -> bool {
-        let saved = self.snapshot.as_ref().map(|saved| saved.last);
-        self.slots.is_empty() && self.purged > saved
+        let saved = self.snapshot.as_ref().map(|saved| saved.last_log_id);
+        self.entry_positions.is_empty() && self.last_purged > saved
     }
 
     /// Reconciles the in-memory state with the disk after a disk failure. Entries purged for a snapshot that could not
@@ -465,41 +468,41 @@ impl MetadataLog {
             return self.clean_up(false, now);
         }
 
-        let saved = self.snapshot.as_ref().map(|saved| (saved.last, saved.id.offset));
-        self.first = saved.map_or(0, |(last, _)| last.index + 1);
-        self.purged = saved.map(|(last, _)| last);
+        let saved = self.snapshot.as_ref().map(|saved| (saved.last_log_id, saved.id.offset));
+        self.first_index = saved.map_or(0, |(last, _)| last.index + 1);
+        self.last_purged = saved.map(|(last, _)| last);
         self.scan(saved.map_or(0, |(_, offset)| offset))
     }
 
     /// Returns whether a snapshot is due. `end` is the end offset of the image.
     pub(super) fn snapshot_due(&self, end: Offset, now: Timestamp) -> bool {
         let snapshot_offset = self.snapshot.as_ref().map_or(0, |saved| saved.id.offset);
-        let interval = self.limits.interval_ms;
+        let interval = self.snapshot_thresholds.interval_ms;
         let is_expired = interval > 0 && now.saturating_sub(self.snapshot_time) >= interval;
-        end > snapshot_offset && (is_expired || self.since_snapshot >= self.limits.bytes)
+        end > snapshot_offset && (is_expired || self.bytes_since_snapshot >= self.snapshot_thresholds.bytes)
     }
 
     /// Resets the snapshot time and size counters. Called when a snapshot starts, whether or not it succeeds.
-    pub(super) fn snapshot_begins(&mut self, now: Timestamp) {
+    pub(super) fn reset_snapshot_counters(&mut self, now: Timestamp) {
         self.snapshot_time = now;
-        self.since_snapshot = 0;
+        self.bytes_since_snapshot = 0;
     }
 
     /// Records a snapshot that this node created. If it could not be written to disk, the log still has all entries.
-    pub(super) fn saved(
+    pub(super) fn record_snapshot(
         &mut self,
         id: SnapshotId,
-        last: LogId,
+        last_log_id: LogId,
         membership: StoredMembership,
         bytes: &Bytes,
         written: Result<(), ControllerError>,
         now: Timestamp,
     ) {
-        if self.snapshot.as_ref().is_some_and(|saved| saved.last > last) {
+        if self.snapshot.as_ref().is_some_and(|saved| saved.last_log_id > last_log_id) {
             return;
         }
 
-        let unwritten = match written {
+        let unwritten_content = match written {
             Ok(()) => {
                 tracing::info!(name = id.name(), bytes = bytes.len(), "wrote a metadata snapshot");
                 None
@@ -510,7 +513,7 @@ impl MetadataLog {
             }
         };
 
-        self.snapshot = Some(LatestSnapshot { id, last, membership, unwritten });
+        self.snapshot = Some(LatestSnapshot { id, last_log_id, membership, unwritten_content });
         if let Err(error) = self.clean_up(true, now) {
             tracing::warn!(%error, "could not delete metadata log segments before a snapshot");
         }
@@ -520,17 +523,17 @@ impl MetadataLog {
     pub(super) fn install(
         &mut self,
         id: SnapshotId,
-        last: LogId,
+        last_log_id: LogId,
         membership: StoredMembership,
         bytes: &[u8],
         now: Timestamp,
     ) -> Result<(), ControllerError> {
         snapshot::write(self.fs.as_ref(), self.log.dir(), id, bytes)?;
         self.voters = membership.voter_ids().collect();
-        self.snapshot = Some(LatestSnapshot { id, last, membership, unwritten: None });
-        self.snapshot_begins(now);
+        self.snapshot = Some(LatestSnapshot { id, last_log_id, membership, unwritten_content: None });
+        self.reset_snapshot_counters(now);
         // The snapshot is installed even if the old entries cannot be deleted. `repair` retries the deletion.
-        if let Err(error) = self.purge(last, now).and_then(|()| self.clean_up(true, now)) {
+        if let Err(error) = self.purge(last_log_id, now).and_then(|()| self.clean_up(true, now)) {
             tracing::warn!(%error, "could not delete metadata log segments before a snapshot of the leader");
         }
         Ok(())
@@ -538,9 +541,9 @@ impl MetadataLog {
 
     /// Deletes the segments and older snapshots that are no longer needed, even for recovery.
     fn clean_up(&mut self, roll: bool, now: Timestamp) -> Result<(), ControllerError> {
-        let Some(LatestSnapshot { id, unwritten: None, .. }) = self.snapshot else { return Ok(()) };
+        let Some(LatestSnapshot { id, unwritten_content: None, .. }) = self.snapshot else { return Ok(()) };
         if self.log.log_end_offset() < id.offset {
-            if self.slots.is_empty() {
+            if self.entry_positions.is_empty() {
                 self.log.truncate_fully_and_start_at(id.offset, now)?;
             }
             return snapshot::remove_older(self.fs.as_ref(), self.log.dir(), id);
@@ -550,7 +553,7 @@ impl MetadataLog {
             self.log.roll(now)?;
         }
 
-        let needed = self.slots.front().map_or(id.offset, |slot| slot.offset.min(id.offset));
+        let needed = self.entry_positions.front().map_or(id.offset, |slot| slot.offset.min(id.offset));
         if needed > self.log.log_start_offset() {
             self.log.delete_records(needed);
             self.log.enforce_retention(now, needed)?.delete()?;
@@ -561,7 +564,7 @@ impl MetadataLog {
     /// Returns the newest snapshot and its bytes.
     pub(super) fn snapshot_bytes(&self) -> Result<Option<(LatestSnapshot, Bytes)>, ControllerError> {
         let Some(saved) = &self.snapshot else { return Ok(None) };
-        let bytes = match &saved.unwritten {
+        let bytes = match &saved.unwritten_content {
             Some(bytes) => Some(bytes.clone()),
             None => snapshot::read(self.fs.as_ref(), self.log.dir(), saved.id)?,
         };

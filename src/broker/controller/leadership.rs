@@ -58,7 +58,7 @@ impl ControllerCore {
     /// Returns the term in which this node leads, once it has applied an entry from that term and can propose changes.
     pub(super) fn active_term(&self) -> Option<u64> {
         let term = self.leading_term()?;
-        let applied = *self.state.applied.borrow();
+        let applied = *self.state.last_applied.borrow();
         applied.is_some_and(|applied| applied.leader_id.term == term).then_some(term)
     }
 
@@ -74,7 +74,7 @@ impl ControllerCore {
     /// Returns whether this leader has resigned, or has heard from no majority for the quorum timeout.
     fn has_lost_quorum(&self) -> bool {
         let silent_ms = self.raft().data_metrics().borrow().millis_since_quorum_ack;
-        let quorum_timeout = self.timing.election.1 * 2;
+        let quorum_timeout = self.timeouts.election.1 * 2;
         let is_silent = silent_ms.is_some_and(|silent_ms| u128::from(silent_ms) > quorum_timeout.as_millis());
         self.peers.has_resigned() || is_silent && !self.quorum_acknowledged_within(quorum_timeout)
     }
@@ -82,7 +82,8 @@ impl ControllerCore {
     /// Returns whether a committed change has removed this node from the voters. openraft would keep it as leader.
     fn is_removed_from_voters(&self) -> bool {
         let membership = self.raft().server_metrics().borrow().membership_config.clone();
-        !membership.voter_ids().any(|id| id == self.node.id) && *self.state.applied.borrow() >= *membership.log_id()
+        !membership.voter_ids().any(|id| id == self.node.id)
+            && *self.state.last_applied.borrow() >= *membership.log_id()
     }
 
     /// Returns whether a majority responded to replication or keepalives within `window`.
@@ -93,7 +94,11 @@ impl ControllerCore {
     /// Returns whether a majority responded to replication, keepalives or probes within `window`.
     fn quorum_reachable_within(&self, window: Duration) -> bool {
         let is_probed = |id| {
-            self.peers.probed.lock().get(&id).is_some_and(|probed_at| self.clock.monotonic() < *probed_at + window)
+            self.peers
+                .probe_response_times
+                .lock()
+                .get(&id)
+                .is_some_and(|probed_at| self.clock.monotonic() < *probed_at + window)
         };
         self.is_majority(|id| self.peers.has_answered_within(id, window) || is_probed(id))
     }
@@ -115,7 +120,7 @@ impl ControllerCore {
 
     /// Returns whether a follower has missed two heartbeats.
     fn is_silent(&self, voter: &QuorumNode) -> bool {
-        !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2)
+        !self.peers.has_answered_within(voter.id, self.timeouts.heartbeat * 2)
     }
 
     /// Sends a keepalive to each silent follower, or to every follower if `to_all` is set.
@@ -138,7 +143,7 @@ impl ControllerCore {
             let core = self.clone();
             self.spawn_request(async move {
                 let Some((state, _)) = core.peers.request_vote(&voter, &election::pre_vote()).await else { return };
-                core.peers.probed.lock().insert(voter.id, core.clock.monotonic());
+                core.peers.probe_response_times.lock().insert(voter.id, core.clock.monotonic());
 
                 // A successor may be unable to connect to this node, so resume sending requests to discover it.
                 if state.vote.committed && Some(state.vote.leader_id.term) > core.leading_term() {
@@ -152,7 +157,8 @@ impl ControllerCore {
     fn current_leadership(&self) -> QuorumLeadership {
         // This must come first, because it borrows the metrics too. Two borrows at the same time would deadlock if
         // openraft wants to write the metrics in between.
-        let active_term = self.active_term().filter(|_| self.bootstrap.lock().is_none() && !self.has_lost_quorum());
+        let active_term =
+            self.active_term().filter(|_| self.bootstrap_records.lock().is_none() && !self.has_lost_quorum());
         let active_term = active_term.filter(|_| !self.identity.is_in_doubt());
 
         let metrics = self.raft().server_metrics();
@@ -162,17 +168,17 @@ impl ControllerCore {
         let is_us = is_leader && active_term == Some(metrics.vote.leader_id.term);
 
         let leader = metrics.current_leader.filter(|_| !is_leader || is_us);
-        let leader = leader.and_then(|id| membership.get_node(&id)).map(|voter| self.peers.located(voter));
+        let leader = leader.and_then(|id| membership.get_node(&id)).map(|voter| self.peers.with_current_address(voter));
         // A node that is not in the quorum yet uses the leader from another node's response.
         let is_member = membership.get_node(&self.node.id).is_some();
-        let leader = leader.or_else(|| self.joining.reported_leader().filter(|_| !is_member));
+        let leader = leader.or_else(|| self.join_state.reported_leader().filter(|_| !is_member));
 
         QuorumLeadership { leader, epoch: epoch(metrics.vote.leader_id.term), is_us }
     }
 
     /// Writes the initial records of a new cluster, if this node is the leader and can propose changes.
     pub(super) async fn bootstrap(&self) -> Result<(), ApiError> {
-        let Some(records) = self.bootstrap.lock().clone().filter(|_| self.active_term().is_some()) else {
+        let Some(records) = self.bootstrap_records.lock().clone().filter(|_| self.active_term().is_some()) else {
             return Ok(());
         };
 
@@ -181,7 +187,7 @@ impl ControllerCore {
             Ok(((), if is_new { records } else { Vec::new() }))
         };
         self.commit_change(decide).await?;
-        *self.bootstrap.lock() = None;
+        *self.bootstrap_records.lock() = None;
         Ok(())
     }
 
@@ -221,7 +227,7 @@ fn log_change(node: NodeId, previous: &QuorumLeadership, seen: &QuorumLeadership
 /// Watches the quorum until the controller stops: publishes the leader, and triggers snapshots that are due.
 pub(super) async fn watch_quorum(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
-    let mut applied = core.state.applied.subscribe();
+    let mut applied = core.state.last_applied.subscribe();
     let mut metrics = core.raft().server_metrics();
 
     loop {
@@ -264,7 +270,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
     let mut stalled_ticks = 0u32;
     // The number of heartbeats without a majority response. Counting ticks excludes time when this process is paused.
     let mut unanswered_ticks = 0u32;
-    let quorum_timeout = core.timing.election.1 * 2;
+    let quorum_timeout = core.timeouts.election.1 * 2;
 
     loop {
         metrics.mark_unchanged();
@@ -277,15 +283,15 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
 
         tokio::select! {
             _ = raft_restarted.changed() => metrics = core.raft().server_metrics(),
-            () = async { core.clock.sleep(core.timing.heartbeat).await }, if is_leader => {
-                let operation = core.store.awaited.load(Ordering::Relaxed);
+            () = async { core.clock.sleep(core.timeouts.heartbeat).await }, if is_leader => {
+                let operation = core.store.awaited_operation.load(Ordering::Relaxed);
                 stalled_ticks = if operation == pending_operation { stalled_ticks + 1 } else { 0 };
                 pending_operation = operation;
-                let is_disk_stalled = operation != 0 && core.timing.heartbeat * stalled_ticks >= DISK_STALL_TIMEOUT;
+                let is_disk_stalled = operation != 0 && core.timeouts.heartbeat * stalled_ticks >= DISK_STALL_TIMEOUT;
 
                 let is_reachable = core.quorum_reachable_within(quorum_timeout);
                 unanswered_ticks = if is_reachable { 0 } else { unanswered_ticks.saturating_add(1) };
-                let is_isolated = core.timing.heartbeat * unanswered_ticks > quorum_timeout;
+                let is_isolated = core.timeouts.heartbeat * unanswered_ticks > quorum_timeout;
 
                 let is_unreachable = core.reachability.lock().has_resigned(core.clock.monotonic());
                 let is_slow = core.reachability.lock().has_resigned_as_slow(operation != 0, core.clock.monotonic());
@@ -324,7 +330,7 @@ async fn send_keepalives_if_responsive(core: Arc<ControllerCore>) {
     let raft = core.raft();
     tokio::select! {
         alive = raft.with_raft_state(|_| ()) => if alive.is_ok() { core.send_keepalives(false) },
-        () = core.clock.sleep(core.timing.election.1) => {}
+        () = core.clock.sleep(core.timeouts.election.1) => {}
     }
 }
 

@@ -137,33 +137,33 @@ struct ControllerCore {
     state: Arc<AppliedMetadataState>,
     store: Arc<SharedMetadataLog>,
     peers: Arc<QuorumPeers>,
-    timing: QuorumTimeouts,
+    timeouts: QuorumTimeouts,
     leadership: watch::Sender<QuorumLeadership>,
     cluster_id: Option<String>,
-    joining: QuorumJoinState,
+    join_state: QuorumJoinState,
     identity: QuorumIdentity,
     /// Whether the metadata log was empty at startup, and no backup was restored.
     started_empty: bool,
     /// Notified at each heartbeat interval while this node leads other nodes, so that its tasks share one timer.
     heartbeat_tick: Notify,
     /// Notified when this node has accepted a request from a leader or candidate.
-    contact: Notify,
+    contact_signal: Notify,
     /// The time of the last such request.
     last_contact: Mutex<Duration>,
     /// The last remote leader to send this node a request, and when.
     last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
     /// How current this node's view of the quorum is.
-    heard: Mutex<LeaderContactState>,
+    leader_contact: Mutex<LeaderContactState>,
     reachability: Mutex<LeaderReachability>,
     /// The last rejection reason for each sender, used to avoid repeated warnings.
-    rejected: Mutex<HashMap<NodeId, &'static str>>,
+    last_rejections: Mutex<HashMap<NodeId, &'static str>>,
     /// Serializes changes. Held while a change is computed, replicated and applied, or until this leader's term ends.
     proposal_lock: Arc<tokio::sync::Mutex<()>>,
     /// Locked during a membership change, because openraft rejects a second one at the same time.
     membership_lock: tokio::sync::Mutex<()>,
     tasks: Shutdown,
     /// The initial records of a new cluster, until they are written.
-    bootstrap: Mutex<Option<Vec<MetadataRecord>>>,
+    bootstrap_records: Mutex<Option<Vec<MetadataRecord>>>,
 }
 
 /// The type-erased value that a `decide` callback returns to its caller.
@@ -205,8 +205,8 @@ impl Controller {
 
             let is_new = journal.is_pristine() && !generations.is_stale();
             let peers = Arc::new(startup.peers(StaleVoterDetector::new(generations.clone(), is_new)));
-            let ControllerStartup { options, servers, timer_clock, .. } = startup;
-            let ControllerOptions { node, cluster_id, voters, wants_vote, clock, durable, timing, .. } = options;
+            let ControllerStartup { options, bootstrap_servers, timer_clock, .. } = startup;
+            let ControllerOptions { node, cluster_id, voters, wants_vote, clock, sync_writes, timeouts, .. } = options;
 
             let is_initial_voter = voters.iter().any(|voter| voter.id == node.id);
             let restored_records = std::mem::take(&mut restored.bootstrap_records);
@@ -214,27 +214,28 @@ impl Controller {
             let bootstrap = || bootstrap().into_iter().chain(restored_records).collect();
 
             let tasks = Shutdown::new();
-            let store = Arc::new(SharedMetadataLog::new(fs, journal, clock, durable, tasks.clone(), voters.clone()));
+            let store =
+                Arc::new(SharedMetadataLog::new(fs, journal, clock, sync_writes, tasks.clone(), voters.clone()));
             let state = Arc::new(AppliedMetadataState::new(restored));
 
             let is_sole_voter = is_initial_voter && voters.len() == 1;
-            let config = timing.openraft(is_sole_voter)?;
+            let config = timeouts.openraft(is_sole_voter)?;
             let raft = restart::start_raft(node.id, &config, &peers, &store, &state).await?;
 
             let core = Arc::new(ControllerCore {
                 leadership: watch::Sender::new(QuorumLeadership::default()),
                 cluster_id,
-                identity: QuorumIdentity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
+                identity: QuorumIdentity::new(&node, voters.iter().chain(&bootstrap_servers).cloned(), !is_new),
                 started_empty: is_new && !has_restored_topics,
-                joining: QuorumJoinState::new(servers, wants_vote, is_new && is_initial_voter),
+                join_state: QuorumJoinState::new(bootstrap_servers, wants_vote, is_new && is_initial_voter),
                 heartbeat_tick: Notify::new(),
-                contact: Notify::new(),
+                contact_signal: Notify::new(),
                 last_contact: Mutex::default(),
                 last_leader_contact: Mutex::default(),
-                heard: Mutex::new(LeaderContactState::new(timer_clock.monotonic())),
+                leader_contact: Mutex::new(LeaderContactState::new(timer_clock.monotonic())),
                 reachability: Mutex::default(),
-                rejected: Mutex::default(),
-                bootstrap: Mutex::new(is_initial_voter.then(bootstrap)),
+                last_rejections: Mutex::default(),
+                bootstrap_records: Mutex::new(is_initial_voter.then(bootstrap)),
                 proposal_lock: Arc::default(),
                 membership_lock: tokio::sync::Mutex::default(),
                 node,
@@ -246,7 +247,7 @@ impl Controller {
                 state,
                 store,
                 peers,
-                timing,
+                timeouts,
                 tasks,
             });
 
@@ -264,7 +265,7 @@ impl Controller {
         core.spawn(leadership::watch_quorum(core.clone()));
         core.spawn(leadership::send_heartbeats(core.clone()));
         core.spawn(election::run_election_timer(core.clone()));
-        if !core.peers.fetches {
+        if !core.peers.fetches_log {
             core.spawn(joining::join(core.clone()));
         }
         core.spawn(staleness::watch(core.clone(), generations));
@@ -272,13 +273,13 @@ impl Controller {
         if may_create_cluster {
             core.bootstrap_quorum().await?;
         }
-        core.lead_alone().await?;
+        core.elect_sole_voter().await?;
         core.bootstrap().await.map_err(|refusal| quorum_stopped_error(&core.store, &refusal))?;
         core.publish_leadership();
         core.spawn(identity::watch(core.clone()));
 
         let controller = Arc::new(Controller { core: core.clone() });
-        if core.peers.fetches {
+        if core.peers.fetches_log {
             core.spawn(fetching::follow_leaders(core.clone(), Arc::downgrade(&controller)));
         }
         Ok(controller)
@@ -348,7 +349,7 @@ impl Controller {
                     result.unwrap_or_else(|_| Err(ApiError::new(ErrorCode::NOT_CONTROLLER, "the controller is stopping")))
                 }
                 // A single node waits for no peers, so it needs no timeout.
-                () = async { self.core.clock.sleep(self.core.timing.request).await }, if self.core.has_others() => {
+                () = async { self.core.clock.sleep(self.core.timeouts.request).await }, if self.core.has_others() => {
                     let message = "the controllers did not confirm the change in time: it may still take effect";
                     Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, message))
                 }
@@ -358,7 +359,7 @@ impl Controller {
 
     /// Returns the sequence number of the metadata log's pending disk operation, if any.
     pub fn awaited_write(&self) -> Option<u64> {
-        Some(self.core.store.awaited.load(std::sync::atomic::Ordering::Relaxed)).filter(|number| *number != 0)
+        Some(self.core.store.awaited_operation.load(std::sync::atomic::Ordering::Relaxed)).filter(|number| *number != 0)
     }
 
     /// Subscribes to changes of the quorum's leader and term.
@@ -375,14 +376,14 @@ impl Controller {
 
     /// Returns whether this node has applied the topic's deletion since startup.
     pub fn has_deleted(&self, topic_id: Uuid) -> bool {
-        self.core.state.deleted.lock().contains_key(&topic_id)
+        self.core.state.deleted_topics.lock().contains_key(&topic_id)
     }
 
     /// Returns the name and partition count of a topic that exists, or that [`Controller::has_deleted`].
     pub fn topic_layout(&self, topic_id: Uuid) -> Option<(String, usize)> {
         let current =
             self.read(|image| image.topic_by_id(topic_id).map(|topic| (topic.name.clone(), topic.partitions.len())));
-        current.or_else(|| self.core.state.deleted.lock().get(&topic_id).cloned())
+        current.or_else(|| self.core.state.deleted_topics.lock().get(&topic_id).cloned())
     }
 
     /// Subscribes to all records applied after this call. The first message is [`MetadataUpdate::Snapshot`], which
@@ -466,7 +467,7 @@ impl ControllerCore {
     /// Runs a request in the background, abandoning it after the response timeout.
     #[track_caller]
     fn spawn_request(&self, request: impl Future<Output = ()> + Send + 'static) {
-        let timeout = self.clock.sleep(self.timing.answer);
+        let timeout = self.clock.sleep(self.timeouts.response);
         self.spawn(async move {
             tokio::select! {
                 () = request => {}
@@ -478,7 +479,7 @@ impl ControllerCore {
     /// Records that a request from a leader or candidate was accepted.
     fn record_contact(&self) {
         *self.last_contact.lock() = self.clock.monotonic();
-        self.contact.notify_one();
+        self.contact_signal.notify_one();
     }
 
     /// Computes a change from the current image, replicates it, and waits until it is applied.

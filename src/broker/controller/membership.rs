@@ -54,11 +54,11 @@ impl ControllerCore {
     }
 
     /// Returns whether this node is the only voter.
-    pub(super) fn votes_alone(&self) -> bool {
+    pub(super) fn is_sole_voter(&self) -> bool {
         self.raft().server_metrics().borrow().membership_config.voter_ids().eq([self.node.id])
     }
 
-    /// Like [`ControllerCore::votes_alone`], but also correct before openraft has published its first metrics.
+    /// Like [`ControllerCore::is_sole_voter`], but also correct before openraft has published its first metrics.
     pub(super) async fn is_only_voter(&self) -> bool {
         let us = self.node.id;
         let raft = self.raft();
@@ -108,7 +108,7 @@ impl ControllerCore {
 
     /// Returns whether a node has recently responded to this leader.
     pub(super) fn is_responsive(&self, id: NodeId) -> bool {
-        self.peers.has_answered_within(id, self.timing.election.1 * 2)
+        self.peers.has_answered_within(id, self.timeouts.election.1 * 2)
     }
 
     /// Takes the membership lock. Fails if this node is not the active leader, or an earlier change removed it from the
@@ -145,7 +145,7 @@ impl ControllerCore {
             }
 
             let _guard = self.begin_change().await?;
-            self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
+            self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
         })
     }
 
@@ -166,7 +166,7 @@ impl ControllerCore {
     pub(super) fn add_observer(&self, observer: QuorumNode) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             let _guard = self.begin_change().await?;
-            self.peers.learn(observer.id, &observer.host, observer.port);
+            self.peers.record_address(observer.id, &observer.host, observer.port);
 
             let membership = self.raft().server_metrics().borrow().membership_config.clone();
             let id = observer.id;
@@ -175,11 +175,11 @@ impl ControllerCore {
                 // Remove and re-add the node, so that the old log dir's replication progress is not credited to the new
                 // one.
                 Some((_, known)) if known.has_lost_directory(observer.directory_id) => {
-                    self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
+                    self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
                     let added = self.raft().add_learner(id, observer, false).await;
                     added.map(|_| ()).map_err(|error| self.membership_error(&error))
                 }
-                Some(_) => self.change(ChangeMembers::SetNodes([(id, observer)].into())).await,
+                Some(_) => self.change_membership(ChangeMembers::SetNodes([(id, observer)].into())).await,
                 None => {
                     let added = self.raft().add_learner(id, observer, false).await;
                     added.map(|_| ()).map_err(|error| self.membership_error(&error))
@@ -200,7 +200,7 @@ impl ControllerCore {
                 return Err(ApiError::new(ErrorCode::VOTER_NOT_FOUND, message));
             }
 
-            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
+            self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
         })
     }
 
@@ -224,7 +224,7 @@ impl ControllerCore {
                 return Err(ApiError::new(ErrorCode::CONTROLLER_ID_NOT_REGISTERED, message));
             }
 
-            self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
+            self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
         })
     }
 
@@ -237,10 +237,10 @@ impl ControllerCore {
             return Ok(());
         }
         let _guard = self.begin_change().await?;
-        if is_joint() { self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await } else { Ok(()) }
+        if is_joint() { self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new())).await } else { Ok(()) }
     }
 
-    async fn change(&self, change: ChangeMembers<NodeId, QuorumNode>) -> Result<(), ApiError> {
+    async fn change_membership(&self, change: ChangeMembers<NodeId, QuorumNode>) -> Result<(), ApiError> {
         let changed = self.raft().change_membership(change, true).await;
         changed
             .map(|_: openraft::raft::ClientWriteResponse<RaftTypeConfig>| ())
@@ -265,12 +265,12 @@ impl Controller {
             let matching = metrics.replication.as_ref().and_then(|all| all.get(id).copied()).flatten();
             let is_us = *id == core.node.id;
             let replica_end = if is_us { Some(log_end) } else { matching.and_then(|id| journal.end_of(id.index)) };
-            let answered = core.peers.answered(*id);
+            let answered = core.peers.follower_contact(*id);
             QuorumReplicaStatus {
-                voter: core.peers.located(voter),
+                voter: core.peers.with_current_address(voter),
                 log_end_offset: replica_end.unwrap_or(-1),
-                last_fetch: if is_us { now } else { answered.at },
-                last_caught_up: if is_us { now } else { answered.caught_up },
+                last_fetch: if is_us { now } else { answered.responded_at },
+                last_caught_up: if is_us { now } else { answered.caught_up_at },
             }
         };
 

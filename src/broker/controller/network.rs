@@ -89,27 +89,27 @@ pub trait QuorumNetwork: Send + Sync + fmt::Debug + 'static {
 /// The client side of the quorum protocol, with per-peer addresses and contact state.
 #[derive(Debug)]
 pub(super) struct QuorumPeers {
-    pub(super) us: QuorumNode,
+    pub(super) local_node: QuorumNode,
     cluster_id: Option<String>,
     network: Arc<dyn QuorumNetwork>,
     clock: SharedClock,
     addresses: RwLock<HashMap<NodeId, HostPort>>,
-    answered: RwLock<HashMap<NodeId, FollowerContactTimes>>,
+    follower_contacts: RwLock<HashMap<NodeId, FollowerContactTimes>>,
     /// The controllers that could not be reached by the last request.
-    lost: Mutex<HashSet<NodeId>>,
+    unreachable: Mutex<HashSet<NodeId>>,
     /// The controllers contacted since this node last heard from a leader, mapped to the time of the oldest unanswered
     /// request, if any.
-    unanswered: Mutex<HashMap<NodeId, Option<Duration>>>,
+    silent_since: Mutex<HashMap<NodeId, Option<Duration>>>,
     /// This node's election attempt, if one is in progress.
     pub(super) candidacy: Mutex<Option<CandidateStateMachine>>,
     /// Whether this node has resigned: openraft still considers it the leader, but it sends no entries (see
     /// `leadership`).
-    resigned: AtomicBool,
+    has_resigned: AtomicBool,
     /// When each voter last responded to a probe of the resigned leader, on the monotonic clock.
-    pub(super) probed: Mutex<HashMap<NodeId, Duration>>,
+    pub(super) probe_response_times: Mutex<HashMap<NodeId, Duration>>,
     pub(super) staleness: StaleVoterDetector,
     /// Whether this node has no controller listener (`fetching`).
-    pub(super) fetches: bool,
+    pub(super) fetches_log: bool,
     pub(super) fallback_listener: FallbackListener,
     pub(super) relay: ReplicationRelay,
     /// The non-voting members, whose absence does not affect the quorum.
@@ -122,37 +122,37 @@ pub(super) struct QuorumPeers {
 /// -1 means never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FollowerContactTimes {
-    pub(super) at: Timestamp,
-    pub(super) caught_up: Timestamp,
+    pub(super) responded_at: Timestamp,
+    pub(super) caught_up_at: Timestamp,
     /// The time of the last response on the monotonic clock.
-    since: Duration,
+    responded_at_monotonic: Duration,
 }
 
 impl QuorumPeers {
     pub(super) fn new(
-        us: QuorumNode,
+        local_node: QuorumNode,
         cluster_id: Option<String>,
         network: Arc<dyn QuorumNetwork>,
         clock: SharedClock,
         known: &[QuorumNode],
         staleness: StaleVoterDetector,
-        fetches: bool,
+        fetches_log: bool,
     ) -> QuorumPeers {
         let addresses = known.iter().map(|voter| (voter.id, HostPort::new(&voter.host, voter.port))).collect();
         QuorumPeers {
-            us,
+            local_node,
             cluster_id,
             network,
             clock,
             addresses: RwLock::new(addresses),
-            answered: RwLock::default(),
-            lost: Mutex::default(),
-            unanswered: Mutex::default(),
+            follower_contacts: RwLock::default(),
+            unreachable: Mutex::default(),
+            silent_since: Mutex::default(),
             candidacy: Mutex::default(),
-            resigned: AtomicBool::new(false),
-            probed: Mutex::default(),
+            has_resigned: AtomicBool::new(false),
+            probe_response_times: Mutex::default(),
             staleness,
-            fetches,
+            fetches_log,
             fallback_listener: FallbackListener::default(),
             relay: ReplicationRelay::default(),
             observers: Mutex::default(),
@@ -162,14 +162,14 @@ impl QuorumPeers {
 
     /// Returns whether this node has resigned as the leader.
     pub(super) fn has_resigned(&self) -> bool {
-        self.resigned.load(Ordering::Relaxed)
+        self.has_resigned.load(Ordering::Relaxed)
     }
 
     /// Marks this leader as resigned for `reason`, or clears the mark if `reason` is `None`.
     pub(super) fn set_resigned(&self, reason: Option<&str>) {
-        let had_resigned = self.resigned.swap(reason.is_some(), Ordering::Relaxed);
+        let had_resigned = self.has_resigned.swap(reason.is_some(), Ordering::Relaxed);
         if let Some(reason) = reason.filter(|_| !had_resigned) {
-            tracing::warn!(node = self.us.id, "resigning as the quorum's leader: {reason}");
+            tracing::warn!(node = self.local_node.id, "resigning as the quorum's leader: {reason}");
         }
     }
 
@@ -179,7 +179,11 @@ impl QuorumPeers {
     }
 
     /// Returns a granted response if `voter` has already granted exactly this request.
-    pub(super) fn granted(&self, voter: NodeId, request: &VoteRequest<NodeId>) -> Option<VoteResponse<NodeId>> {
+    pub(super) fn already_granted_response(
+        &self,
+        voter: NodeId,
+        request: &VoteRequest<NodeId>,
+    ) -> Option<VoteResponse<NodeId>> {
         let has_granted = self.candidacy.lock().as_ref()?.has_granted(voter, election::ballot(request)?);
         has_granted.then_some(VoteResponse { vote: request.vote, vote_granted: true, last_log_id: request.last_log_id })
     }
@@ -191,9 +195,9 @@ impl QuorumPeers {
         to: &QuorumNode,
         request: &VoteRequest<NodeId>,
     ) -> Option<(VoteResponse<NodeId>, bool)> {
-        let to = self.located(to);
+        let to = self.with_current_address(to);
         let message = self.vote_request(&to, request);
-        let response = self.ask(&to, self.network.vote(&to, message)).await.ok()?;
+        let response = self.send_request(&to, self.network.vote(&to, message)).await.ok()?;
         response.error_code.ok().ok()?;
         self.note_response(to.id);
 
@@ -205,9 +209,9 @@ impl QuorumPeers {
     }
 
     /// Sends a pre-vote to exchange generations with a voter, and returns the voter's state.
-    pub(super) async fn poll(&self, to: &QuorumNode) -> Option<VoteResponse<NodeId>> {
+    pub(super) async fn poll_voter(&self, to: &QuorumNode) -> Option<VoteResponse<NodeId>> {
         // The voters of a restored cluster have no addresses in its log yet.
-        let to = Some(self.located(to)).filter(|to| !to.host.is_empty())?;
+        let to = Some(self.with_current_address(to)).filter(|to| !to.host.is_empty())?;
         let response = self.network.vote(&to, self.vote_request(&to, &election::pre_vote())).await.ok()?;
         response.error_code.ok().ok()?;
         self.staleness.merge(&response.generations);
@@ -222,7 +226,7 @@ impl QuorumPeers {
     }
 
     /// Sends a hello to all `nodes` concurrently, and returns the responses that arrive before the timeout.
-    pub(super) async fn ask_all(&self, nodes: Vec<QuorumNode>) -> Vec<(QuorumNode, QuorumHelloResponse)> {
+    pub(super) async fn send_hello_to_all(&self, nodes: Vec<QuorumNode>) -> Vec<(QuorumNode, QuorumHelloResponse)> {
         let query = |node: QuorumNode| async move {
             // Slow DNS must not make a running cluster look absent.
             self.network.wait_for_lookup(&node).await;
@@ -236,9 +240,9 @@ impl QuorumPeers {
     }
 
     /// Records a controller's address.
-    pub(super) fn learn(&self, id: NodeId, host: &str, port: u16) {
+    pub(super) fn record_address(&self, id: NodeId, host: &str, port: u16) {
         let is_known = self.addresses.read().get(&id).is_some_and(|known| known.host == host && known.port == port);
-        if id != self.us.id && !is_known && !host.is_empty() {
+        if id != self.local_node.id && !is_known && !host.is_empty() {
             self.addresses.write().insert(id, HostPort::new(host, port));
         }
     }
@@ -249,60 +253,64 @@ impl QuorumPeers {
     }
 
     /// Returns when a controller last responded to this node as its leader.
-    pub(super) fn answered(&self, id: NodeId) -> FollowerContactTimes {
-        self.answered.read().get(&id).copied().unwrap_or(FollowerContactTimes {
-            at: -1,
-            caught_up: -1,
-            since: Duration::ZERO,
+    pub(super) fn follower_contact(&self, id: NodeId) -> FollowerContactTimes {
+        self.follower_contacts.read().get(&id).copied().unwrap_or(FollowerContactTimes {
+            responded_at: -1,
+            caught_up_at: -1,
+            responded_at_monotonic: Duration::ZERO,
         })
     }
 
     /// Returns whether a controller has responded to an append or a keepalive within the last `time`.
     pub(super) fn has_answered_within(&self, id: NodeId, time: Duration) -> bool {
-        let since = self.answered.read().get(&id).map(|answered| answered.since);
+        let since = self.follower_contacts.read().get(&id).map(|answered| answered.responded_at_monotonic);
         since.is_some_and(|since| self.clock.monotonic().saturating_sub(since) < time)
     }
 
     /// Returns when a controller last responded to this node as its leader, on the monotonic clock.
     pub(super) fn answered_at(&self, id: NodeId) -> Option<Duration> {
-        self.answered.read().get(&id).map(|answered| answered.since)
+        self.follower_contacts.read().get(&id).map(|answered| answered.responded_at_monotonic)
     }
 
     /// Returns how long a controller has left this node's requests unanswered, or `None` if none were sent.
     pub(super) fn silence_of(&self, id: NodeId) -> Option<Duration> {
-        let since = *self.unanswered.lock().get(&id)?;
+        let since = *self.silent_since.lock().get(&id)?;
         Some(since.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since)))
     }
 
     /// Clears the unanswered requests. A follower does not retry them, so they would otherwise stay unanswered forever.
     pub(super) fn forget_silences(&self) {
-        self.unanswered.lock().clear();
+        self.silent_since.lock().clear();
     }
 
     fn note_request(&self, id: NodeId) {
-        self.unanswered.lock().entry(id).or_default().get_or_insert_with(|| self.clock.monotonic());
+        self.silent_since.lock().entry(id).or_default().get_or_insert_with(|| self.clock.monotonic());
     }
 
     fn note_response(&self, id: NodeId) {
-        self.unanswered.lock().insert(id, None);
+        self.silent_since.lock().insert(id, None);
     }
 
     fn record_append_response(&self, id: NodeId, is_caught_up: bool) {
         self.note_response(id);
-        let at = self.clock.now();
-        let since = self.clock.monotonic();
+        let responded_at = self.clock.now();
+        let responded_at_monotonic = self.clock.monotonic();
 
-        let mut answered = self.answered.write();
-        let known = answered.entry(id).or_insert(FollowerContactTimes { at, caught_up: -1, since });
-        known.at = at;
-        known.since = since;
+        let mut answered = self.follower_contacts.write();
+        let known = answered.entry(id).or_insert(FollowerContactTimes {
+            responded_at,
+            caught_up_at: -1,
+            responded_at_monotonic,
+        });
+        known.responded_at = responded_at;
+        known.responded_at_monotonic = responded_at_monotonic;
         if is_caught_up {
-            known.caught_up = at;
+            known.caught_up_at = responded_at;
         }
     }
 
     /// Returns the voter with its current address.
-    pub(super) fn located(&self, voter: &QuorumNode) -> QuorumNode {
+    pub(super) fn with_current_address(&self, voter: &QuorumNode) -> QuorumNode {
         match self.addresses.read().get(&voter.id) {
             Some(HostPort { host, port }) => QuorumNode { host: host.clone(), port: *port, ..voter.clone() },
             None => voter.clone(),
@@ -310,7 +318,7 @@ impl QuorumPeers {
     }
 
     /// Sends a request to a controller, and logs when it becomes unreachable and when it responds again.
-    async fn ask<R>(&self, to: &QuorumNode, request: QuorumResponseFuture<'_, R>) -> Result<R, Unreachable> {
+    async fn send_request<R>(&self, to: &QuorumNode, request: QuorumResponseFuture<'_, R>) -> Result<R, Unreachable> {
         self.note_request(to.id);
         let result = request.await;
         if to.host.is_empty() || self.observers.lock().contains(&to.id) {
@@ -320,13 +328,13 @@ impl QuorumPeers {
 
         match result {
             Ok(response) => {
-                if self.lost.lock().remove(&to.id) {
+                if self.unreachable.lock().remove(&to.id) {
                     tracing::info!(%to, "connected to a controller again");
                 }
                 Ok(response)
             }
             Err(reason) => {
-                if self.lost.lock().insert(to.id) {
+                if self.unreachable.lock().insert(to.id) {
                     tracing::warn!(%to, reason, "cannot reach a controller");
                 }
                 Err(unreachable(reason))
@@ -337,10 +345,10 @@ impl QuorumPeers {
     /// Logs when an observer's listener becomes unreachable. An observer that fetches logs its own problems.
     fn log_observer_contact(&self, observer: &QuorumNode, failure: Option<&String>) {
         match failure {
-            Some(reason) if !observer.host.is_empty() && self.lost.lock().insert(observer.id) => {
+            Some(reason) if !observer.host.is_empty() && self.unreachable.lock().insert(observer.id) => {
                 tracing::info!(to = observer.id, %reason, "cannot send metadata to a non-voting node");
             }
-            None if self.lost.lock().remove(&observer.id) => {
+            None if self.unreachable.lock().remove(&observer.id) => {
                 tracing::info!(to = observer.id, "resumed sending metadata to a non-voting node");
             }
             _ => {}
@@ -349,7 +357,7 @@ impl QuorumPeers {
 
     /// Sends a follower a keepalive, which involves no disk I/O, and records the response.
     pub(super) async fn send_keepalive(&self, to: &QuorumNode, vote: Vote) {
-        let to = self.located(to);
+        let to = self.with_current_address(to);
         let message = wire::encode_append(self.route_to(&to), &wire::keepalive_request(vote));
         let response = self.network.append(&to, message).await;
         let response = response.ok().filter(|response| response.error_code.ok().is_ok());
@@ -381,7 +389,7 @@ impl QuorumPeers {
 
     fn hello_request(&self, to: &QuorumNode) -> QuorumHelloRequest {
         let cluster_id = Str::from(self.cluster_id.as_deref().unwrap_or_default());
-        QuorumHelloRequest { way: self.route_to(to), cluster_id, wants_fetch: self.fetches, ..Default::default() }
+        QuorumHelloRequest { way: self.route_to(to), cluster_id, wants_fetch: self.fetches_log, ..Default::default() }
     }
 
     /// Polls the leader for its next call. `reply` is the ID of the previous call and the reply to it.
@@ -397,10 +405,11 @@ impl QuorumPeers {
 
     fn route_to(&self, target: &QuorumNode) -> QuorumWay {
         let fallback = self.fallback_listener.address.borrow().clone();
-        let HostPort { host, port } = fallback.unwrap_or_else(|| HostPort::new(&self.us.host, self.us.port));
+        let HostPort { host, port } =
+            fallback.unwrap_or_else(|| HostPort::new(&self.local_node.host, self.local_node.port));
         QuorumWay {
-            sender_id: self.us.id,
-            sender_directory_id: self.us.directory_id,
+            sender_id: self.local_node.id,
+            sender_directory_id: self.local_node.directory_id,
             sender_host: Str::from(host),
             sender_port: port,
             target_id: target.id,
@@ -435,11 +444,11 @@ fn unreachable(problem: impl fmt::Display) -> Unreachable {
 }
 
 /// Fails if the other controller rejected the whole request with an error code.
-fn accepted(code: ErrorCode) -> Result<(), Unreachable> {
+fn check_error_code(code: ErrorCode) -> Result<(), Unreachable> {
     code.ok().map_err(unreachable)
 }
 
-fn waits() -> impl Iterator<Item = Duration> {
+fn backoff_delays() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(BACKOFF.0), |wait| Some((*wait * 2).min(BACKOFF.1)))
 }
 
@@ -451,7 +460,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
     ) -> RpcResult<AppendEntriesResponse<NodeId>> {
         self.peers.check_leads()?;
         let message = wire::encode_append(self.peers.route_to(&self.target), &request);
-        let to = self.peers.located(&self.target);
+        let to = self.peers.with_current_address(&self.target);
 
         let sending: QuorumResponseFuture<'_, QuorumAppendResponse> = if to.host.is_empty() {
             Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic()))
@@ -459,8 +468,8 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
             self.peers.network.append(&to, message)
         };
 
-        let response = self.peers.ask(&to, sending).await?;
-        accepted(response.error_code)?;
+        let response = self.peers.send_request(&to, sending).await?;
+        check_error_code(response.error_code)?;
         if response.has_disconnected_broker {
             self.peers.disconnection_reported.notify_waiters();
         }
@@ -483,15 +492,15 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         let offset = request.offset;
         let message = wire::encode_snapshot(self.peers.route_to(&self.target), request).map_err(unreachable)?;
 
-        let to = self.peers.located(&self.target);
+        let to = self.peers.with_current_address(&self.target);
         let sending: QuorumResponseFuture<'_, QuorumSnapshotResponse> = if to.host.is_empty() {
             Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic()))
         } else {
             self.peers.network.snapshot(&to, message)
         };
 
-        let response = self.peers.ask(&to, sending).await?;
-        accepted(response.error_code)?;
+        let response = self.peers.send_request(&to, sending).await?;
+        check_error_code(response.error_code)?;
         self.peers.note_response(to.id);
 
         if response.mismatch {
@@ -505,16 +514,16 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
 
     /// Retries until the voter responds. openraft cancels the call when the election ends.
     async fn vote(&mut self, request: VoteRequest<NodeId>, _: RPCOption) -> RpcResult<VoteResponse<NodeId>> {
-        if let Some(granted) = self.peers.granted(self.target.id, &request) {
+        if let Some(granted) = self.peers.already_granted_response(self.target.id, &request) {
             return Ok(granted);
         }
 
-        let mut waits = waits();
+        let mut waits = backoff_delays();
         loop {
             let message = self.peers.vote_request(&self.target, &request);
-            let to = self.peers.located(&self.target);
-            if let Ok(response) = self.peers.ask(&to, self.peers.network.vote(&to, message)).await {
-                accepted(response.error_code)?;
+            let to = self.peers.with_current_address(&self.target);
+            if let Ok(response) = self.peers.send_request(&to, self.peers.network.vote(&to, message)).await {
+                check_error_code(response.error_code)?;
                 return Ok(wire::read_vote_response(&response).map_err(unreachable)?);
             }
             self.peers.clock.sleep(waits.next().unwrap_or(BACKOFF.1)).await;
@@ -522,6 +531,6 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(waits())
+        Backoff::new(backoff_delays())
     }
 }

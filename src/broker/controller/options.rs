@@ -36,7 +36,7 @@ pub struct QuorumTimeouts {
     pub heartbeat: Duration,
     /// How long a leader waits for a response before resending a request. The quorum cannot make progress if round
     /// trips take longer.
-    pub answer: Duration,
+    pub response: Duration,
     /// The maximum jitter and the election timeout. Once a leader has been silent for the election timeout, each voter
     /// starts an election after a random delay of up to the maximum jitter.
     pub election: (Duration, Duration),
@@ -60,7 +60,7 @@ impl QuorumTimeouts {
             timing.election.1 = millis(values.get(key::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS));
         }
         timing.heartbeat = timing.heartbeat.min(timing.election.1 / 4);
-        timing.answer = timing.answer.max(timing.election.1 * 2 / 3);
+        timing.response = timing.response.max(timing.election.1 * 2 / 3);
         timing
     }
 
@@ -86,7 +86,7 @@ impl QuorumTimeouts {
         let config = config.validate().map_err(|error| ControllerError::Ended(error.to_string()))?;
         // openraft also uses this interval as its request timeout. It may exceed the election timeout, because
         // followers receive keepalives while a response is pending.
-        Ok(Arc::new(Config { heartbeat_interval: millis(self.answer), ..config }))
+        Ok(Arc::new(Config { heartbeat_interval: millis(self.response), ..config }))
     }
 }
 
@@ -95,7 +95,7 @@ impl Default for QuorumTimeouts {
     fn default() -> QuorumTimeouts {
         QuorumTimeouts {
             heartbeat: Duration::from_millis(75),
-            answer: Duration::from_secs(1),
+            response: Duration::from_secs(1),
             election: (Duration::from_millis(150), Duration::from_millis(300)),
             request: Duration::from_secs(30),
             seed: None,
@@ -120,7 +120,7 @@ pub struct ControllerOptions {
     /// (`controller.quorum.auto.join.enable`).
     pub wants_vote: bool,
     /// Whether this node has no controller listener and fetches the log from the leader.
-    pub fetches: bool,
+    pub fetches_log: bool,
     /// How to connect to other nodes.
     pub dialer: NodeDialer,
     /// A network to use instead of `dialer`'s connections.
@@ -128,11 +128,11 @@ pub struct ControllerOptions {
     /// The clock for the timestamps in records and snapshots.
     pub clock: SharedClock,
     /// Whether an entry must be synced to disk before it is acknowledged.
-    pub durable: bool,
+    pub sync_writes: bool,
     /// The thresholds that trigger a snapshot.
-    pub limits: SnapshotThresholds,
+    pub snapshot_thresholds: SnapshotThresholds,
     /// The timeouts of the quorum.
-    pub timing: QuorumTimeouts,
+    pub timeouts: QuorumTimeouts,
     /// How long a node with damaged metadata waits for a peer that has a copy.
     pub repair_timeout: Duration,
 }
@@ -151,7 +151,7 @@ mod tests {
         let election = "controller.quorum.election.timeout.ms";
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);
         assert_eq!(slow.election, (Duration::from_secs(1), Duration::from_secs(2)));
-        assert_eq!((slow.heartbeat, slow.answer), (Duration::from_millis(75), Duration::from_secs(4) / 3));
+        assert_eq!((slow.heartbeat, slow.response), (Duration::from_millis(75), Duration::from_secs(4) / 3));
         for (fetch_ms, election_ms) in [("0", "0"), ("100", "3000"), ("2147483647", "0")] {
             timing(&[(fetch, fetch_ms), (election, election_ms)]).openraft(false).unwrap();
         }

@@ -132,7 +132,7 @@ impl Controller {
             return false;
         }
 
-        let until = core.clock.monotonic() + core.timing.election.1 * RESIGNATION_TIMEOUTS;
+        let until = core.clock.monotonic() + core.timeouts.election.1 * RESIGNATION_TIMEOUTS;
         core.reachability.lock().slow_until = Some(until);
         true
     }
@@ -161,7 +161,7 @@ impl Controller {
                 let now = core.clock.monotonic();
                 let is_unreachable = core.reachability.lock().note_report(max_silence, now);
                 if is_unreachable && core.can_be_replaced() {
-                    core.reachability.lock().resign(core.timing.election.1 * RESIGNATION_TIMEOUTS, now);
+                    core.reachability.lock().resign(core.timeouts.election.1 * RESIGNATION_TIMEOUTS, now);
                 }
             }
         })

@@ -143,11 +143,11 @@ impl Controller {
                 Ok(observer) => observer,
                 Err(error_code) => return reject(error_code),
             };
-            if !observer.is_some_and(|observer| core.peers.located(&observer).host.is_empty()) {
+            if !observer.is_some_and(|observer| core.peers.with_current_address(&observer).host.is_empty()) {
                 return reject(ErrorCode::INVALID_VOTER_KEY);
             }
 
-            let response = core.peers.relay.fetch(request, core.clock.monotonic() + 2 * core.timing.answer);
+            let response = core.peers.relay.fetch(request, core.clock.monotonic() + 2 * core.timeouts.response);
             tokio::select! {
                 biased;
                 response = response => response.unwrap_or_default(),

@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct MetadataRepairPeerFinder {
     pub(super) peers: QuorumPeers,
     /// The other nodes in this node's settings.
-    pub(super) named: Vec<QuorumNode>,
+    pub(super) configured_nodes: Vec<QuorumNode>,
     pub(super) clock: SharedClock,
     pub(super) timeout: Duration,
 }
@@ -40,18 +40,18 @@ impl MetadataRepairPeerFinder {
     /// Sets the metadata directory aside, or fails with advice if no peer can replace it.
     pub(super) async fn run(self, log_dir: &LogDir, damage: ControllerError) -> Result<(), ControllerError> {
         let fs = log_dir.file_cache().fs().as_ref();
-        let dir = from_kafka::own_dir(fs, &metadata_dir(log_dir.root()))?;
+        let dir = from_kafka::node_log_dir(fs, &metadata_dir(log_dir.root()))?;
         if log_dir.was_clean() {
             // Restore the clean-shutdown marker, or after an aborted startup the next one would mistake the damage for
             // a torn write and truncate the log.
             in_place(|| log_dir.mark_clean(log_dir.previous_broker_epoch().unwrap_or(-1)))?;
         }
-        if self.named.is_empty() || self.timeout.is_zero() {
+        if self.configured_nodes.is_empty() || self.timeout.is_zero() {
             return Err(unrecoverable_error(&damage, "No other node has a copy. Restore"));
         }
 
         tracing::error!("{damage}. Waiting for a controller that has a copy");
-        let committed = RaftCommitPosition::read(fs, &dir).last;
+        let committed = RaftCommitPosition::read(fs, &dir).last_log_id;
         tokio::select! {
             () = self.wait_for_copy(committed) => {}
             () = self.clock.sleep(self.timeout) => {
@@ -64,20 +64,20 @@ impl MetadataRepairPeerFinder {
             }
         }
 
-        let kept = in_place(|| set_aside(fs, log_dir.root(), &dir, &self.peers.us))?;
+        let kept = in_place(|| set_aside(fs, log_dir.root(), &dir, &self.peers.local_node))?;
         tracing::warn!(kept = %kept.display(), "set the damaged metadata log aside: fetching it from the other nodes");
         Ok(())
     }
 
     async fn wait_for_copy(&self, committed: Option<LogId>) {
-        let mut nodes = self.named.clone();
+        let mut nodes = self.configured_nodes.clone();
         loop {
-            for (node, response) in self.peers.ask_all(nodes.clone()).await {
+            for (node, response) in self.peers.send_hello_to_all(nodes.clone()).await {
                 if !response.error_code.is_none() {
                     continue;
                 }
 
-                let has_leader = response.leader_id >= 0 && response.leader_id != self.peers.us.id;
+                let has_leader = response.leader_id >= 0 && response.leader_id != self.peers.local_node.id;
                 let last = wire::read_ids(&response.last_entry).unwrap_or_default();
                 // An observer cannot send its copy to the only voter.
                 let has_committed = response.voters > 1 && committed.is_some() && last >= committed;

@@ -16,7 +16,7 @@ pub fn replay_metadata(dir: &LogDir, node: &QuorumNode, now: Timestamp) -> Resul
     let (journal, restored) =
         MetadataLog::open(dir, node, now, SnapshotThresholds { bytes: u64::MAX, interval_ms: 0 })?;
     let mut image = restored.image;
-    let first = restored.last.map_or(0, |last| last.index + 1);
+    let first = restored.last_log_id.map_or(0, |last| last.index + 1);
 
     for entry in journal.entries(first..u64::MAX, usize::MAX)? {
         if matches!(entry.content, EntryPayload::Blank | EntryPayload::Membership(_)) {

@@ -37,9 +37,9 @@ pub(super) async fn start_raft(
     store: &Arc<SharedMetadataLog>,
     state: &Arc<AppliedMetadataState>,
 ) -> Result<Raft, ControllerError> {
-    if store.durable {
+    if store.sync_writes {
         let synced = in_place(|| store.journal.lock().sync(store.clock.now()));
-        synced.inspect_err(|error| drop(store.failed(error)))?;
+        synced.inspect_err(|error| drop(store.record_failure(error)))?;
     }
 
     let machine = MetadataStateMachine { state: state.clone(), store: store.clone() };
@@ -60,27 +60,27 @@ impl ControllerCore {
         let _ = self.raft().shutdown().await;
         *self.store.failure.lock() = None;
         in_place(|| self.store.journal.lock().repair(self.store.clock.now())).inspect_err(|error| {
-            self.store.failed(error);
+            self.store.record_failure(error);
         })?;
 
         if self.store.is_damaged.swap(false, Ordering::Relaxed) {
-            self.replace_damaged_files().await.inspect_err(|error| drop(self.store.failed(error)))?;
+            self.replace_damaged_files().await.inspect_err(|error| drop(self.store.record_failure(error)))?;
         }
 
         let raft = start_raft(self.node.id, &self.config, &self.peers, &self.store, &self.state).await?;
         *self.raft.write() = raft;
         self.raft_restarted.send_replace(());
-        self.lead_alone().await
+        self.elect_sole_voter().await
     }
 
     /// Writes a snapshot of the image, and purges the entries that it contains.
     async fn replace_damaged_files(&self) -> Result<(), ControllerError> {
-        let Some(last) = *self.state.applied.borrow() else { return Ok(()) };
+        let Some(last) = *self.state.last_applied.borrow() else { return Ok(()) };
         let mut machine = MetadataStateMachine { state: self.state.clone(), store: self.store.clone() };
         let built = machine.get_snapshot_builder().await.build_snapshot().await;
         built.map_err(|error| quorum_stopped_error(&self.store, &error))?;
 
-        self.store.work(move |store| store.journal.lock().purge(last, store.clock.now())).await?;
+        self.store.run_blocking(move |store| store.journal.lock().purge(last, store.clock.now())).await?;
         tracing::warn!(
             "rebuilt the metadata snapshot from memory after a damaged read: if this recurs, restart the node"
         );
@@ -88,7 +88,7 @@ impl ControllerCore {
     }
 
     /// If this node is the only voter and is not stale, starts an election and waits until it can propose changes.
-    pub(super) async fn lead_alone(&self) -> Result<(), ControllerError> {
+    pub(super) async fn elect_sole_voter(&self) -> Result<(), ControllerError> {
         if self.peers.staleness.is_stale() {
             return Ok(());
         }
@@ -110,7 +110,7 @@ impl ControllerCore {
 
         let not_elected =
             || quorum_stopped_error(&self.store, &"this controller did not become the leader of its own quorum");
-        let mut applied = self.state.applied.subscribe();
+        let mut applied = self.state.last_applied.subscribe();
         let mut metrics = raft.metrics();
         while self.active_term().is_none() {
             if metrics.borrow_and_update().running_state.is_err() {

@@ -77,18 +77,18 @@ pub(super) fn encode(
     membership: &StoredMembership,
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut writer = SnapshotBatchWriter { id, next: 0, bytes: Vec::new() };
-    let mut batch = writer.begin(true);
+    let mut writer = SnapshotBatchWriter { id, next_offset: 0, bytes: Vec::new() };
+    let mut batch = writer.new_batch(true);
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::snapshot_header(last, membership, now)?, now);
     control::put_membership(&mut batch, membership.membership(), now)?;
     writer.put(batch)?;
 
-    let mut batch = writer.begin(false);
+    let mut batch = writer.new_batch(false);
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
         if !batch.is_empty() && batch.uncompressed_size() + value.len() > BATCH_BYTES {
             writer.put(batch)?;
-            batch = writer.begin(false);
+            batch = writer.new_batch(false);
         }
         batch.append(now, None, Some(&value), std::iter::empty());
     }
@@ -96,7 +96,7 @@ pub(super) fn encode(
         writer.put(batch)?;
     }
 
-    let mut footer = writer.begin(true);
+    let mut footer = writer.new_batch(true);
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     writer.put(footer)?;
     Ok(writer.bytes)
@@ -108,13 +108,13 @@ pub(super) fn encode_bootstrap(
     records: &[MetadataRecord],
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut writer = SnapshotBatchWriter { id: FOUNDING, next: 0, bytes: Vec::new() };
-    let mut batch = writer.begin(true);
+    let mut writer = SnapshotBatchWriter { id: FOUNDING, next_offset: 0, bytes: Vec::new() };
+    let mut batch = writer.new_batch(true);
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::founding_header(now)?, now);
     control::put_initial_voters(&mut batch, voters, now)?;
     writer.put(batch)?;
 
-    let mut batch = writer.begin(false);
+    let mut batch = writer.new_batch(false);
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
         batch.append(now, None, Some(&value), std::iter::empty());
@@ -123,7 +123,7 @@ pub(super) fn encode_bootstrap(
         writer.put(batch)?;
     }
 
-    let mut footer = writer.begin(true);
+    let mut footer = writer.new_batch(true);
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     writer.put(footer)?;
     Ok(writer.bytes)
@@ -132,22 +132,22 @@ pub(super) fn encode_bootstrap(
 /// Writes consecutive batches.
 struct SnapshotBatchWriter {
     id: SnapshotId,
-    next: Offset,
+    next_offset: Offset,
     bytes: Vec<u8>,
 }
 
 impl SnapshotBatchWriter {
-    fn begin(&self, control: bool) -> BatchBuilder {
-        let base_offset = self.next;
+    fn new_batch(&self, control: bool) -> BatchBuilder {
+        let base_offset = self.next_offset;
         let leader_epoch = self.id.epoch;
         BatchBuilder::new(BatchOptions { base_offset, leader_epoch, control, ..BatchOptions::default() })
     }
 
     fn put(&mut self, batch: BatchBuilder) -> Result<(), ControllerError> {
         let count = batch.record_count();
-        let built = batch.build().map_err(|source| ControllerError::Batch { offset: self.next, source })?;
+        let built = batch.build().map_err(|source| ControllerError::Batch { offset: self.next_offset, source })?;
         self.bytes.extend_from_slice(&built);
-        self.next += Offset::from(count);
+        self.next_offset += Offset::from(count);
         Ok(())
     }
 }
@@ -213,15 +213,15 @@ pub(super) fn write(fs: &dyn FileSystem, dir: &Path, id: SnapshotId, bytes: &[u8
         fs.rename(&part, &path)?;
         fs.sync_dir(dir)
     };
-    steps().map_err(failed(&id.name()))
+    steps().map_err(snapshot_error(&id.name()))
 }
 
 /// Returns the newest snapshot, if any, and deletes partially written snapshots.
 pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(SnapshotId, Bytes)>, ControllerError> {
     let mut newest = None;
-    for entry in fs.list(dir).map_err(failed("the metadata log directory"))?.into_iter().filter(is_log_file) {
+    for entry in fs.list(dir).map_err(snapshot_error("the metadata log directory"))?.into_iter().filter(is_log_file) {
         if entry.name.ends_with(PART) {
-            remove_if_exists(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
+            remove_if_exists(fs, &dir.join(&entry.name)).map_err(snapshot_error(&entry.name))?;
         }
         newest = newest.max(SnapshotId::from_name(&entry.name));
     }
@@ -232,7 +232,7 @@ pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(Snapshot
 
 /// Returns the verified bytes of a snapshot in `dir`.
 pub(super) fn read(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<Option<Bytes>, ControllerError> {
-    let bytes = read_file(fs, &dir.join(id.name()), MAX_LEN).map_err(failed(&id.name()))?;
+    let bytes = read_file(fs, &dir.join(id.name()), MAX_LEN).map_err(snapshot_error(&id.name()))?;
     if let Some(bytes) = &bytes {
         verify(bytes).map_err(|problem| ControllerError::damaged(dir.join(id.name()), problem))?;
     }
@@ -258,15 +258,15 @@ fn verify(bytes: &[u8]) -> Result<(), String> {
 
 /// Removes the snapshots that are older than `id`.
 pub(super) fn remove_older(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<(), ControllerError> {
-    for entry in fs.list(dir).map_err(failed("the metadata log directory"))?.into_iter().filter(is_log_file) {
+    for entry in fs.list(dir).map_err(snapshot_error("the metadata log directory"))?.into_iter().filter(is_log_file) {
         if SnapshotId::from_name(&entry.name).is_some_and(|other| other < id) {
-            remove_if_exists(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
+            remove_if_exists(fs, &dir.join(&entry.name)).map_err(snapshot_error(&entry.name))?;
         }
     }
     Ok(())
 }
 
-fn failed(name: &str) -> impl FnOnce(io::Error) -> ControllerError + use<> {
+fn snapshot_error(name: &str) -> impl FnOnce(io::Error) -> ControllerError + use<> {
     let name = name.to_owned();
     move |source| ControllerError::Snapshot { name, source }
 }

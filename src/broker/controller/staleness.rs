@@ -123,7 +123,7 @@ pub(super) fn load(
 /// Exchanges and persists voter generations until the controller stops. `saved` is the state currently on disk.
 pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations) {
     let detector = &core.peers.staleness;
-    let mut applied = core.state.applied.subscribe();
+    let mut applied = core.state.last_applied.subscribe();
 
     // `is_only_voter` also waits until openraft has published the voters.
     if !core.is_only_voter().await && detector.policy() == VoteGrantPolicy::Abstain {
@@ -142,7 +142,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
             core.log_staleness(is_stale);
         }
 
-        let has_fellow_voters = core.voter(core.node.id).is_some() && !core.votes_alone();
+        let has_fellow_voters = core.voter(core.node.id).is_some() && !core.is_sole_voter();
         let must_advance = is_stale || has_fellow_voters && !has_advanced;
         let advances = must_advance && core.is_caught_up();
         let result = core.save_generations(&mut saved, advances).await;
@@ -162,7 +162,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
             detector.state.lock().policy_if_stale = policy;
         }
         uninformed.retain(|voter| core.is_voter(voter.id, voter.directory_id));
-        uninformed = core.poll_voters(uninformed).await.silent;
+        uninformed = core.poll_voters(uninformed).await.silent_voters;
 
         let must_retry = must_advance || has_failed || !uninformed.is_empty();
         tokio::select! {
@@ -178,8 +178,8 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
 #[derive(Default)]
 struct VoterLogEndResponses {
     /// The last entry of the most up-to-date log among the responses.
-    last: Option<LogId>,
-    silent: Vec<QuorumNode>,
+    last_log_id: Option<LogId>,
+    silent_voters: Vec<QuorumNode>,
 }
 
 impl ControllerCore {
@@ -188,8 +188,8 @@ impl ControllerCore {
         let requests = voters.into_iter().map(|voter| async move {
             let state = tokio::select! {
                 biased;
-                state = self.peers.poll(&voter) => state,
-                () = self.clock.sleep(self.timing.answer) => None,
+                state = self.peers.poll_voter(&voter) => state,
+                () = self.clock.sleep(self.timeouts.response) => None,
             };
             (voter, state)
         });
@@ -197,8 +197,8 @@ impl ControllerCore {
         let mut poll = VoterLogEndResponses::default();
         for (voter, state) in join_all(requests).await {
             match state {
-                Some(state) => poll.last = poll.last.max(state.last_log_id),
-                None => poll.silent.push(voter),
+                Some(state) => poll.last_log_id = poll.last_log_id.max(state.last_log_id),
+                None => poll.silent_voters.push(voter),
             }
         }
         poll
@@ -212,10 +212,10 @@ impl ControllerCore {
         let knows_voters = !voters.is_empty();
         let poll = self.poll_voters(voters).await;
 
-        let force_vote = self.store.work(|store| Ok(store.fs.stat(&store.dir.join(FORCE_VOTE)))).await;
+        let force_vote = self.store.run_blocking(|store| Ok(store.fs.stat(&store.dir.join(FORCE_VOTE)))).await;
         let is_forced = matches!(force_vote, Ok(Ok(Some(_))));
-        if is_forced || knows_voters && poll.silent.is_empty() {
-            return VoteGrantPolicy::Require(poll.last);
+        if is_forced || knows_voters && poll.silent_voters.is_empty() {
+            return VoteGrantPolicy::Require(poll.last_log_id);
         }
         VoteGrantPolicy::Abstain
     }
@@ -237,11 +237,11 @@ impl ControllerCore {
                 let path = store.dir.join(FORCE_VOTE);
                 remove_if_exists(store.fs.as_ref(), &path).map_err(StorageError::io("removing", &path))?;
             }
-            let durability = if store.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
+            let durability = if store.sync_writes { FsyncMode::Synced } else { FsyncMode::Lazy };
             generations.write(store.fs.as_ref(), &store.dir, durability)?;
             Ok(generations)
         };
-        *saved = self.store.work(write).await?;
+        *saved = self.store.run_blocking(write).await?;
 
         if advances {
             let mut state = self.peers.staleness.state.lock();

@@ -22,7 +22,7 @@ use super::{identity, joining};
 pub(super) struct ControllerStartup {
     pub(super) options: ControllerOptions,
     /// The bootstrap servers, as nodes with unknown ids.
-    pub(super) servers: Vec<QuorumNode>,
+    pub(super) bootstrap_servers: Vec<QuorumNode>,
     /// The clock for quorum timeouts.
     pub(super) timer_clock: SharedClock,
     network: Arc<dyn QuorumNetwork>,
@@ -36,25 +36,28 @@ impl ControllerStartup {
             options.node.host = host_name();
         }
 
-        let servers = options.bootstrap_servers.iter().cloned().map(joining::server).collect();
+        let bootstrap_servers = options.bootstrap_servers.iter().cloned().map(joining::bootstrap_node).collect();
         let timer_clock = options.dialer.connector().clock.clone();
         let network = options.network.take().unwrap_or_else(|| {
-            let timing = &options.timing;
-            Arc::new(QuorumConnections::new(options.dialer.clone(), timing.request, 2 * timing.answer))
+            let timing = &options.timeouts;
+            Arc::new(QuorumConnections::new(options.dialer.clone(), timing.request, 2 * timing.response))
         });
-        ControllerStartup { options, servers, timer_clock, network, is_wildcard_listener }
+        ControllerStartup { options, bootstrap_servers, timer_clock, network, is_wildcard_listener }
     }
 
     /// Opens the metadata log. A damaged log is first repaired with the help of the other nodes.
     pub(super) async fn open_log(&self, dir: &LogDir) -> Result<(MetadataLog, RestoredMetadataState), ControllerError> {
-        let ControllerOptions { node, voters, clock, limits, repair_timeout, .. } = &self.options;
-        let open = || in_place(|| MetadataLog::open(dir, node, clock.now(), *limits));
+        let ControllerOptions { node, voters, clock, snapshot_thresholds, repair_timeout, .. } = &self.options;
+        let open = || in_place(|| MetadataLog::open(dir, node, clock.now(), *snapshot_thresholds));
 
         match open() {
             Err(damage @ ControllerError::Damaged { .. }) => {
                 let repair = MetadataRepairPeerFinder {
                     peers: self.peers(StaleVoterDetector::default()),
-                    named: identity::other_nodes(node, voters.iter().chain(&self.servers).cloned()),
+                    configured_nodes: identity::other_nodes(
+                        node,
+                        voters.iter().chain(&self.bootstrap_servers).cloned(),
+                    ),
                     clock: self.timer_clock.clone(),
                     timeout: *repair_timeout,
                 };
@@ -70,7 +73,7 @@ impl ControllerStartup {
         let ControllerOptions { node, voters, bootstrap_servers, .. } = &mut self.options;
 
         // The machine's hostname is only a guess at how peers reach it, so prefer a name from the settings.
-        if let Some(stored) = restored.own.take()
+        if let Some(stored) = restored.local_node.take()
             && self.is_wildcard_listener
             && stored.host != "localhost"
             && bootstrap_servers.contains(&HostPort::new(&stored.host, node.port))
@@ -91,7 +94,7 @@ impl ControllerStartup {
             self.timer_clock.clone(),
             &self.options.voters,
             staleness,
-            self.options.fetches,
+            self.options.fetches_log,
         )
     }
 }

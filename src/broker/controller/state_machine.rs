@@ -48,37 +48,37 @@ pub(super) struct AppliedMetadataState {
     progress: Mutex<RaftApplyProgress>,
     subscribers: Mutex<Vec<mpsc::UnboundedSender<MetadataUpdate>>>,
     /// The last entry that was applied.
-    pub(super) applied: watch::Sender<Option<LogId>>,
+    pub(super) last_applied: watch::Sender<Option<LogId>>,
     /// Notified when a snapshot is due.
     pub(super) snapshot_due: Notify,
     /// The name and partition count of the first [`MAX_DELETED`] topics deleted since startup, by topic ID.
-    pub(super) deleted: Mutex<HashMap<Uuid, (String, usize)>>,
+    pub(super) deleted_topics: Mutex<HashMap<Uuid, (String, usize)>>,
 }
 
 #[derive(Debug, Clone)]
 struct RaftApplyProgress {
-    last: Option<LogId>,
+    last_log_id: Option<LogId>,
     membership: StoredMembership,
     /// The offset after the last entry.
-    end: Offset,
+    end_offset: Offset,
 }
 
 impl AppliedMetadataState {
     pub(super) fn new(restored: RestoredMetadataState) -> AppliedMetadataState {
-        let RestoredMetadataState { image, last, membership, end, .. } = restored;
+        let RestoredMetadataState { image, last_log_id, membership, end_offset, .. } = restored;
         AppliedMetadataState {
             image: RwLock::new(image),
-            progress: Mutex::new(RaftApplyProgress { last, membership, end }),
+            progress: Mutex::new(RaftApplyProgress { last_log_id, membership, end_offset }),
             subscribers: Mutex::default(),
-            applied: watch::Sender::new(last),
+            last_applied: watch::Sender::new(last_log_id),
             snapshot_due: Notify::new(),
-            deleted: Mutex::default(),
+            deleted_topics: Mutex::default(),
         }
     }
 
     /// Returns the end offset of the image.
     pub(super) fn end(&self) -> Offset {
-        self.progress.lock().end
+        self.progress.lock().end_offset
     }
 
     /// Subscribes to all subsequently applied records.
@@ -117,8 +117,8 @@ impl AppliedMetadataState {
         };
 
         let mut progress = self.progress.lock();
-        progress.last = Some(entry.log_id);
-        progress.end = end;
+        progress.last_log_id = Some(entry.log_id);
+        progress.end_offset = end;
         Ok(outcome)
     }
 
@@ -133,7 +133,7 @@ impl AppliedMetadataState {
             if let MetadataRecord::RemoveTopic(removed) = record
                 && let Some(topic) = image.topic_by_id(removed.topic_id)
             {
-                let mut deleted = self.deleted.lock();
+                let mut deleted = self.deleted_topics.lock();
                 if deleted.len() < MAX_DELETED {
                     deleted.insert(topic.id, (topic.name.clone(), topic.partitions.len()));
                 }
@@ -166,7 +166,7 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), RaftStorageError> {
         let progress = self.state.progress.lock();
-        Ok((progress.last, progress.membership.clone()))
+        Ok((progress.last_log_id, progress.membership.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<RaftApplyOutcome>, RaftStorageError>
@@ -178,12 +178,13 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
         let mut last = None;
         for entry in entries {
             let outcome = self.state.apply(&entry);
-            outcomes.push(outcome.map_err(|error| StorageIOError::apply(entry.log_id, self.store.failed(&error)))?);
+            outcomes
+                .push(outcome.map_err(|error| StorageIOError::apply(entry.log_id, self.store.record_failure(&error)))?);
             last = Some(entry.log_id);
         }
 
         if last.is_some() {
-            self.state.applied.send_replace(last);
+            self.state.last_applied.send_replace(last);
             let end = self.state.end();
             let mut journal = self.store.journal.lock();
             journal.note_committed(end, last);
@@ -196,7 +197,7 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let now = self.store.clock.now();
-        self.store.journal.lock().snapshot_begins(now);
+        self.store.journal.lock().reset_snapshot_counters(now);
         let image = self.state.image.read();
         let progress = self.state.progress.lock().clone();
         SnapshotBuilder { store: self.store.clone(), records: image.records(), progress, now }
@@ -223,26 +224,28 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
                 Ok((id, image, last, membership))
             }
         };
-        let installed = self.store.work(install).await;
-        let (id, image, last, membership) = installed
-            .map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), self.store.failed(&error)))?;
+        let installed = self.store.run_blocking(install).await;
+        let (id, image, last, membership) = installed.map_err(|error| {
+            StorageIOError::write_snapshot(Some(meta.signature()), self.store.record_failure(&error))
+        })?;
 
         {
             let mut current_image = self.state.image.write();
             *current_image = image;
-            *self.state.progress.lock() = RaftApplyProgress { last: Some(last), membership, end: id.offset };
+            *self.state.progress.lock() =
+                RaftApplyProgress { last_log_id: Some(last), membership, end_offset: id.offset };
             self.state.publish(&MetadataUpdate::Snapshot);
         }
 
-        self.state.applied.send_replace(Some(last));
-        self.store.installed.notify_waiters();
+        self.state.last_applied.send_replace(Some(last));
+        self.store.snapshot_installed.notify_waiters();
         tracing::info!(name = id.name(), bytes = bytes.len(), "installed a metadata snapshot of the leader");
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<RaftTypeConfig>>, RaftStorageError> {
-        let found = self.store.work(|store| store.journal.lock().snapshot_bytes()).await;
-        let found = found.map_err(|error| StorageIOError::read_snapshot(None, self.store.failed(&error)))?;
+        let found = self.store.run_blocking(|store| store.journal.lock().snapshot_bytes()).await;
+        let found = found.map_err(|error| StorageIOError::read_snapshot(None, self.store.record_failure(&error)))?;
         Ok(found.map(|(saved, bytes)| Snapshot {
             meta: meta_of(&saved),
             snapshot: Box::new(SnapshotBytes::new(bytes.to_vec())),
@@ -252,7 +255,7 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
 
 fn meta_of(saved: &LatestSnapshot) -> SnapshotMeta {
     SnapshotMeta {
-        last_log_id: Some(saved.last),
+        last_log_id: Some(saved.last_log_id),
         last_membership: saved.membership.clone(),
         snapshot_id: saved.id.name(),
     }
@@ -287,33 +290,34 @@ pub(super) struct SnapshotBuilder {
 
 impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<RaftTypeConfig>, RaftStorageError> {
-        let RaftApplyProgress { last, membership, end } = self.progress.clone();
+        let RaftApplyProgress { last_log_id, membership, end_offset } = self.progress.clone();
         let records = std::mem::take(&mut self.records);
         let now = self.now;
 
         let build = move |store: &SharedMetadataLog| {
             // openraft only requests a snapshot after an entry was applied.
-            let last = last.unwrap_or_default();
-            let id = SnapshotId { offset: end, epoch: epoch(last.leader_id.term) };
-            let bytes = Bytes::from(snapshot::encode(id, &records, last, &membership, now)?);
+            let last_log_id = last_log_id.unwrap_or_default();
+            let id = SnapshotId { offset: end_offset, epoch: epoch(last_log_id.leader_id.term) };
+            let bytes = Bytes::from(snapshot::encode(id, &records, last_log_id, &membership, now)?);
 
             // Sync the log before writing the snapshot. The journal is unlocked during both the sync and the write.
             let job = store.journal.lock().flush_job();
             let flushed = match job {
                 Some(job) => {
                     let result = job.run();
-                    store.journal.lock().flushed(result, now)
+                    store.journal.lock().complete_flush(result, now)
                 }
                 None => Ok(()),
             };
 
             let written = flushed.and_then(|()| snapshot::write(store.fs.as_ref(), &store.dir, id, &bytes));
-            store.journal.lock().saved(id, last, membership.clone(), &bytes, written, now);
+            store.journal.lock().record_snapshot(id, last_log_id, membership.clone(), &bytes, written, now);
 
-            let meta = SnapshotMeta { last_log_id: Some(last), last_membership: membership, snapshot_id: id.name() };
+            let meta =
+                SnapshotMeta { last_log_id: Some(last_log_id), last_membership: membership, snapshot_id: id.name() };
             Ok(Snapshot { meta, snapshot: Box::new(SnapshotBytes::new(bytes.to_vec())) })
         };
-        let built = self.store.work(build).await;
-        built.map_err(|error| StorageIOError::write_snapshot(None, self.store.failed(&error)).into())
+        let built = self.store.run_blocking(build).await;
+        built.map_err(|error| StorageIOError::write_snapshot(None, self.store.record_failure(&error)).into())
     }
 }

@@ -1,7 +1,7 @@
 //! openraft's log storage on top of the [`MetadataLog`]: appends, reads, truncates and purges entries, and saves the vote.
 //!
 //! Writes run on a blocking thread, and the journal is not locked while appended entries are synced. Writes run inline
-//! if `durable` is off, and on a single-threaded runtime, which keeps simulations and tests deterministic.
+//! if `sync_writes` is off, and on a single-threaded runtime, which keeps simulations and tests deterministic.
 
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::PathBuf;
@@ -34,11 +34,11 @@ pub(super) struct SharedMetadataLog {
     /// The log's directory.
     pub(super) dir: PathBuf,
     pub(super) clock: SharedClock,
-    pub(super) durable: bool,
+    pub(super) sync_writes: bool,
     /// The controller's tasks and shutdown signal.
     pub(super) tasks: Shutdown,
     /// Notified when a snapshot was installed, or the storage failed.
-    pub(super) installed: Notify,
+    pub(super) snapshot_installed: Notify,
     /// Why the storage failed, if it did.
     pub(super) failure: Mutex<Option<String>>,
     /// Whether a read has found damage, which a new snapshot must replace (`restart`).
@@ -46,10 +46,10 @@ pub(super) struct SharedMetadataLog {
     /// The initial voters, with their directory IDs.
     pub(super) voters: Vec<QuorumNode>,
     /// The sequence number of the disk operation that openraft is waiting for, or 0 if there is none.
-    pub(super) awaited: AtomicU64,
+    pub(super) awaited_operation: AtomicU64,
     /// The simulated latency of each sync that openraft waits for.
     #[cfg(test)]
-    pub(super) delay: Mutex<std::time::Duration>,
+    pub(super) sync_delay: Mutex<std::time::Duration>,
 }
 
 /// Marks openraft as blocked on a disk operation until the guard is dropped.
@@ -58,14 +58,14 @@ struct PendingRaftIoGuard<'a>(&'a SharedMetadataLog);
 impl PendingRaftIoGuard<'_> {
     fn begin(store: &SharedMetadataLog) -> PendingRaftIoGuard<'_> {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        store.awaited.store(LAST.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+        store.awaited_operation.store(LAST.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
         PendingRaftIoGuard(store)
     }
 }
 
 impl Drop for PendingRaftIoGuard<'_> {
     fn drop(&mut self) {
-        self.0.awaited.store(0, Ordering::Relaxed);
+        self.0.awaited_operation.store(0, Ordering::Relaxed);
     }
 }
 
@@ -74,7 +74,7 @@ impl SharedMetadataLog {
         fs: SharedFs,
         journal: MetadataLog,
         clock: SharedClock,
-        durable: bool,
+        sync_writes: bool,
         tasks: Shutdown,
         voters: Vec<QuorumNode>,
     ) -> SharedMetadataLog {
@@ -83,25 +83,25 @@ impl SharedMetadataLog {
             dir: journal.dir(),
             journal: DiskMutex::new(journal),
             clock,
-            durable,
+            sync_writes,
             tasks,
-            installed: Notify::new(),
+            snapshot_installed: Notify::new(),
             failure: Mutex::new(None),
             is_damaged: AtomicBool::new(false),
             voters,
-            awaited: AtomicU64::new(0),
+            awaited_operation: AtomicU64::new(0),
             #[cfg(test)]
-            delay: Mutex::default(),
+            sync_delay: Mutex::default(),
         }
     }
 
-    /// Runs a disk operation on a blocking thread, or inline if `durable` is off or the runtime is single-threaded.
-    pub(super) async fn work<T: Send + 'static>(
+    /// Runs a disk operation on a blocking thread, or inline if `sync_writes` is off or the runtime is single-threaded.
+    pub(super) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,
     ) -> Result<T, ControllerError> {
         let is_single_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
-        if !self.durable || is_single_threaded {
+        if !self.sync_writes || is_single_threaded {
             // Even an unsynced write can hang, and appends may occupy all other workers.
             return in_place(|| job(self));
         }
@@ -112,7 +112,7 @@ impl SharedMetadataLog {
 
     /// Runs a disk operation that blocks openraft. `syncs` is the number of syncs it performs, which tests use to
     /// simulate a slow disk.
-    async fn work_awaited(
+    async fn run_awaited_by_raft(
         self: &Arc<Self>,
         #[cfg_attr(not(test), expect(unused_variables))] syncs: u32,
         job: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
@@ -120,12 +120,12 @@ impl SharedMetadataLog {
         let _awaited = PendingRaftIoGuard::begin(self);
         #[cfg(test)]
         {
-            let delay = *self.delay.lock() * syncs;
+            let delay = *self.sync_delay.lock() * syncs;
             if !delay.is_zero() {
                 strandline_common::clock::SystemClock::shared().sleep(delay).await;
             }
         }
-        self.work(job).await
+        self.run_blocking(job).await
     }
 
     /// Runs a final disk operation, then waits for all tasks to end.
@@ -133,7 +133,7 @@ impl SharedMetadataLog {
         self: &Arc<Self>,
         job: impl FnOnce(&SharedMetadataLog) -> Result<T, ControllerError> + Send + 'static,
     ) -> Result<T, ControllerError> {
-        let result = self.work(job).await;
+        let result = self.run_blocking(job).await;
         self.tasks.finish().await;
         result
     }
@@ -141,15 +141,15 @@ impl SharedMetadataLog {
     /// Returns whether the committed offset is saved on every append. This requires synced entries, and is skipped on
     /// object storage to avoid extra uploads.
     pub(super) fn tracks_committed(&self) -> bool {
-        self.durable && self.fs.remote().is_none()
+        self.sync_writes && self.fs.remote().is_none()
     }
 
     /// Records an error after which the quorum cannot continue.
-    pub(super) fn failed(&self, error: &ControllerError) -> AnyError {
+    pub(super) fn record_failure(&self, error: &ControllerError) -> AnyError {
         tracing::error!(%error, "the metadata quorum failed");
         self.is_damaged.fetch_or(matches!(error, ControllerError::Damaged { .. }), Ordering::Relaxed);
         self.failure.lock().get_or_insert_with(|| error.to_string());
-        self.installed.notify_waiters();
+        self.snapshot_installed.notify_waiters();
         AnyError::error(error.to_string())
     }
 }
@@ -160,7 +160,7 @@ pub(super) struct RaftLogStore(pub(super) Arc<SharedMetadataLog>);
 
 impl RaftLogStore {
     fn read_error(&self, error: ControllerError) -> RaftStorageError {
-        StorageIOError::read_logs(self.0.failed(&error)).into()
+        StorageIOError::read_logs(self.0.record_failure(&error)).into()
     }
 
     fn entries(&self, range: Range<u64>, bytes: usize) -> Result<Vec<LogEntry>, ControllerError> {
@@ -173,7 +173,7 @@ impl RaftLogStore {
         let _awaited = PendingRaftIoGuard::begin(&self.0);
         let error = match self.0.tasks.unless_begun(remote.stored()).await {
             Some(Ok(())) => return Ok(()),
-            Some(Err(error)) => self.0.failed(&ControllerError::Ended(error.to_string())),
+            Some(Err(error)) => self.0.record_failure(&ControllerError::Ended(error.to_string())),
             None => AnyError::error("it ends"),
         };
         Err(StorageIOError::write_logs(error).into())
@@ -182,7 +182,7 @@ impl RaftLogStore {
     /// If entries were purged for a snapshot that is not on disk yet, waits for that snapshot.
     async fn until_snapshot_installed(&self) -> Result<(), RaftStorageError> {
         loop {
-            let installed = self.0.installed.notified();
+            let installed = self.0.snapshot_installed.notified();
             if !self.0.journal.lock().awaits_snapshot() {
                 return Ok(());
             }
@@ -204,8 +204,8 @@ impl RaftLogStore {
         &self,
         change: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
     ) -> Result<(), RaftStorageError> {
-        let result = self.0.work_awaited(1, change).await;
-        result.map_err(|error| StorageIOError::write_logs(self.0.failed(&error)).into())
+        let result = self.0.run_awaited_by_raft(1, change).await;
+        result.map_err(|error| StorageIOError::write_logs(self.0.record_failure(&error)).into())
     }
 }
 
@@ -237,7 +237,7 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<RaftTypeConfig>, RaftStorageError> {
         let journal = self.0.journal.lock();
-        Ok(LogState { last_purged_log_id: journal.purged(), last_log_id: journal.last() })
+        Ok(LogState { last_purged_log_id: journal.last_purged(), last_log_id: journal.last() })
     }
 
     async fn get_log_reader(&mut self) -> RaftLogStore {
@@ -248,16 +248,16 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
         let vote = *vote;
         let write = move |store: &SharedMetadataLog| {
             let directory = vote::directory_of(&vote, store.voters.iter());
-            let durability = if store.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
+            let durability = if store.sync_writes { FsyncMode::Synced } else { FsyncMode::Lazy };
             vote::write(store.fs.as_ref(), &store.dir, &vote, directory, durability)
         };
-        let result = self.0.work_awaited(2, write).await;
-        result.map_err(|error| StorageIOError::write_vote(self.0.failed(&error)).into())
+        let result = self.0.run_awaited_by_raft(2, write).await;
+        result.map_err(|error| StorageIOError::write_vote(self.0.record_failure(&error)).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, RaftStorageError> {
         let vote = self.0.journal.lock().vote();
-        vote.map_err(|error| StorageIOError::read_vote(self.0.failed(&error)).into())
+        vote.map_err(|error| StorageIOError::read_vote(self.0.record_failure(&error)).into())
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<RaftTypeConfig>) -> Result<(), RaftStorageError>
@@ -276,12 +276,12 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
                 if store.tracks_committed() {
                     journal.save_committed();
                 }
-                if store.durable { journal.flush_job() } else { None }
+                if store.sync_writes { journal.flush_job() } else { None }
             };
             match job {
                 Some(job) => {
                     let result = job.run();
-                    store.journal.lock().flushed(result, now)
+                    store.journal.lock().complete_flush(result, now)
                 }
                 None => Ok(()),
             }

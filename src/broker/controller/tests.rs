@@ -153,11 +153,11 @@ fn voter(id: NodeId) -> QuorumNode {
 async fn start(
     fs: &MemoryFs,
     clock: &Arc<ManualClock>,
-    limits: SnapshotThresholds,
+    snapshot_thresholds: SnapshotThresholds,
     (net, id, voters): (&Arc<Net>, NodeId, &[NodeId]),
 ) -> Result<Arc<Controller>, ControllerError> {
     let options = ControllerOptions { voters: voters.iter().map(|id| voter(*id)).collect(), ..options(net, voter(id)) };
-    start_with(fs, net, ControllerOptions { clock: clock.clone(), limits, ..options }).await
+    start_with(fs, net, ControllerOptions { clock: clock.clone(), snapshot_thresholds, ..options }).await
 }
 
 /// Returns the options for a controller with no configured peers.
@@ -176,14 +176,14 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
         voters: Vec::new(),
         bootstrap_servers: Vec::new(),
         wants_vote: false,
-        fetches: false,
+        fetches_log: false,
         dialer: NodeDialer::new(connector, None),
         network: Some(net.clone()),
         clock: ManualClock::new(NOW),
-        durable: true,
-        limits: NEVER,
+        sync_writes: true,
+        snapshot_thresholds: NEVER,
         repair_timeout: Duration::from_secs(60),
-        timing: QuorumTimeouts { seed: Some(1), ..QuorumTimeouts::default() },
+        timeouts: QuorumTimeouts { seed: Some(1), ..QuorumTimeouts::default() },
     }
 }
 

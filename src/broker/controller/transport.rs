@@ -48,15 +48,15 @@ pub(super) struct QuorumConnections {
 
 #[derive(Default)]
 struct QuorumConnectionSlot {
-    open: Option<Arc<Connection>>,
+    connection: Option<Arc<Connection>>,
     /// When the last attempt began, on the monotonic clock.
     dialed_at: Duration,
-    attempt: Option<QuorumResponseFuture<'static, Arc<Connection>>>,
+    pending_dial: Option<QuorumResponseFuture<'static, Arc<Connection>>>,
 }
 
 impl fmt::Debug for QuorumConnectionSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QuorumConnectionSlot").field("open", &self.open).finish_non_exhaustive()
+        f.debug_struct("QuorumConnectionSlot").field("open", &self.connection).finish_non_exhaustive()
     }
 }
 
@@ -77,7 +77,7 @@ impl QuorumConnections {
         if let Ok(mut slot) = self.slot(to).try_lock_owned()
             && now >= slot.dialed_at + self.stall_timeout
         {
-            slot.open = None;
+            slot.connection = None;
         }
     }
 
@@ -85,21 +85,22 @@ impl QuorumConnections {
         let slot = self.slot(to);
         let mut slot = slot.lock().await;
 
-        if let Some(attempt) = &mut slot.attempt {
+        if let Some(attempt) = &mut slot.pending_dial {
             // This attempt may have been abandoned long ago, so its failure does not fail the request.
             let result = attempt.await;
-            slot.attempt = None;
-            slot.open = result.inspect_err(|reason| tracing::debug!(%to, reason, "a connection attempt failed")).ok();
+            slot.pending_dial = None;
+            slot.connection =
+                result.inspect_err(|reason| tracing::debug!(%to, reason, "a connection attempt failed")).ok();
         }
-        if let Some(open) = slot.open.as_ref().filter(|connection| connection.is_responsive(self.stall_timeout)) {
+        if let Some(open) = slot.connection.as_ref().filter(|connection| connection.is_responsive(self.stall_timeout)) {
             return Ok(open.clone());
         }
 
-        slot.open = None;
+        slot.connection = None;
         slot.dialed_at = self.dialer.connector().clock.monotonic();
-        let result = slot.attempt.insert(self.dial(to.clone())).await;
-        slot.attempt = None;
-        slot.open = result.clone().ok();
+        let result = slot.pending_dial.insert(self.dial(to.clone())).await;
+        slot.pending_dial = None;
+        slot.connection = result.clone().ok();
         result
     }
 
@@ -118,7 +119,7 @@ impl QuorumConnections {
         })
     }
 
-    fn ask<'a, R: Request + Send + Sync + 'a>(
+    fn send_request<'a, R: Request + Send + Sync + 'a>(
         &'a self,
         to: &'a QuorumNode,
         request: R,
@@ -139,7 +140,7 @@ impl QuorumNetwork for QuorumConnections {
         to: &'a QuorumNode,
         request: QuorumVoteRequest,
     ) -> QuorumResponseFuture<'a, QuorumVoteResponse> {
-        self.ask(to, request)
+        self.send_request(to, request)
     }
 
     fn append<'a>(
@@ -147,7 +148,7 @@ impl QuorumNetwork for QuorumConnections {
         to: &'a QuorumNode,
         request: QuorumAppendRequest,
     ) -> QuorumResponseFuture<'a, QuorumAppendResponse> {
-        self.ask(to, request)
+        self.send_request(to, request)
     }
 
     fn snapshot<'a>(
@@ -155,7 +156,7 @@ impl QuorumNetwork for QuorumConnections {
         to: &'a QuorumNode,
         request: QuorumSnapshotRequest,
     ) -> QuorumResponseFuture<'a, QuorumSnapshotResponse> {
-        self.ask(to, request)
+        self.send_request(to, request)
     }
 
     fn hello<'a>(
@@ -164,7 +165,7 @@ impl QuorumNetwork for QuorumConnections {
         request: QuorumHelloRequest,
     ) -> QuorumResponseFuture<'a, QuorumHelloResponse> {
         Box::pin(async move {
-            let response = self.ask(to, request).await?;
+            let response = self.send_request(to, request).await?;
             // A bootstrap server cannot be verified, so a stale name may have led to the wrong node.
             let names_leader = response.leader_id >= 0 && response.error_code != ErrorCode::INCONSISTENT_CLUSTER_ID;
             if to.known_id().is_none() && !names_leader {
@@ -207,14 +208,14 @@ mod tests {
         let timing = QuorumTimeouts::default();
         let (connector, clock) = connector(peer);
         let connections =
-            QuorumConnections::new(NodeDialer::new(connector.clone(), None), timing.request, 2 * timing.answer);
+            QuorumConnections::new(NodeDialer::new(connector.clone(), None), timing.request, 2 * timing.response);
         let voter = QuorumNode { host: "fake".to_owned(), ..Default::default() };
 
         let keepalive = async |number: u32| {
             connector.clock.sleep(timing.heartbeat * number).await;
             tokio::select! {
                 result = connections.connection(&voter) => result.is_ok(),
-                () = connector.clock.sleep(timing.answer) => false,
+                () = connector.clock.sleep(timing.response) => false,
             }
         };
         while_time_passes(&clock, join_all((0..80).map(&keepalive))).await.pop().unwrap()

@@ -28,7 +28,7 @@ use super::{from_kafka, vote};
 /// Returns [`ControllerError::Damaged`] for the first damaged file. Does not modify any file.
 pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Result<(), ControllerError> {
     let outer_dir = metadata_dir(root);
-    let dir = from_kafka::own_dir(fs, &outer_dir)?;
+    let dir = from_kafka::node_log_dir(fs, &outer_dir)?;
     let files = match fs.list(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         files => files.map_err(StorageError::io("listing", &dir))?,
@@ -49,14 +49,14 @@ pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Res
         return Err(ControllerError::damaged(dir, problem));
     }
 
-    let committed_end = RaftCommitPosition::read(fs, &dir).end;
+    let committed_end = RaftCommitPosition::read(fs, &dir).end_offset;
     let vote_term = vote::read(fs, &dir, -1)?.map(|vote| epoch(vote.leader_id.term));
-    let mut scan = MetadataLogVerifier { end: log_start, snapshot_end, term: None, vote_term };
+    let mut scan = MetadataLogVerifier { end_offset: log_start, snapshot_end, term: None, vote_term };
     let invalid = scan.run(fs, &segments)?;
 
     // In a data directory taken over from Kafka, the clean-shutdown marker may have been written by Kafka.
     let was_clean = was_clean && dir == outer_dir;
-    let end = scan.end.max(snapshot_end);
+    let end = scan.end_offset.max(snapshot_end);
 
     // Each of these files rules out a crash as the cause. Without them, recovery truncates the log.
     let mut evidence = Vec::new();
@@ -80,7 +80,7 @@ pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Res
 /// A pass over the batches of all segments.
 struct MetadataLogVerifier {
     /// The offset after the last valid batch.
-    end: Offset,
+    end_offset: Offset,
     snapshot_end: Offset,
     /// The term of the last valid batch after the snapshot.
     term: Option<LeaderEpoch>,
@@ -96,8 +96,8 @@ impl MetadataLogVerifier {
         segments: &[(Offset, PathBuf)],
     ) -> Result<Option<(PathBuf, String)>, ControllerError> {
         for (base, path) in segments {
-            if *base != self.end {
-                let problem = format!("the previous segment ends at offset {}", self.end);
+            if *base != self.end_offset {
+                let problem = format!("the previous segment ends at offset {}", self.end_offset);
                 return Ok(Some((path.clone(), problem)));
             }
 
@@ -106,12 +106,12 @@ impl MetadataLogVerifier {
                 match batch.and_then(|batch| batch.verify_crc().map(|()| batch)) {
                     Err(error) => return Ok(Some((path.clone(), self.describe(&error.to_string())))),
                     // A torn write can zero just the base offset, which the CRC does not cover.
-                    Ok(batch) if batch.base_offset() < self.end => {
+                    Ok(batch) if batch.base_offset() < self.end_offset => {
                         let problem = format!("it has offset {}", batch.base_offset());
                         return Ok(Some((path.clone(), self.describe(&problem))));
                     }
                     Ok(batch) => self
-                        .advance(&batch)
+                        .accept_batch(&batch)
                         .map_err(|problem| ControllerError::damaged(path, self.describe(&problem)))?,
                 }
             }
@@ -119,13 +119,13 @@ impl MetadataLogVerifier {
         Ok(None)
     }
 
-    fn advance(&mut self, batch: &Batch<'_>) -> Result<(), String> {
-        if batch.base_offset() != self.end {
+    fn accept_batch(&mut self, batch: &Batch<'_>) -> Result<(), String> {
+        if batch.base_offset() != self.end_offset {
             return Err(format!("it has offset {}", batch.base_offset()));
         }
 
         // A log without a vote may predate the quorum, and its epochs follow other rules.
-        if let Some(vote_term) = self.vote_term.filter(|_| self.end >= self.snapshot_end) {
+        if let Some(vote_term) = self.vote_term.filter(|_| self.end_offset >= self.snapshot_end) {
             let term = batch.partition_leader_epoch();
             if !(0..=vote_term).contains(&term) {
                 return Err(format!("it has term {term}, but {} has term {vote_term}", vote::FILE));
@@ -137,11 +137,11 @@ impl MetadataLogVerifier {
             }
         }
 
-        self.end = batch.next_offset();
+        self.end_offset = batch.next_offset();
         Ok(())
     }
 
     fn describe(&self, problem: &str) -> String {
-        format!("the batch at offset {} is invalid: {problem}", self.end)
+        format!("the batch at offset {} is invalid: {problem}", self.end_offset)
     }
 }

@@ -28,7 +28,7 @@ const MAX_LEN: usize = 64 << 10;
 /// itself.
 pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option<Vote>, ControllerError> {
     let path = dir.join(FILE);
-    let bytes = read_file(fs, &path, MAX_LEN).map_err(|error| failed(&path, error.to_string()))?;
+    let bytes = read_file(fs, &path, MAX_LEN).map_err(|error| vote_error(&path, error.to_string()))?;
     let Some(bytes) = bytes else { return Ok(None) };
 
     let damaged = |problem| ControllerError::Damaged { path: path.clone(), problem, removable: vec![path.clone()] };
@@ -74,7 +74,8 @@ pub(super) fn write(
         "votedDirectoryId": directory.to_string(),
         "data_version": 1,
     });
-    replace_file(fs, &path, state.to_string().as_bytes(), durability).map_err(|error| failed(&path, error.to_string()))
+    replace_file(fs, &path, state.to_string().as_bytes(), durability)
+        .map_err(|error| vote_error(&path, error.to_string()))
 }
 
 /// Returns the directory ID of the node voted for, or zero if that node is not in `voters`.
@@ -83,7 +84,7 @@ pub(super) fn directory_of<'a>(vote: &Vote, mut voters: impl Iterator<Item = &'a
     voters.find(|voter| Some(voter.id) == voted_for).map_or(Uuid::ZERO, |voter| voter.directory_id)
 }
 
-fn failed(path: &Path, problem: String) -> ControllerError {
+fn vote_error(path: &Path, problem: String) -> ControllerError {
     ControllerError::Vote { path: PathBuf::from(path).display().to_string(), problem }
 }
 

@@ -132,17 +132,17 @@ pub(super) struct PendingGroupWrites {
 
 impl PendingGroupWrites {
     /// Adds a write of `records` to `step`, and defers `actions` until it completes.
-    pub(super) fn begin(
+    pub(super) fn begin_write(
         &mut self,
         step: &mut GroupCoordinatorResult,
         records: Vec<GroupRecord>,
         actions: GroupPostWriteActions,
     ) {
-        self.begin_transactional(step, records, None, actions);
+        self.begin_transactional_write(step, records, None, actions);
     }
 
-    /// Like [`PendingGroupWrites::begin`], but for transactional records or a transaction marker.
-    pub(super) fn begin_transactional(
+    /// Like [`PendingGroupWrites::begin_write`], but for transactional records or a transaction marker.
+    pub(super) fn begin_transactional_write(
         &mut self,
         step: &mut GroupCoordinatorResult,
         records: Vec<GroupRecord>,
@@ -197,14 +197,14 @@ pub(super) fn write_error(error: ErrorCode) -> ErrorCode {
 
 impl Reply {
     /// Converts the reply to an error reply, because the write that it depended on failed.
-    pub(super) fn failed(self, error: ErrorCode) -> Reply {
+    pub(super) fn into_write_error(self, error: ErrorCode) -> Reply {
         let client_error = write_error(error);
         match self {
             Reply::Join(reply) => Reply::Join(JoinGroupReply::error(&reply.member_id, client_error)),
             Reply::Sync(_) => Reply::Sync(SyncGroupReply::error(client_error)),
             Reply::Heartbeat(_) => Reply::Heartbeat(client_error),
             Reply::Leave(_) => Reply::Leave(LeaveGroupReply { error: client_error, members: Vec::new() }),
-            Reply::Commit(reply) => Reply::Commit(reply.failed(client_error)),
+            Reply::Commit(reply) => Reply::Commit(reply.with_error(client_error)),
             Reply::ConsumerHeartbeat(_) => Reply::ConsumerHeartbeat(Err(not_written(error))),
             Reply::ShareHeartbeat(_) => ShareHeartbeatResult(Err(not_written(error))).into(),
             Reply::ShareOffsets(_) => ShareOffsetsChangeResult(Err(client_error)).into(),

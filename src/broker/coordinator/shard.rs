@@ -108,20 +108,20 @@ pub struct GroupCoordinatorShard {
     groups: BTreeMap<String, Group>,
     offsets: OffsetStore,
     /// The effective configuration of each consumer group that has overrides.
-    configured: BTreeMap<String, ConsumerGroupConfig>,
+    consumer_configs: BTreeMap<String, ConsumerGroupConfig>,
     /// The effective configuration of each share group that has overrides.
-    configured_shares: BTreeMap<String, ShareGroupConfig>,
+    share_configs: BTreeMap<String, ShareGroupConfig>,
     /// The effective configuration of each streams group that has overrides.
-    configured_streams: BTreeMap<String, StreamsGroupConfig>,
+    streams_configs: BTreeMap<String, StreamsGroupConfig>,
     /// The member state numbering that every broker in the cluster can read.
     state_codes: MemberStateEncoding,
     /// Replies and RPCs that are waiting for the share coordinator.
     shares: ShareGroupsState,
     timers: CoordinatorTimers,
     writes: PendingGroupWrites,
-    replayed: ReplayedRecordCounts,
+    replay_counts: ReplayedRecordCounts,
     /// The offsets that were committed in open transactions.
-    pending: PendingTxnOffsets,
+    pending_txn_offsets: PendingTxnOffsets,
     /// When to check for expired offsets next. `None` until the shard has been loaded.
     next_expiry: Option<Timestamp>,
 }
@@ -133,22 +133,22 @@ impl GroupCoordinatorShard {
             config,
             groups: BTreeMap::new(),
             offsets: OffsetStore::default(),
-            configured: BTreeMap::new(),
-            configured_shares: BTreeMap::new(),
-            configured_streams: BTreeMap::new(),
+            consumer_configs: BTreeMap::new(),
+            share_configs: BTreeMap::new(),
+            streams_configs: BTreeMap::new(),
             state_codes: MemberStateEncoding::Kafka,
             shares: ShareGroupsState::default(),
             timers: CoordinatorTimers::default(),
             writes: PendingGroupWrites::default(),
-            replayed: ReplayedRecordCounts::default(),
-            pending: PendingTxnOffsets::default(),
+            replay_counts: ReplayedRecordCounts::default(),
+            pending_txn_offsets: PendingTxnOffsets::default(),
             next_expiry: None,
         }
     }
 
     /// Returns the counts of records replayed so far.
     pub fn replay_count(&self) -> ReplayedRecordCounts {
-        self.replayed
+        self.replay_counts
     }
 
     fn apply(&mut self, record: &GroupRecord) {
@@ -164,7 +164,7 @@ impl GroupCoordinatorShard {
                     self.groups.insert(group_id.clone(), Group::Classic(ClassicGroup::new(group_id, now)));
                 }
                 self.offsets.apply(group_id, topic, *partition, value.as_ref());
-                self.pending.overrule(group_id, topic, *partition, value.is_some());
+                self.pending_txn_offsets.supersede(group_id, topic, *partition, value.is_some());
             }
             GroupRecord::Group { group_id, value: Some(snapshot) } => {
                 let group = ClassicGroup::from_snapshot(group_id, snapshot);
@@ -190,12 +190,12 @@ impl GroupCoordinatorShard {
         if !self.groups.contains_key(group_id) {
             self.groups.insert(group_id.clone(), Group::Classic(ClassicGroup::new(group_id, now)));
         }
-        self.pending.add(producer, group_id, topic, *partition, value.clone());
+        self.pending_txn_offsets.add(producer, group_id, topic, *partition, value.clone());
     }
 
     /// Applies a transaction marker, which commits or discards the producer's pending offsets.
     fn end_pending(&mut self, producer: ProducerId, committed: bool, now: Timestamp) {
-        for record in self.pending.end(producer, committed) {
+        for record in self.pending_txn_offsets.end(producer, committed) {
             self.apply_at(&record, now);
         }
     }
@@ -205,14 +205,14 @@ impl GroupCoordinatorShard {
         &mut self,
         group_id: &str,
         now: Timestamp,
-        step: &mut GroupCoordinatorResult,
+        result: &mut GroupCoordinatorResult,
         transition: impl FnOnce(&mut ClassicGroup, &mut ClassicGroupContext<'_>),
     ) {
         if let Some(Group::Classic(group)) = self.groups.get_mut(group_id) {
             let config = &self.config;
             let timers = &mut self.timers;
             let writes = &mut self.writes;
-            transition(group, &mut ClassicGroupContext { config, timers, writes, step, now });
+            transition(group, &mut ClassicGroupContext { config, timers, writes, result, now });
         }
     }
 
@@ -282,7 +282,7 @@ impl GroupCoordinatorShard {
             let record = GroupRecord::group(&group_id, group.empty_snapshot());
             let replies = std::mem::take(&mut step.replies);
             tombstones.push(record);
-            self.writes.begin(&mut step, tombstones, GroupPostWriteActions::GroupCreated { group_id, replies });
+            self.writes.begin_write(&mut step, tombstones, GroupPostWriteActions::GroupCreated { group_id, replies });
         }
         step
     }
@@ -297,7 +297,7 @@ impl GroupCoordinatorShard {
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         let group_id = request.group_id.clone();
-        if let Some(error) = self.missing(&group_id) {
+        if let Some(error) = self.missing_group_error(&group_id) {
             step.reply(token, SyncGroupReply::error(error));
             return step;
         }
@@ -317,7 +317,7 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        let missing = self.missing(&request.group_id);
+        let missing = self.missing_group_error(&request.group_id);
         let mut error = missing.or_else(|| self.heartbeat_consumer(request, now)).unwrap_or(ErrorCode::NONE);
         self.with_group(&request.group_id, now, &mut step, |group, cx| error = heartbeat(group, cx, request));
         step.reply(token, error);
@@ -337,7 +337,7 @@ impl GroupCoordinatorShard {
 
         let mut step = GroupCoordinatorResult::default();
         let group_id = request.group_id.clone();
-        match self.missing(&group_id) {
+        match self.missing_group_error(&group_id) {
             Some(ErrorCode::UNKNOWN_MEMBER_ID) => {
                 step.reply(token, LeaveGroupReply::all(request.members, ErrorCode::UNKNOWN_MEMBER_ID));
             }
@@ -348,7 +348,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Returns the error for a classic member's request if there is no classic or consumer group with this ID.
-    fn missing(&self, group_id: &str) -> Option<ErrorCode> {
+    fn missing_group_error(&self, group_id: &str) -> Option<ErrorCode> {
         match group_id {
             "" => Some(ErrorCode::INVALID_GROUP_ID),
             id if matches!(self.groups.get(id), Some(Group::Classic(_) | Group::Consumer(_))) => None,
@@ -409,7 +409,7 @@ impl GroupCoordinatorShard {
         let action =
             GroupPostWriteActions::TransactionalOffsets { reply, producer: producer.id, records: records.clone() };
         let transactional = Some(TransactionalWrite::Records { producer, guard });
-        self.writes.begin_transactional(&mut step, records, transactional, action);
+        self.writes.begin_transactional_write(&mut step, records, transactional, action);
         step
     }
 
@@ -422,7 +422,7 @@ impl GroupCoordinatorShard {
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         let reply = Some((token.id(), TxnMarkerWriteResult(ErrorCode::NONE).into()));
-        self.writes.begin_transactional(
+        self.writes.begin_transactional_write(
             &mut step,
             Vec::new(),
             Some(TransactionalWrite::End(end)),
@@ -434,7 +434,7 @@ impl GroupCoordinatorShard {
     /// Returns whether an open transaction has a pending offset for this partition, so that the committed offset may
     /// still change.
     pub fn is_unstable(&self, group_id: &str, topic: &str, partition: i32) -> bool {
-        self.pending.contains(group_id, topic, partition)
+        self.pending_txn_offsets.contains(group_id, topic, partition)
     }
 
     fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode> {
@@ -471,7 +471,7 @@ impl GroupCoordinatorShard {
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         let (reply, records) = match self.groups.get(group_id) {
-            Some(group) => self.offsets.delete(group.kind(), topics, &self.pending),
+            Some(group) => self.offsets.delete(group.kind(), topics, &self.pending_txn_offsets),
             None => {
                 let error =
                     if group_id.is_empty() { ErrorCode::INVALID_GROUP_ID } else { ErrorCode::GROUP_ID_NOT_FOUND };
@@ -486,7 +486,7 @@ impl GroupCoordinatorShard {
         let mut records = Vec::new();
         for group in self.groups.values().map(Group::kind) {
             let (expired, nothing_left) =
-                self.offsets.expire(group, now, self.config.offsets_retention_ms, &self.pending);
+                self.offsets.expire(group, now, self.config.offsets_retention_ms, &self.pending_txn_offsets);
             records.extend(expired);
             if nothing_left && group.is_empty() {
                 records.extend(group.tombstones());
@@ -506,13 +506,13 @@ impl GroupCoordinatorShard {
             step.reply(token, reply);
         } else {
             let reply = Some((token.id(), reply.into()));
-            self.writes.begin(step, records.clone(), GroupPostWriteActions::ApplyRecords { reply, records });
+            self.writes.begin_write(step, records.clone(), GroupPostWriteActions::ApplyRecords { reply, records });
         }
     }
 
     fn apply_in_batches(&mut self, step: &mut GroupCoordinatorResult, records: Vec<GroupRecord>) {
         for batch in records.chunks(MAX_RECORDS_PER_WRITE) {
-            self.writes.begin(
+            self.writes.begin_write(
                 step,
                 batch.to_vec(),
                 GroupPostWriteActions::ApplyRecords { reply: None, records: batch.to_vec() },
@@ -555,9 +555,9 @@ impl GroupCoordinatorShard {
     }
 
     /// Returns the IDs of the groups that have expired offsets as of `now`.
-    pub fn expiring(&self, now: Timestamp) -> Vec<String> {
+    pub fn groups_with_expired_offsets(&self, now: Timestamp) -> Vec<String> {
         let expires = |group: &&dyn GroupOperations| {
-            !self.offsets.expire(*group, now, self.config.offsets_retention_ms, &self.pending).0.is_empty()
+            !self.offsets.expire(*group, now, self.config.offsets_retention_ms, &self.pending_txn_offsets).0.is_empty()
         };
         self.groups.values().map(Group::kind).filter(expires).map(|group| group.id().to_owned()).collect()
     }
@@ -577,7 +577,7 @@ impl GroupCoordinatorShard {
             let deleted = group.and_then(|group| group.check_delete().map(|()| group.tombstones()));
             if let Ok(tombstones) = &deleted {
                 records.extend(self.offsets.delete_all(group_id));
-                let pending = self.pending.of_group(group_id);
+                let pending = self.pending_txn_offsets.of_group(group_id);
                 records.extend(pending.map(|(topic, partition)| GroupRecord::offset(group_id, topic, partition, None)));
                 records.extend(tombstones.iter().cloned());
             }

@@ -24,14 +24,14 @@ pub(super) enum CoordinatorTimerKey {
 #[derive(Debug, Default)]
 pub(super) struct CoordinatorTimers {
     deadlines: HashMap<CoordinatorTimerKey, Timestamp>,
-    order: BTreeSet<(Timestamp, CoordinatorTimerKey)>,
+    by_deadline: BTreeSet<(Timestamp, CoordinatorTimerKey)>,
 }
 
 impl CoordinatorTimers {
     /// Sets or replaces a key's deadline.
     pub(super) fn set(&mut self, key: CoordinatorTimerKey, deadline: Timestamp) {
         self.cancel(&key);
-        self.order.insert((deadline, key.clone()));
+        self.by_deadline.insert((deadline, key.clone()));
         self.deadlines.insert(key, deadline);
     }
 
@@ -45,13 +45,13 @@ impl CoordinatorTimers {
     /// Removes a key's deadline.
     pub(super) fn cancel(&mut self, key: &CoordinatorTimerKey) {
         if let Some(deadline) = self.deadlines.remove(key) {
-            self.order.remove(&(deadline, key.clone()));
+            self.by_deadline.remove(&(deadline, key.clone()));
         }
     }
 
     /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Timestamp> {
-        self.order.first().map(|(deadline, _)| *deadline)
+        self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
     /// Removes and returns the first key whose deadline has passed.
@@ -59,7 +59,7 @@ impl CoordinatorTimers {
         if self.next()? > now {
             return None;
         }
-        let (_, key) = self.order.pop_first()?;
+        let (_, key) = self.by_deadline.pop_first()?;
         self.deadlines.remove(&key);
         Some(key)
     }
@@ -67,8 +67,8 @@ impl CoordinatorTimers {
     /// Moves all deadlines to `now`. Returns whether there are any.
     pub(super) fn make_due(&mut self, now: Timestamp) -> bool {
         self.deadlines.values_mut().for_each(|deadline| *deadline = now);
-        self.order = self.deadlines.keys().map(|key| (now, key.clone())).collect();
-        !self.order.is_empty()
+        self.by_deadline = self.deadlines.keys().map(|key| (now, key.clone())).collect();
+        !self.by_deadline.is_empty()
     }
 
     /// Removes all deadlines of a group.
@@ -80,7 +80,7 @@ impl CoordinatorTimers {
             | CoordinatorTimerKey::Revocation { group_id, .. }
             | CoordinatorTimerKey::Assignment { group_id } => group_id == group,
         };
-        self.order.retain(|(_, key)| !belongs_to_group(key));
+        self.by_deadline.retain(|(_, key)| !belongs_to_group(key));
         self.deadlines.retain(|key, _| !belongs_to_group(key));
     }
 }

@@ -77,7 +77,7 @@ impl Acls {
 
     /// Returns whether an entry equal to `acl` exists.
     pub fn contains(&self, acl: &Acl) -> bool {
-        self.named(acl.kind, acl.pattern, &acl.name).any(|known| known == acl)
+        self.entries_with_name(acl.kind, acl.pattern, &acl.name).any(|known| known == acl)
     }
 
     /// Decides whether a client may perform an operation on a resource.
@@ -90,7 +90,7 @@ impl Acls {
         name: &str,
     ) -> AclDecision {
         let mut decision = AclDecision::NoEntry;
-        for acl in self.covering(kind, name) {
+        for acl in self.entries_for_resource(kind, name) {
             match (acl.permission, acl.applies(principal, host, operation)) {
                 (Permission::Deny, true) => return AclDecision::Denied,
                 (Permission::Allow, true) => decision = AclDecision::Allowed,
@@ -126,15 +126,15 @@ impl Acls {
     }
 
     /// Iterates over the entries for a resource, for any principal.
-    fn covering<'a>(&'a self, kind: ResourceKind, name: &'a str) -> impl Iterator<Item = &'a Acl> {
+    fn entries_for_resource<'a>(&'a self, kind: ResourceKind, name: &'a str) -> impl Iterator<Item = &'a Acl> {
         let lengths = self.prefix_lengths.keys().take_while(|length| **length <= name.len());
         let prefixes = lengths.filter_map(|length| name.get(..*length));
-        self.named(kind, PatternType::Literal, name)
-            .chain(self.named(kind, PatternType::Literal, WILDCARD).filter(move |_| name != WILDCARD))
-            .chain(prefixes.flat_map(move |prefix| self.named(kind, PatternType::Prefixed, prefix)))
+        self.entries_with_name(kind, PatternType::Literal, name)
+            .chain(self.entries_with_name(kind, PatternType::Literal, WILDCARD).filter(move |_| name != WILDCARD))
+            .chain(prefixes.flat_map(move |prefix| self.entries_with_name(kind, PatternType::Prefixed, prefix)))
     }
 
-    fn named(&self, kind: ResourceKind, pattern: PatternType, name: &str) -> impl Iterator<Item = &Acl> {
+    fn entries_with_name(&self, kind: ResourceKind, pattern: PatternType, name: &str) -> impl Iterator<Item = &Acl> {
         let ids = self.by_name.get(&(kind, pattern)).and_then(|names| names.get(name));
         ids.into_iter().flatten().filter_map(|id| self.entries.get(id))
     }

@@ -28,17 +28,17 @@ pub struct DelegationToken {
     /// The principals, besides the owner, that may renew or delete the token.
     pub renewers: Vec<Principal>,
     /// When the token was created.
-    pub issued: Timestamp,
+    pub issued_at: Timestamp,
     /// When the token expires, unless it is renewed.
-    pub expires: Timestamp,
+    pub expires_at: Timestamp,
     /// The end of the token's maximum lifetime, beyond which it cannot be renewed.
-    pub max: Timestamp,
+    pub max_expires_at: Timestamp,
 }
 
 impl DelegationToken {
     /// Returns whether the token has expired.
     pub fn is_expired(&self, now: Timestamp) -> bool {
-        self.expires < now || self.max < now
+        self.expires_at < now || self.max_expires_at < now
     }
 
     /// Returns whether `principal` is the token's owner or one of its renewers.
@@ -53,9 +53,9 @@ impl DelegationToken {
             owner: record.owner.parse().ok()?,
             requester: record.requester.parse().ok()?,
             renewers: record.renewers.iter().map(|renewer| renewer.parse().ok()).collect::<Option<_>>()?,
-            issued: record.issue_timestamp,
-            expires: record.expiration_timestamp,
-            max: record.max_timestamp,
+            issued_at: record.issue_timestamp,
+            expires_at: record.expiration_timestamp,
+            max_expires_at: record.max_timestamp,
         })
     }
 
@@ -66,9 +66,9 @@ impl DelegationToken {
             owner: text(&self.owner),
             requester: text(&self.requester),
             renewers: self.renewers.iter().map(text).collect(),
-            issue_timestamp: self.issued,
-            max_timestamp: self.max,
-            expiration_timestamp: self.expires,
+            issue_timestamp: self.issued_at,
+            max_timestamp: self.max_expires_at,
+            expiration_timestamp: self.expires_at,
             token_id: Str::from(self.id.as_str()),
         }
     }

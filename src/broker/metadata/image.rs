@@ -81,7 +81,7 @@ pub struct PartitionImage {
     pub removing: Vec<NodeId>,
     /// Whether the leader was elected uncleanly (it may be missing acknowledged records) and has not yet finished
     /// recovery.
-    pub recovering: bool,
+    pub is_leader_recovering: bool,
     /// The eligible leader replicas (ELR, KIP-966): outside the ISR, but known to have every acknowledged record.
     pub eligible: Vec<NodeId>,
     /// The last known leader, recorded when the ISR becomes empty. With ELR enabled, the next election clears it.
@@ -197,23 +197,23 @@ pub enum MetadataImageError {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetadataImage {
     topics: HashMap<String, TopicImage>,
-    names: HashMap<Uuid, String>,
+    topic_names: HashMap<Uuid, String>,
     pub(super) configs: HashMap<(ResourceType, String), ResourceConfigMap>,
     brokers: BTreeMap<NodeId, BrokerImage>,
     /// The highest broker epoch in the applied records. The next registration gets a higher epoch.
     pub(super) broker_epoch: i64,
     features: BTreeMap<String, i16>,
     /// The features explicitly set to level 0, as opposed to those that were never set.
-    pub(super) disabled: BTreeSet<String>,
+    pub(super) disabled_features: BTreeSet<String>,
     next_producer_id: ProducerId,
-    partitions: usize,
+    partition_count: usize,
     acls: Acls,
     quotas: ClientQuotasImage,
     /// SCRAM credentials, keyed by user name and Kafka's mechanism code.
     pub(super) scram: BTreeMap<(String, i8), StoredScramCredential>,
     delegation_tokens: DelegationTokens,
     /// Records from Apache Kafka that this cluster does not use, in order. A snapshot keeps them.
-    pub(super) foreign: Vec<OpaqueMetadataRecord>,
+    pub(super) unknown_records: Vec<OpaqueMetadataRecord>,
 }
 
 /// Returns the hash algorithm for one of Kafka's SCRAM mechanism codes.
@@ -251,7 +251,7 @@ impl MetadataImage {
 
     /// Returns the topic with this id.
     pub fn topic_by_id(&self, id: Uuid) -> Option<&TopicImage> {
-        self.topics.get(self.names.get(&id)?)
+        self.topics.get(self.topic_names.get(&id)?)
     }
 
     /// Returns a partition of a topic.
@@ -266,7 +266,7 @@ impl MetadataImage {
 
     /// Returns the total number of partitions across all topics.
     pub fn partitions(&self) -> usize {
-        self.partitions
+        self.partition_count
     }
 
     /// Returns the explicit configs of a resource, if it has any.
@@ -276,7 +276,7 @@ impl MetadataImage {
     }
 
     /// Iterates over the resources of this type that have explicit configs.
-    pub fn configured(&self, kind: ResourceType) -> impl Iterator<Item = &str> {
+    pub fn resources_with_configs(&self, kind: ResourceType) -> impl Iterator<Item = &str> {
         self.configs.keys().filter(move |(resource_type, _)| *resource_type == kind).map(|(_, name)| name.as_str())
     }
 
@@ -379,12 +379,12 @@ impl MetadataImage {
                 if !self.acls.add(entry)
                     && let Ok(value) = record.encode()
                 {
-                    self.foreign.push(OpaqueMetadataRecord { key: 18, value });
+                    self.unknown_records.push(OpaqueMetadataRecord { key: 18, value });
                 }
             }
             MetadataRecord::RemoveAccessControlEntry(entry) => {
                 if !self.acls.remove(entry.id) {
-                    self.foreign.retain(|other| !is_entry(other, entry.id));
+                    self.unknown_records.retain(|other| !is_entry(other, entry.id));
                 }
             }
             MetadataRecord::UserScram(user) => {
@@ -404,15 +404,15 @@ impl MetadataImage {
                 if !self.delegation_tokens.set(token)
                     && let Ok(value) = record.encode()
                 {
-                    self.foreign.push(OpaqueMetadataRecord { key: 10, value });
+                    self.unknown_records.push(OpaqueMetadataRecord { key: 10, value });
                 }
             }
             MetadataRecord::RemoveDelegationToken(token) => {
                 self.delegation_tokens.remove(&token.token_id);
-                self.foreign.retain(|other| !is_token(other, &token.token_id));
+                self.unknown_records.retain(|other| !is_token(other, &token.token_id));
             }
             MetadataRecord::Other { key, value } if !DISCARDED_RECORD_TYPES.contains(key) => {
-                self.foreign.push(OpaqueMetadataRecord { key: *key, value: value.clone() });
+                self.unknown_records.push(OpaqueMetadataRecord { key: *key, value: value.clone() });
             }
             MetadataRecord::Other { .. } => {}
         }
@@ -426,17 +426,17 @@ impl MetadataImage {
         }
 
         let topic = TopicImage { name: name.clone(), id: record.topic_id, partitions: Vec::new() };
-        self.names.insert(record.topic_id, name.clone());
+        self.topic_names.insert(record.topic_id, name.clone());
         self.topics.insert(name, topic);
         Ok(())
     }
 
     fn remove_topic(&mut self, id: Uuid) -> Result<(), MetadataImageError> {
         let unknown = MetadataImageError::UnknownTopic { record: "RemoveTopicRecord", id };
-        let name = self.names.remove(&id).ok_or(unknown)?;
+        let name = self.topic_names.remove(&id).ok_or(unknown)?;
 
         if let Some(topic) = self.topics.remove(&name) {
-            self.partitions -= topic.partitions.len();
+            self.partition_count -= topic.partitions.len();
         }
         self.configs.remove(&(ResourceType::Topic, name));
         Ok(())
@@ -445,16 +445,16 @@ impl MetadataImage {
     fn set_feature_level(&mut self, name: &str, level: i16) {
         if level == 0 {
             self.features.remove(name);
-            self.disabled.insert(name.to_owned());
+            self.disabled_features.insert(name.to_owned());
         } else {
-            self.disabled.remove(name);
+            self.disabled_features.remove(name);
             self.features.insert(name.to_owned(), level);
         }
     }
 
     fn topic_of(&mut self, record: &'static str, id: Uuid) -> Result<&mut TopicImage, MetadataImageError> {
         let unknown = MetadataImageError::UnknownTopic { record, id };
-        let Some(name) = self.names.get(&id) else { return Err(unknown) };
+        let Some(name) = self.topic_names.get(&id) else { return Err(unknown) };
         self.topics.get_mut(name).ok_or(unknown)
     }
 
@@ -469,7 +469,7 @@ impl MetadataImage {
             directories: record.directories.clone(),
             adding: record.adding_replicas.clone(),
             removing: record.removing_replicas.clone(),
-            recovering: record.leader_recovery_state == RECOVERING,
+            is_leader_recovering: record.leader_recovery_state == RECOVERING,
             eligible: record.eligible_leader_replicas.clone().unwrap_or_default(),
             last_known_eligible: record.last_known_elr.clone().unwrap_or_default(),
             assignment_epochs: record.new_replicas.iter().map(|new| (new.broker_id, new.assignment_epoch)).collect(),
@@ -479,7 +479,7 @@ impl MetadataImage {
         match usize::try_from(record.partition_id) {
             Ok(index) if index == topic.partitions.len() => {
                 topic.partitions.push(image);
-                self.partitions += 1;
+                self.partition_count += 1;
                 Ok(())
             }
             Ok(index) if index < topic.partitions.len() => {
@@ -527,7 +527,7 @@ impl MetadataImage {
         }
 
         if record.leader_recovery_state != -1 {
-            partition.recovering = record.leader_recovery_state == RECOVERING;
+            partition.is_leader_recovering = record.leader_recovery_state == RECOVERING;
         }
 
         // -2 means "unchanged".
@@ -543,7 +543,7 @@ impl MetadataImage {
         // Preserve configs of unknown resource types without interpreting them.
         let Some(kind) = ResourceType::from_code(record.resource_type) else {
             if let Ok(value) = MetadataRecord::Config(record.clone()).encode() {
-                self.foreign.push(OpaqueMetadataRecord { key: 4, value });
+                self.unknown_records.push(OpaqueMetadataRecord { key: 4, value });
             }
             return;
         };

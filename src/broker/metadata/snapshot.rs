@@ -21,7 +21,7 @@ impl MetadataImage {
             self.features().iter().partition(|(name, _)| *name == METADATA_VERSION);
         let mut records: Vec<MetadataRecord> =
             version.into_iter().chain(others).map(|(name, level)| feature(name, *level)).collect();
-        records.extend(self.disabled.iter().map(|name| feature(name, 0)));
+        records.extend(self.disabled_features.iter().map(|name| feature(name, 0)));
         records.extend(self.brokers().map(broker));
 
         let mut topics: Vec<&TopicImage> = self.topics().collect();
@@ -53,7 +53,7 @@ impl MetadataImage {
         records.extend(self.counters_record());
         records.extend(self.acls().entries().map(|(id, acl)| acls::record(acl, id)));
         records.extend(self.quotas().records());
-        let foreign = self.foreign.iter();
+        let foreign = self.unknown_records.iter();
         records.extend(foreign.map(|other| MetadataRecord::Other { key: other.key, value: other.value.clone() }));
         records
     }
@@ -117,7 +117,7 @@ fn partition(topic: &TopicImage, index: i32, partition: &PartitionImage) -> Meta
         directories: partition.directories.clone(),
         adding_replicas: partition.adding.clone(),
         removing_replicas: partition.removing.clone(),
-        leader_recovery_state: if partition.recovering { RECOVERING } else { 0 },
+        leader_recovery_state: if partition.is_leader_recovering { RECOVERING } else { 0 },
         eligible_leader_replicas: non_empty(&partition.eligible),
         last_known_elr: non_empty(&partition.last_known_eligible),
         new_replicas: partition.assignment_epochs.iter().map(new_replica).collect(),

@@ -79,7 +79,7 @@ impl Partition {
         let shortage =
             disks.full_replicas(&self.id).filter(|shortage| acks == RequiredAcks::All && !shortage.has_enough);
         // Ignore the metadata's view of this broker, whose disk was checked directly above.
-        match shortage.and_then(|shortage| shortage.full.into_iter().find(|id| *id != self.local_id)) {
+        match shortage.and_then(|shortage| shortage.full_brokers.into_iter().find(|id| *id != self.local_id)) {
             Some(id) => Err(PartitionAppendError::DiskFull(format!("broker {id}, which has a replica,"))),
             None => Ok(()),
         }
@@ -89,7 +89,7 @@ impl Partition {
     /// space.
     pub(super) fn is_kept_out(&self, node: NodeId) -> bool {
         let shortage = self.shared_state.disk_status.full_replicas(&self.id);
-        shortage.is_some_and(|shortage| shortage.has_enough && shortage.full.contains(&node))
+        shortage.is_some_and(|shortage| shortage.has_enough && shortage.full_brokers.contains(&node))
     }
 }
 

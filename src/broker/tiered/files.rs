@@ -83,14 +83,14 @@ impl RemoteStorageError {
 #[derive(Debug, Clone)]
 pub struct RemoteSegmentStore {
     store: Store,
-    part: usize,
+    part_bytes: usize,
     buffers: BufferPool,
 }
 
 impl RemoteSegmentStore {
     /// Creates a client for `store`.
     pub fn new(store: Store) -> RemoteSegmentStore {
-        RemoteSegmentStore { store, part: PART_BYTES, buffers: BufferPool::new(BUFFER_POOL_BYTES) }
+        RemoteSegmentStore { store, part_bytes: PART_BYTES, buffers: BufferPool::new(BUFFER_POOL_BYTES) }
     }
 
     /// Returns a clone with its own buffer pool, which retains up to `kept` idle bytes.
@@ -100,8 +100,8 @@ impl RemoteSegmentStore {
 
     /// Sets the upload part size, so that tests can split small segments into several parts.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn in_parts_of(self, part: usize) -> RemoteSegmentStore {
-        RemoteSegmentStore { part, ..self }
+    pub fn in_parts_of(self, part_bytes: usize) -> RemoteSegmentStore {
+        RemoteSegmentStore { part_bytes, ..self }
     }
 
     /// Returns the URL of the store.
@@ -299,7 +299,7 @@ impl RemoteSegmentStore {
         object: &SegmentUploadPayload,
         pace: impl Fn(usize) -> F,
     ) -> Result<(), RemoteStorageError> {
-        let parts = parts([object.batches.clone(), object.tail.clone()], self.part);
+        let parts = parts([object.batches.clone(), object.tail.clone()], self.part_bytes);
         Ok(self.store.upload(&self.path(&object.segment.object), parts, pace).await?)
     }
 

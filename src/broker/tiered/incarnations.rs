@@ -47,7 +47,7 @@ pub(super) fn is_continued_by(topic_dir: &str, number: Option<u64>, later: &Remo
 }
 
 /// Maps each replaced incarnation to its successor.
-fn replaced(
+fn successors(
     incarnations: &BTreeMap<RemotePartitionDir, VersionedRemoteLogState>,
 ) -> BTreeMap<&RemotePartitionDir, &RemotePartitionDir> {
     let mut successors = BTreeMap::new();
@@ -262,7 +262,7 @@ impl RemoteSegmentStore {
     ) -> BoxFuture<'a, Result<usize, RemoteStorageError>> {
         Box::pin(async move {
             let incarnations = self.incarnation_states(name).await?;
-            let replaced = replaced(&incarnations);
+            let replaced = successors(&incarnations);
             let live_incarnations = incarnations.iter().filter(|(incarnation, _)| !replaced.contains_key(incarnation));
             let referenced: BTreeSet<&String> =
                 live_incarnations.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
@@ -305,7 +305,7 @@ impl RemoteSegmentStore {
         }
 
         let incarnations = self.incarnation_states(name).await?;
-        let replaced = replaced(&incarnations);
+        let replaced = successors(&incarnations);
 
         // Collect the chain of replaced incarnations, from newest to oldest.
         let mut chain = vec![name];

@@ -1,6 +1,6 @@
 //! A state machine, without I/O, that schedules a partition leader's uploads to and deletions from the object store.
 //!
-//! [`RemoteLogManager::next`] returns the next [`TieringTask`], and [`RemoteLogManager::done`] accepts its
+//! [`RemoteLogManager::next`] returns the next [`TieringTask`], and [`RemoteLogManager::apply_outcome`] accepts its
 //! [`TieringTaskOutcome`]. Only one task runs at a time:
 //!
 //! | task | when |
@@ -14,7 +14,7 @@
 //! An object is deleted only after a state file that omits it has been written. Likewise, a local segment is deleted
 //! only after a state file that includes it has been written ([`RemoteLogManager::copied_to`]). If the remote log ends
 //! before the local log starts, the store must therefore be the wrong one, and no tasks are issued
-//! ([`RemoteLogManager::lacking`]).
+//! ([`RemoteLogManager::missing_offsets`]).
 //!
 //! Crash: after a crash at any step, the next leader loads the latest state file and resumes. Its sweep finds any
 //! objects that no state references.
@@ -99,9 +99,9 @@ pub enum TieringTaskOutcome {
 pub struct RemoteLogManager {
     epoch: LeaderEpoch,
     /// The latest state and its number, or `None` if they must be loaded.
-    known: Option<(u64, RemoteLogState)>,
+    latest_state: Option<(u64, RemoteLogState)>,
     /// A segment that has been uploaded but is not yet listed in a state file.
-    uploaded: Option<RemoteSegment>,
+    unlisted_segment: Option<RemoteSegment>,
     /// Orphaned objects, from failed uploads or found by the sweep.
     orphans: Vec<String>,
     /// Whether the sweep for objects orphaned by earlier leaders has run.
@@ -117,8 +117,8 @@ impl RemoteLogManager {
     pub fn new(epoch: LeaderEpoch) -> RemoteLogManager {
         RemoteLogManager {
             epoch,
-            known: None,
-            uploaded: None,
+            latest_state: None,
+            unlisted_segment: None,
             orphans: Vec::new(),
             has_swept: false,
             is_fenced: false,
@@ -133,7 +133,7 @@ impl RemoteLogManager {
 
     /// Returns the latest remote state, or `None` if it is unknown.
     pub fn state(&self) -> Option<&RemoteLogState> {
-        self.known.as_ref().map(|(_, state)| state)
+        self.latest_state.as_ref().map(|(_, state)| state)
     }
 
     /// Returns the remote log's end offset, or `None` if the remote log is empty or unknown.
@@ -167,18 +167,18 @@ impl RemoteLogManager {
 
     /// Returns the offsets that are missing from both the store and the local disk, even though they were never
     /// deleted.
-    pub fn lacking(&self, local: &LocalLogState) -> Option<Range<Offset>> {
+    pub fn missing_offsets(&self, local: &LocalLogState) -> Option<Range<Offset>> {
         let state = self.state().filter(|_| local.tiering.is_some())?;
-        Some(state.reach().max(local.log_start)..local.local_start).filter(|lacking| !lacking.is_empty())
+        Some(state.covered_end().max(local.log_start)..local.local_start).filter(|lacking| !lacking.is_empty())
     }
 
     /// Returns the next task, or `None` if there is nothing to do until the log changes or time passes.
     pub fn next(&self, local: &LocalLogState, now: Timestamp) -> Option<TieringTask> {
-        if self.is_fenced || self.has_diverged || self.lacking(local).is_some() {
+        if self.is_fenced || self.has_diverged || self.missing_offsets(local).is_some() {
             return None;
         }
 
-        let Some((number, state)) = &self.known else { return Some(TieringTask::Load) };
+        let Some((number, state)) = &self.latest_state else { return Some(TieringTask::Load) };
         if local.log_end == 0 && state.end().is_some() {
             // The local log has never had a record, and will be restarted at the end of the remote log.
             return None;
@@ -209,7 +209,7 @@ impl RemoteLogManager {
     }
 
     /// Applies the outcome of the last task.
-    pub fn done(&mut self, task: &TieringTask, outcome: TieringTaskOutcome) {
+    pub fn apply_outcome(&mut self, task: &TieringTask, outcome: TieringTaskOutcome) {
         match (task, outcome) {
             (TieringTask::Load, TieringTaskOutcome::Loaded(found)) => {
                 let (number, state) = found.unwrap_or_else(|| (0, RemoteLogState::none()));
@@ -217,23 +217,23 @@ impl RemoteLogManager {
 
                 // A write may have succeeded even though its response was lost.
                 let is_listed = |object: &str| state.segments.iter().any(|segment| segment.object == object);
-                self.uploaded = self.uploaded.take().filter(|uploaded| !is_listed(&uploaded.object));
+                self.unlisted_segment = self.unlisted_segment.take().filter(|uploaded| !is_listed(&uploaded.object));
                 self.orphans.retain(|object| !state.garbage.contains(object));
-                self.known = Some((number, state));
+                self.latest_state = Some((number, state));
             }
             (TieringTask::Write { number, state }, TieringTaskOutcome::Written) => {
-                self.uploaded = None;
+                self.unlisted_segment = None;
                 self.orphans.clear();
-                self.known = Some((*number, state.clone()));
+                self.latest_state = Some((*number, state.clone()));
             }
             // Start over, because the last upload may have gone to a different store. If it is in this store, the next
             // sweep finds it.
             (TieringTask::Write { .. }, TieringTaskOutcome::Rejected) => *self = RemoteLogManager::new(self.epoch),
             // The file may exist, written either by this leader or by another, so reload the state.
-            (TieringTask::Write { .. }, _) => self.known = None,
+            (TieringTask::Write { .. }, _) => self.latest_state = None,
             (TieringTask::Sweep, TieringTaskOutcome::Swept(objects)) => {
                 self.has_swept = true;
-                let Some((_, state)) = &self.known else { return };
+                let Some((_, state)) = &self.latest_state else { return };
 
                 let is_referenced = |object: &String| {
                     state.garbage.contains(object) || state.segments.iter().any(|segment| segment.object == *object)
@@ -242,13 +242,13 @@ impl RemoteLogManager {
                 self.orphans.extend(objects.into_iter().filter(|object| is_old(object) && !is_referenced(object)));
             }
             (TieringTask::Delete(objects), TieringTaskOutcome::Deleted) => {
-                if let Some((_, state)) = &mut self.known {
+                if let Some((_, state)) = &mut self.latest_state {
                     // The next state file omits these objects too. Until it is written, a new leader would delete them
                     // again.
                     state.garbage.retain(|object| !objects.contains(object));
                 }
             }
-            (TieringTask::Copy(_), TieringTaskOutcome::Copied(segment)) => self.uploaded = Some(segment),
+            (TieringTask::Copy(_), TieringTaskOutcome::Copied(segment)) => self.unlisted_segment = Some(segment),
             (TieringTask::Copy(_), TieringTaskOutcome::Failed(Some(object))) => self.orphans.push(object),
             _ => {}
         }
@@ -265,7 +265,7 @@ impl RemoteLogManager {
         if state.leader_epoch != self.epoch {
             garbage.extend(desired.end_at(agreed_end(state, local)));
         }
-        if let Some(uploaded) = &self.uploaded {
+        if let Some(uploaded) = &self.unlisted_segment {
             let extends_remote_log = desired.end().is_none_or(|end| end <= uploaded.start);
             if extends_remote_log {
                 desired.segments.push(uploaded.clone());

@@ -76,8 +76,8 @@ impl SegmentUploadPayload {
 
 /// The encoded indexes of a segment, and the totals from the same pass over its batches.
 struct SegmentIndexes {
-    offsets: Vec<u8>,
-    times: Vec<u8>,
+    offset_index: Vec<u8>,
+    time_index: Vec<u8>,
     max_timestamp: Timestamp,
     /// The CRC-32C of the batches.
     crc: u32,
@@ -86,8 +86,8 @@ struct SegmentIndexes {
 impl SegmentIndexes {
     /// Indexes a segment's batches, verifying the CRC of each.
     fn build(closed: &ClosedSegment) -> Result<SegmentIndexes, CorruptSegment> {
-        let mut offsets = Vec::new();
-        let mut times = Vec::new();
+        let mut offset_index = Vec::new();
+        let mut time_index = Vec::new();
         let mut newest = time_index::TimeIndexEntry { timestamp: -1, offset: closed.start };
         let mut crc = 0;
 
@@ -109,17 +109,17 @@ impl SegmentIndexes {
                 indexed_position = position;
                 let position = u32::try_from(position).map_err(|_| corrupt("it is longer than 4 GiB".to_owned()))?;
                 let entry = offset_index::OffsetIndexEntry { offset: batch.last_offset(), position };
-                offsets.extend_from_slice(&offset_index::encode(closed.start, entry));
+                offset_index.extend_from_slice(&offset_index::encode(closed.start, entry));
 
                 if newest.timestamp > indexed_timestamp {
                     indexed_timestamp = newest.timestamp;
-                    times.extend_from_slice(&time_index::encode(closed.start, newest));
+                    time_index.extend_from_slice(&time_index::encode(closed.start, newest));
                 }
             }
             position += batch.size_in_bytes() as u64;
         }
 
-        Ok(SegmentIndexes { offsets, times, max_timestamp: newest.timestamp, crc })
+        Ok(SegmentIndexes { offset_index, time_index, max_timestamp: newest.timestamp, crc })
     }
 }
 
@@ -127,7 +127,8 @@ impl SegmentIndexes {
 fn encode_tail(closed: &ClosedSegment, indexes: &SegmentIndexes, epochs: &LeaderEpochs) -> Bytes {
     let aborted: Vec<u8> = closed.aborted.iter().flat_map(AbortedTxn::encode).collect();
     let epochs = epochs.encode();
-    let sections: [&[u8]; 5] = [&indexes.offsets, &indexes.times, &aborted, epochs.as_bytes(), &closed.producers];
+    let sections: [&[u8]; 5] =
+        [&indexes.offset_index, &indexes.time_index, &aborted, epochs.as_bytes(), &closed.producers];
     let sections_len: usize = sections.iter().map(|section| section.len()).sum();
 
     let mut tail = BytesMut::with_capacity(sections_len + FOOTER_LEN);
@@ -153,8 +154,8 @@ fn encode_tail(closed: &ClosedSegment, indexes: &SegmentIndexes, epochs: &Leader
 #[derive(Debug, Clone)]
 pub struct SegmentFooter {
     start: Offset,
-    offsets: Bytes,
-    times: Bytes,
+    offset_index: Bytes,
+    time_index: Bytes,
     /// The aborted transactions with records or markers in the segment.
     pub aborted: Vec<AbortedTxn>,
     /// The leader epochs up to the segment's end.
@@ -189,22 +190,30 @@ impl SegmentFooter {
         }
 
         let mut remaining = bytes.clone();
-        let [offsets, times, aborted, epochs, producers] = lengths.map(|len| remaining.split_to(len));
+        let [offset_index, time_index, aborted, epochs, producers] = lengths.map(|len| remaining.split_to(len));
         let aborted = transaction_index::decode(&aborted).map_err(|error| damaged(&error.to_string()))?;
         let epochs = LeaderEpochs::decode(&epochs).map_err(|error| damaged(&error.to_string()))?.entries().to_vec();
 
-        Ok(SegmentFooter { start: u64_at(8) as Offset, offsets, times, aborted, epochs, producers, crc: u32_at(52) })
+        Ok(SegmentFooter {
+            start: u64_at(8) as Offset,
+            offset_index,
+            time_index,
+            aborted,
+            epochs,
+            producers,
+            crc: u32_at(52),
+        })
     }
 
     /// Returns the position from which to walk to reach `offset`.
     pub fn position_before(&self, offset: Offset) -> u64 {
-        OffsetIndex::new(self.start, &self.offsets).floor(offset).into()
+        OffsetIndex::new(self.start, &self.offset_index).floor(offset).into()
     }
 
     /// Returns a position past all batches with offsets before `end`, or `None` if reading must continue to the last
     /// batch.
     pub fn position_after(&self, end: Offset) -> Option<u64> {
-        let index = OffsetIndex::new(self.start, &self.offsets);
+        let index = OffsetIndex::new(self.start, &self.offset_index);
         // An entry holds its batch's last offset, so the batch of the first remaining entry may still be needed.
         let later = index.entries().skip_while(|entry| entry.offset < end - 1).nth(1);
         later.map(|entry| entry.position.into())
@@ -212,6 +221,6 @@ impl SegmentFooter {
 
     /// Returns an offset at or before the first record with this or a later timestamp.
     pub fn offset_before(&self, timestamp: Timestamp) -> Offset {
-        TimeIndex::new(self.start, &self.times).floor(timestamp)
+        TimeIndex::new(self.start, &self.time_index).floor(timestamp)
     }
 }

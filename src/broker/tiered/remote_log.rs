@@ -239,7 +239,7 @@ impl RemoteLog<'_> {
     ///
     /// # Errors
     /// [`RemoteStorageError`].
-    pub async fn start_behind(
+    pub async fn log_start_after(
         &self,
         name: &RemotePartitionDir,
         offset: Offset,

@@ -151,7 +151,7 @@ impl RemoteLogState {
     }
 
     /// Returns the offset up to which records were uploaded or deleted.
-    pub fn reach(&self) -> Offset {
+    pub fn covered_end(&self) -> Offset {
         self.end().unwrap_or(0).max(self.log_start)
     }
 

@@ -144,7 +144,7 @@ impl Simulation {
         };
         let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
         let broker = &mut self.brokers[index];
-        broker.manager.done(&task, outcome);
+        broker.manager.apply_outcome(&task, outcome);
         if let (Some(copied), Some(state)) = (broker.manager.copied_to(), broker.manager.state()) {
             broker.log_start = broker.log_start.max(state.log_start);
             // Delete uploaded segments from the local disk immediately.
@@ -259,9 +259,9 @@ fn disabling_tiering_deletes_the_remote_objects() {
     let Some(TieringTask::Write { number, state }) = manager.next(&local, NOW) else { panic!("it writes first") };
     assert!(state.segments.is_empty() && state.garbage.len() == 2);
     let task = TieringTask::Write { number, state: state.clone() };
-    manager.done(&task, TieringTaskOutcome::Written);
+    manager.apply_outcome(&task, TieringTaskOutcome::Written);
     assert_eq!(manager.next(&local, NOW), Some(TieringTask::Delete(state.garbage.clone())));
-    manager.done(&TieringTask::Delete(state.garbage), TieringTaskOutcome::Deleted);
+    manager.apply_outcome(&TieringTask::Delete(state.garbage), TieringTaskOutcome::Deleted);
     assert_eq!(manager.next(&local, NOW), None);
 }
 
@@ -278,8 +278,8 @@ fn gap_between_remote_and_local_logs_stops_all_tasks() {
     for (found, lacking) in [(None, 0..8), (older, 4..8)] {
         let mut manager = RemoteLogManager::new(2);
         let local = sim.local(0);
-        manager.done(&TieringTask::Load, TieringTaskOutcome::Loaded(found));
-        assert_eq!((manager.lacking(&local), manager.next(&local, NOW)), (Some(lacking), None));
+        manager.apply_outcome(&TieringTask::Load, TieringTaskOutcome::Loaded(found));
+        assert_eq!((manager.missing_offsets(&local), manager.next(&local, NOW)), (Some(lacking), None));
         assert!(manager.next(&LocalLogState { log_start: 8, ..local }, NOW).is_some(), "DeleteRecords gives them up");
     }
 }

@@ -90,7 +90,7 @@ pub struct RemoteStorageTopic {
     /// The latest state of each partition.
     pub partitions: BTreeMap<i32, RemoteLogState>,
     /// A warning for each origin that contains records missing from this incarnation.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// An incarnation of a topic, with the latest state of each partition.
@@ -144,7 +144,7 @@ fn find_missing_records(
     for (index, (_, state)) in &origin.states {
         let Some(end) = state.end() else { continue };
         let diverged_at = shared.get(index).copied().unwrap_or(Offset::MAX);
-        let from = restored.get(index).map_or(0, RemoteLogState::reach).max(state.log_start);
+        let from = restored.get(index).map_or(0, RemoteLogState::covered_end).max(state.log_start);
         let to = end.min(diverged_at);
 
         if from < to {
@@ -157,8 +157,9 @@ fn find_missing_records(
         }
     }
 
-    let has_own_records =
-        restored.iter().any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.reach() > *diverged_at));
+    let has_own_records = restored
+        .iter()
+        .any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.covered_end() > *diverged_at));
     diverged_records.map(|description| (description, has_own_records))
 }
 
@@ -312,7 +313,7 @@ impl RemoteTopicCatalog {
         let Some(incarnation) = self.select_current(name, &incarnations)? else { return Ok(None) };
 
         let partitions = self.files.with_inherited(&incarnation.states).await.map_err(failed)?;
-        let notes = self.check_origins(incarnation, &partitions, &incarnations)?;
+        let warnings = self.check_origins(incarnation, &partitions, &incarnations)?;
 
         let latest = incarnation
             .partition_states()
@@ -322,7 +323,7 @@ impl RemoteTopicCatalog {
             topic_id: incarnation.name.topic_id,
             info: latest.map(|state| state.topic.clone()).unwrap_or_default(),
             partitions,
-            notes,
+            warnings,
         }))
     }
 

@@ -63,26 +63,26 @@ pub(super) enum Answer {
 pub(super) struct BrokerProcess {
     pub(super) manager: ReplicaManager,
     /// Whether a write to its disk has failed.
-    pub(super) failed: Arc<AtomicBool>,
+    pub(super) has_disk_failed: Arc<AtomicBool>,
     isr_requests: tokio::sync::mpsc::UnboundedReceiver<IsrChangeRequest>,
     pub(super) image: MetadataImage,
     /// The number of metadata log entries that the broker has applied.
-    applied: usize,
+    applied_count: usize,
     pub(super) incarnation: Uuid,
     /// The broker epoch, once the broker is registered.
     pub(super) epoch: Option<i64>,
     /// The broker epoch of the previous run if it shut down cleanly, as recorded in the data directory.
     pub(super) previous_epoch: Option<i64>,
     /// Whether the broker is waiting for a controlled shutdown.
-    pub(super) leaving: bool,
+    pub(super) is_shutting_down: bool,
     /// The position of the next fetch. `None` while a fetch is in flight, and before the first fetch.
     pub(super) position: Option<FetchPosition>,
     /// The number of turns left before the broker resends its fetch.
-    pub(super) patience: usize,
+    pub(super) turns_until_refetch: usize,
     /// The group coordinator. It is loaded on the first request while the broker is the leader.
     pub(super) coordinator: Option<Coordinator>,
     /// The high watermark that readers saw, by leader epoch.
-    pub(super) shown: BTreeMap<i32, Offset>,
+    pub(super) exposed_high_watermarks: BTreeMap<i32, Offset>,
 }
 
 /// The broker that runs on a simulated Windows file system.
@@ -93,16 +93,16 @@ pub(super) struct Node {
     pub(super) fs: Arc<MemoryFs>,
     pub(super) clock: Arc<ManualClock>,
     /// The wall clock's skew, in milliseconds.
-    pub(super) wrong: i64,
+    pub(super) clock_skew_ms: i64,
     /// Whether the disk is full, or soon will be.
-    pub(super) full: bool,
+    pub(super) is_disk_full: bool,
     /// The broker epoch at the last clean shutdown. Cleared on restart.
-    pub(super) stopped: Option<i64>,
+    pub(super) clean_shutdown_epoch: Option<i64>,
     /// How many times the data directory has been given a new id.
-    pub(super) formatted: u8,
+    pub(super) format_count: u8,
     /// Whether the disk is slow, which delays everything that depends on it.
-    pub(super) slow: bool,
-    pub(super) up: Option<BrokerProcess>,
+    pub(super) is_disk_slow: bool,
+    pub(super) process: Option<BrokerProcess>,
 }
 
 impl Node {
@@ -110,32 +110,32 @@ impl Node {
         Node {
             fs: Arc::new(MemoryFs::new()),
             clock: ManualClock::new(NOW),
-            wrong: 0,
-            full: false,
-            stopped: None,
-            formatted: 0,
-            slow: false,
-            up: None,
+            clock_skew_ms: 0,
+            is_disk_full: false,
+            clean_shutdown_epoch: None,
+            format_count: 0,
+            is_disk_slow: false,
+            process: None,
         }
     }
 }
 
 impl World {
     pub(super) fn up(&mut self, id: NodeId) -> Option<&mut BrokerProcess> {
-        self.nodes.get_mut(&id)?.up.as_mut()
+        self.nodes.get_mut(&id)?.process.as_mut()
     }
 
     pub(super) fn is_up(&self, id: NodeId) -> bool {
-        self.nodes[&id].up.is_some()
+        self.nodes[&id].process.is_some()
     }
 
     pub(super) fn partition(&self, id: NodeId) -> Option<Arc<Partition>> {
-        self.nodes[&id].up.as_ref()?.manager.get(TOPIC, 0)
+        self.nodes[&id].process.as_ref()?.manager.get(TOPIC, 0)
     }
 
     /// Returns the wall clock time of a broker.
     pub(super) fn wall(&self, id: NodeId) -> Timestamp {
-        NOW + self.nodes[&id].wrong
+        NOW + self.nodes[&id].clock_skew_ms
     }
 
     pub(super) fn monotonic(&self, id: NodeId) -> Duration {
@@ -146,11 +146,11 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         // Free up disk space before the restart.
         node.fs.fail_at(None);
-        node.full = false;
-        node.stopped = None;
+        node.is_disk_full = false;
+        node.clean_shutdown_epoch = None;
 
-        let failed = Arc::new(AtomicBool::new(false));
-        let has_failed = failed.clone();
+        let has_disk_failed = Arc::new(AtomicBool::new(false));
+        let has_failed = has_disk_failed.clone();
         let disk: SharedFs =
             if id == ON_WINDOWS { SimulatedWindowsFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
         let fs = ErrorReportingFs::wrap(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
@@ -160,36 +160,42 @@ impl World {
         let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();
         let isr_requests = manager.isr_requests().unwrap();
 
-        node.up = Some(BrokerProcess {
+        node.process = Some(BrokerProcess {
             manager,
-            failed,
+            has_disk_failed,
             isr_requests,
             image: MetadataImage::default(),
-            applied: 0,
+            applied_count: 0,
             incarnation: Uuid::random(),
             epoch: None,
             previous_epoch,
-            leaving: false,
+            is_shutting_down: false,
             position: None,
-            patience: 0,
+            turns_until_refetch: 0,
             coordinator: None,
-            shown: BTreeMap::new(),
+            exposed_high_watermarks: BTreeMap::new(),
         });
         self.trace(|| format!("{id} starts, stopped cleanly at {previous_epoch:?}"));
     }
 
     /// Registers the broker or sends a heartbeat. The broker may lead once it has applied its own registration.
-    pub(super) fn beat(&mut self, id: NodeId) {
+    pub(super) fn heartbeat(&mut self, id: NodeId) {
         if !self.reaches(id, CONTROLLER) || !self.reaches(CONTROLLER, id) {
             return;
         }
 
-        let Some(up) = self.nodes[&id].up.as_ref() else { return };
+        let Some(up) = self.nodes[&id].process.as_ref() else { return };
         let incarnation = up.incarnation;
         let previous_epoch = up.previous_epoch;
         if let Some(epoch) = up.epoch {
             let is_caught_up = up.image.broker(id).is_some_and(|known| known.epoch == epoch);
-            let beat = BrokerHeartbeatState { id, epoch, is_caught_up, want_fence: false, want_shut_down: up.leaving };
+            let beat = BrokerHeartbeatState {
+                id,
+                epoch,
+                is_caught_up,
+                want_fence: false,
+                want_shut_down: up.is_shutting_down,
+            };
             self.decide(None, |image| match plan::heartbeat(image, &beat) {
                 Ok((_, records)) => Ok(records),
                 Err(refusal) => panic!("a heartbeat of {id} is refused: {refusal:?}"),
@@ -218,9 +224,9 @@ impl World {
             return;
         }
 
-        let hides_lost_disk = self.wrong == InjectedBug::ElectsTheLastLeader;
+        let hides_lost_disk = self.injected_bug == InjectedBug::ElectsTheLastLeader;
         let mut log_dir = Uuid([u8::try_from(id).unwrap() + 1; 16]);
-        log_dir.0[0] = if hides_lost_disk { 0 } else { self.nodes[&id].formatted };
+        log_dir.0[0] = if hides_lost_disk { 0 } else { self.nodes[&id].format_count };
         let has_lost_logs = !hides_lost_disk && self.up(id).unwrap().manager.has_lost_logs();
         let mut registration = NewBrokerRegistration {
             incarnation_id: incarnation,
@@ -229,7 +235,7 @@ impl World {
         };
 
         registration.previous_epoch = previous_epoch.unwrap_or(-1);
-        if self.wrong == InjectedBug::HidesItsFall {
+        if self.injected_bug == InjectedBug::HidesItsFall {
             registration.previous_epoch = self.controllers.image.broker(id).map_or(-1, |known| known.epoch);
         }
         self.decide(None, |image| Ok(plan::register_broker(image, &registration, false).unwrap()));
@@ -238,7 +244,7 @@ impl World {
     /// Reports where the broker's log ends if the partition has no leader. The controller may then elect one.
     fn report_log_end(&mut self, id: NodeId, epoch: i64) {
         let now = self.controllers.now;
-        let up = self.nodes[&id].up.as_ref().unwrap();
+        let up = self.nodes[&id].process.as_ref().unwrap();
         if up.image.broker(id).is_none_or(|known| known.epoch != epoch) {
             return;
         }
@@ -248,7 +254,7 @@ impl World {
         self.controllers.log_ends.report(&self.controllers.image, id, epoch, &ends, now);
         let image = &self.controllers.image;
         let patience = self.patience();
-        let records = match self.wrong {
+        let records = match self.injected_bug {
             InjectedBug::ElectsTheLastLeader => plan::elect_last_leader(image, id),
             _ => self.controllers.log_ends.elect(image, id, patience, now),
         };
@@ -267,23 +273,23 @@ impl World {
 
         let some = 1 + self.one_of(4);
         let end = self.controllers.log.len();
-        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.as_mut()) else { return };
-        if up.applied == end {
+        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut()) else { return };
+        if up.applied_count == end {
             return;
         }
 
-        let to = (up.applied + 1).max(end.saturating_sub(some));
-        for record in self.controllers.log[up.applied..to].iter().flatten() {
+        let to = (up.applied_count + 1).max(end.saturating_sub(some));
+        for record in self.controllers.log[up.applied_count..to].iter().flatten() {
             up.image.apply(record).unwrap();
         }
-        up.applied = to;
+        up.applied_count = to;
         self.apply_metadata(id);
     }
 
     fn apply_metadata(&mut self, id: NodeId) {
-        let min_in_sync = if self.wrong == InjectedBug::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
+        let min_in_sync = if self.injected_bug == InjectedBug::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
         let log = self.log.clone();
-        let forgets = self.wrong == InjectedBug::ForgetsBatchesInFlight;
+        let forgets = self.injected_bug == InjectedBug::ForgetsBatchesInFlight;
 
         let up = self.up(id).unwrap();
         let Some(spec) = spec(&up.image, id, min_in_sync, log) else { return };
@@ -298,7 +304,7 @@ impl World {
             if up.manager.has(&spec.id) {
                 up.manager.apply(vec![spec]);
                 up.position = None;
-                up.patience = 0;
+                up.turns_until_refetch = 0;
                 self.resign(id);
                 self.trace(|| format!("{id} has no replica any more"));
             }
@@ -322,7 +328,7 @@ impl World {
         let Some(partition) = up.manager.get(TOPIC, 0) else { return };
         if spec.leader_epoch != before || spec.leader == id {
             up.position = None;
-            up.patience = 0;
+            up.turns_until_refetch = 0;
         }
 
         let leader = spec.leader;
@@ -342,8 +348,8 @@ impl World {
         }
 
         let up = self.up(id).unwrap();
-        if up.patience > 0 {
-            up.patience -= 1;
+        if up.turns_until_refetch > 0 {
+            up.turns_until_refetch -= 1;
             return;
         }
 
@@ -357,7 +363,7 @@ impl World {
             },
         };
 
-        up.patience = FETCH_TIMEOUT_TURNS;
+        up.turns_until_refetch = FETCH_TIMEOUT_TURNS;
         self.messages.push_back(Message::Fetch { from: id, to: leader, at: position, epoch });
     }
 
@@ -399,7 +405,9 @@ impl World {
         let now = self.wall(id);
 
         let done = match answer {
-            Answer::Records(data) if self.wrong == InjectedBug::RefusesAnEarlierBatch && begins_before(&data, &at) => {
+            Answer::Records(data)
+                if self.injected_bug == InjectedBug::RefusesAnEarlierBatch && begins_before(&data, &at) =>
+            {
                 Err(FollowerAppendError::Overtaken)
             }
             Answer::Records(data) => partition.append_fetched(&at, data, now),
@@ -407,7 +415,7 @@ impl World {
                 self.trace(|| format!("{id} at {at:?} learns that epoch {epoch} ends at {end}"));
                 partition.truncate_diverging(&at, epoch, end, now)
             }
-            Answer::OutOfRange(log) if self.wrong == InjectedBug::BeginsAtTheEnd => {
+            Answer::OutOfRange(log) if self.injected_bug == InjectedBug::BeginsAtTheEnd => {
                 partition.handle_offset_out_of_range(&at, log.end..log.end, now)
             }
             Answer::OutOfRange(log) => partition.handle_offset_out_of_range(&at, log, now),
@@ -427,7 +435,7 @@ impl World {
         };
 
         let up = self.up(id).unwrap();
-        up.patience = 0;
+        up.turns_until_refetch = 0;
         up.position = position;
     }
 
@@ -469,7 +477,7 @@ impl World {
 
     /// Randomly decides whether a slow broker skips this turn.
     pub(super) fn is_slow(&mut self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.slow) && !self.chance(10)
+        self.nodes.get(&id).is_some_and(|node| node.is_disk_slow) && !self.chance(10)
     }
 
     pub(super) fn ask_controller(&mut self, id: NodeId) {

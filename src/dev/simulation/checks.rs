@@ -19,10 +19,10 @@ impl World {
             let Some(partition) = self.partition(id).filter(|partition| partition.is_leader()) else { continue };
             let epoch = partition.leader_epoch();
             let shown = partition.high_watermark();
-            let known = *self.led.entry(epoch).or_insert(id);
+            let known = *self.leaders_by_epoch.entry(epoch).or_insert(id);
             assert_eq!(known, id, "{id} leads in epoch {epoch}, which is {known}'s");
             let up = self.up(id).unwrap();
-            let before = up.shown.insert(epoch, shown).unwrap_or(0);
+            let before = up.exposed_high_watermarks.insert(epoch, shown).unwrap_or(0);
             assert!(shown >= before, "the high watermark of {id} fell from {before} to {shown}");
         }
     }
@@ -41,17 +41,17 @@ impl World {
         for log in &logs {
             let LogSnapshot { id, start, end, .. } = log;
             assert_eq!(log.start + offset(log.values.len()), *end, "{id} lacks offsets before its end");
-            let deleted = self.deleted;
+            let deleted = self.deleted_to;
             assert!(*start <= deleted, "{id} lacks the records before {start}, and only {deleted} was deleted");
             // A deposed leader that has not heard of its successor accepts any sequence number from an unknown
             // producer.
-            let good = if self.truly_leads(*id) { *end } else { log.mark };
+            let good = if self.truly_leads(*id) { *end } else { log.high_watermark };
             self.check_sequences(log, good);
         }
 
         for one in &logs {
             for other in &logs {
-                let both = one.start.max(other.start)..one.mark.min(other.mark);
+                let both = one.start.max(other.start)..one.high_watermark.min(other.high_watermark);
                 let ours = one.records(&both);
                 let theirs = other.records(&both);
                 let differ = || (both.start..).zip(ours.iter().zip(theirs)).find(|(_, (one, other))| one != other);
@@ -61,15 +61,15 @@ impl World {
 
         for log in &logs {
             let known = offset(self.readable.len());
-            let shown = log.start..log.mark.min(known);
+            let shown = log.start..log.high_watermark.min(known);
             let is_same = log.records(&shown) == self.readable.get(index_range(&shown)).unwrap_or_default();
             assert!(is_same, "{} shows readers other records than they were shown", log.id);
-            self.readable.extend_from_slice(log.records(&(known..log.mark)));
+            self.readable.extend_from_slice(log.records(&(known..log.high_watermark)));
         }
 
         let partition = self.controllers.image.partition(TOPIC, 0).unwrap();
         let may_lead = |id: &NodeId| partition.isr.contains(id) || partition.eligible.contains(id);
-        let must_have = |id: &NodeId| self.truly_leads(*id) || may_lead(id) && !self.damaged.contains_key(id);
+        let must_have = |id: &NodeId| self.truly_leads(*id) || may_lead(id) && !self.power_loss_epochs.contains_key(id);
         for log in logs.iter().filter(|log| must_have(&log.id)) {
             let id = log.id;
             let all = log.start..offset(self.readable.len());
@@ -100,7 +100,7 @@ impl World {
             && !partition.is_reassigning()
             && partition.eligible.is_empty()
             && partition.last_known_eligible.is_empty()
-            && !partition.recovering
+            && !partition.is_leader_recovering
             && self.corrupted.is_empty()
             && all.len() == partition.replicas.len()
             && NODES.iter().all(is_gone)
@@ -130,7 +130,7 @@ struct LogSnapshot {
     id: NodeId,
     start: Offset,
     end: Offset,
-    mark: Offset,
+    high_watermark: Offset,
     values: Vec<String>,
 }
 
@@ -138,8 +138,8 @@ impl LogSnapshot {
     fn new(id: NodeId, partition: &Partition, committed: &[String]) -> LogSnapshot {
         let start = partition.log_start_offset();
         let end = partition.log_end_offset();
-        let mark = partition.high_watermark();
-        LogSnapshot { id, start, end, mark, values: values(partition, committed) }
+        let high_watermark = partition.high_watermark();
+        LogSnapshot { id, start, end, high_watermark, values: values(partition, committed) }
     }
 
     /// Returns the records in `offsets`, clipped to the log's range.

@@ -28,7 +28,7 @@ pub(super) const KEY: &[u8] = b"k";
 pub(super) struct Producer {
     pub(super) id: ProducerId,
     /// The number of the next batch. It advances even if that batch never reaches the broker.
-    next: i32,
+    next_batch: i32,
     /// The unacknowledged batches.
     queue: VecDeque<Sent>,
     /// The broker that the producer is sending to.
@@ -37,7 +37,7 @@ pub(super) struct Producer {
 
 struct Sent {
     sequence: i32,
-    under_way: Option<InFlightBatch>,
+    in_flight: Option<InFlightBatch>,
 }
 
 /// A batch that the leader has appended, and that is awaiting replication.
@@ -49,7 +49,7 @@ struct InFlightBatch {
 
 impl Producer {
     pub(super) fn new(id: ProducerId) -> Producer {
-        Producer { id, next: 0, queue: VecDeque::new(), leader: None }
+        Producer { id, next_batch: 0, queue: VecDeque::new(), leader: None }
     }
 
     fn batch(&self, sequence: i32, now: Timestamp) -> Bytes {
@@ -68,7 +68,7 @@ impl Producer {
         if self.id < 0 {
             self.queue.clear();
         }
-        self.queue.iter_mut().for_each(|sent| sent.under_way = None);
+        self.queue.iter_mut().for_each(|sent| sent.in_flight = None);
         self.leader = None;
     }
 
@@ -119,11 +119,11 @@ impl World {
             producer.leader = Some(node);
         }
 
-        let queue_index = match producer.queue.iter().position(|sent| sent.under_way.is_none()) {
+        let queue_index = match producer.queue.iter().position(|sent| sent.in_flight.is_none()) {
             Some(queue_index) => queue_index,
             None if producer.queue.len() < IN_FLIGHT => {
-                producer.queue.push_back(Sent { sequence: producer.next, under_way: None });
-                producer.next += 1;
+                producer.queue.push_back(Sent { sequence: producer.next_batch, in_flight: None });
+                producer.next_batch += 1;
                 producer.queue.len() - 1
             }
             None => return,
@@ -143,7 +143,7 @@ impl World {
         match answer {
             Ok((appended, Some(append))) => {
                 let offset = appended.first_offset;
-                producer.queue[queue_index].under_way = Some(InFlightBatch { partition, append, offset });
+                producer.queue[queue_index].in_flight = Some(InFlightBatch { partition, append, offset });
             }
             Ok((appended, None)) => {
                 producer.queue.remove(queue_index);
@@ -178,7 +178,7 @@ impl World {
         let leads = |id: &NodeId| self.partition(*id).is_some_and(|partition| partition.is_leader());
         let Some(node) = NODES.into_iter().find(leads) else { return };
         let producer = &self.producers[producer_index];
-        let first = producer.queue.front().map_or(producer.next, |sent| sent.sequence);
+        let first = producer.queue.front().map_or(producer.next_batch, |sent| sent.sequence);
         if producer.id < 0 || first == 0 {
             return;
         }
@@ -202,7 +202,7 @@ impl World {
             let mut refused = false;
             let mut done = Vec::new();
             producer.queue.retain(|sent| {
-                let Some(in_flight) = &sent.under_way else { return true };
+                let Some(in_flight) = &sent.in_flight else { return true };
                 match in_flight.partition.replication_result(in_flight.append) {
                     None => true,
                     Some(Ok(())) => {

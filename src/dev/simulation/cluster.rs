@@ -45,7 +45,7 @@ pub(super) struct Broker {
     config: LogConfig,
     up: Option<(Arc<ReplicaManager>, Arc<Partition>)>,
     /// The number of disk operations that the follower has replicated, or `None` if there is no follower.
-    copied: Option<usize>,
+    replicated_operations: Option<usize>,
 }
 
 /// A coordinator, and its requests to other brokers.
@@ -55,7 +55,7 @@ impl Broker {
     pub(super) fn new(topic: &str, partition: i32) -> Broker {
         let id = TopicPartition::new(topic, partition);
         let config = LogConfig { segment_bytes: 4096, ..LogConfig::default() };
-        Broker { id, fs: Arc::new(MemoryFs::new()), epoch: 0, config, up: None, copied: None }
+        Broker { id, fs: Arc::new(MemoryFs::new()), epoch: 0, config, up: None, replicated_operations: None }
     }
 
     /// Sets the broker's log configuration.
@@ -65,7 +65,7 @@ impl Broker {
 
     /// Creates a broker whose partition has a follower.
     pub(super) fn replicated(topic: &str, partition: i32) -> Broker {
-        Broker { copied: Some(0), ..Broker::new(topic, partition) }
+        Broker { replicated_operations: Some(0), ..Broker::new(topic, partition) }
     }
 
     pub(super) fn id(&self) -> &TopicPartition {
@@ -100,7 +100,7 @@ impl Broker {
             if self.epoch % 8 == 2 { SimulatedWindowsFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new("/data"), "test").unwrap();
         let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
-        let replicas = if self.copied.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };
+        let replicas = if self.replicated_operations.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };
 
         let spec = PartitionSpec {
             id: self.id.clone(),
@@ -129,7 +129,7 @@ impl Broker {
 
     /// Brings the follower, if any, up to the leader's log end.
     pub(super) fn replicate(&mut self, now: Duration) {
-        let (Some((_, partition)), Some(copied)) = (&self.up, &mut self.copied) else { return };
+        let (Some((_, partition)), Some(copied)) = (&self.up, &mut self.replicated_operations) else { return };
 
         let from = PartitionReadParams {
             offset: partition.log_end_offset(),
@@ -147,7 +147,7 @@ impl Broker {
     /// Promotes the follower to leader. The caller must start the broker next.
     pub(super) fn fail_over(&mut self) {
         self.up = None;
-        if let Some(copied) = &mut self.copied {
+        if let Some(copied) = &mut self.replicated_operations {
             // Always picking the last choice keeps every operation up to `copied`.
             self.fs = Arc::new(self.fs.crash(*copied, &mut |count| count - 1));
             *copied = self.fs.operations();
@@ -201,7 +201,7 @@ pub(super) struct Cluster {
     /// Transaction markers in flight to their partitions.
     markers: Vec<TxnMarker>,
     /// Transactional ids for which the coordinator is backing off before it retries writing the transaction's end.
-    resting: Vec<String>,
+    backing_off: Vec<String>,
     next_id: ProducerId,
     next_token: u64,
     /// A trace of the events so far.
@@ -219,7 +219,7 @@ impl Cluster {
             transactions: None,
             groups: None,
             markers: Vec::new(),
-            resting: Vec::new(),
+            backing_off: Vec::new(),
             next_id: 100,
             next_token: 0,
             event_log: Vec::new(),
@@ -285,7 +285,7 @@ impl Cluster {
             self.groups = None;
         } else if broker == self.transaction_coordinator() {
             self.transactions = None;
-            self.resting.clear();
+            self.backing_off.clear();
             // Markers sent by the killed coordinator may still arrive.
             let mut markers = std::mem::take(&mut self.markers);
             markers.retain(|_| self.chance(50));
@@ -372,7 +372,7 @@ impl Cluster {
         {
             match call {
                 TxnCoordinatorRpc::WriteMarker(marker) => self.markers.push(marker),
-                TxnCoordinatorRpc::Rest(id) => self.resting.push(id),
+                TxnCoordinatorRpc::Rest(id) => self.backing_off.push(id),
                 TxnCoordinatorRpc::AllocateProducerId => {
                     self.next_id += 1;
                     let answer = TxnCoordinatorRpcResult::ProducerId(Ok(self.next_id));
@@ -391,12 +391,12 @@ impl Cluster {
 
     /// Returns whether there are markers that were not written yet.
     pub(super) fn has_markers(&self) -> bool {
-        !self.markers.is_empty() || !self.resting.is_empty()
+        !self.markers.is_empty() || !self.backing_off.is_empty()
     }
 
     /// Delivers one of the markers. It is sent again if it cannot be written, or if the response is lost.
     pub(super) fn deliver_marker(&mut self) {
-        if let Some(id) = self.resting.pop() {
+        if let Some(id) = self.backing_off.pop() {
             self.answer(TxnCoordinatorRpcResult::Rested(id));
         }
         if self.markers.is_empty() {

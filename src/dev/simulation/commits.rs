@@ -40,18 +40,18 @@ pub(super) struct Coordinator {
     /// The leader epoch in which the coordinator was loaded.
     epoch: LeaderEpoch,
     /// Writes awaiting replication, with their offsets, in order.
-    under_way: VecDeque<(CoordinatorWriteId, Offset, Option<PendingProduceAck>)>,
+    pending_writes: VecDeque<(CoordinatorWriteId, Offset, Option<PendingProduceAck>)>,
     /// The offset of the last write.
-    written: Offset,
+    last_written_offset: Offset,
 }
 
 /// The consumer of the group.
 #[derive(Debug, Default)]
 pub(super) struct Committer {
     /// The next offset to commit.
-    next: Offset,
+    next_offset: Offset,
     /// The pending commit's offset, and the broker it was sent to.
-    waits: Option<(Offset, NodeId)>,
+    pending_commit: Option<(Offset, NodeId)>,
     /// The last acknowledged commit, and the offset of its record.
     pub(super) committed: Option<(Offset, Offset)>,
 }
@@ -59,7 +59,7 @@ pub(super) struct Committer {
 impl Committer {
     /// Abandons the pending commit if it was sent to `node`, which has stopped or is no longer the coordinator.
     pub(super) fn forget(&mut self, node: NodeId) {
-        self.waits.take_if(|(_, waits_for)| *waits_for == node);
+        self.pending_commit.take_if(|(_, waits_for)| *waits_for == node);
     }
 }
 
@@ -75,7 +75,7 @@ pub(super) fn commit_value(key: &[u8], value: Option<&[u8]>) -> String {
 impl World {
     /// Commits the next offset. If a commit is still pending, usually keeps waiting instead.
     pub(super) fn commit_offset(&mut self) {
-        if self.committer.waits.is_some() && self.chance(90) {
+        if self.committer.pending_commit.is_some() && self.chance(90) {
             return;
         }
         let leads = |id: &NodeId| self.partition(*id).is_some_and(|partition| partition.is_leader());
@@ -85,10 +85,10 @@ impl World {
         }
 
         let node = leaders[self.one_of(leaders.len())];
-        let offset = self.committer.next;
+        let offset = self.committer.next_offset;
         let now = self.wall(node);
-        self.committer.next += 1;
-        self.committer.waits = Some((offset, node));
+        self.committer.next_offset += 1;
+        self.committer.pending_commit = Some((offset, node));
         let token = PendingRequestId(u64::try_from(offset).unwrap());
         let Some(coordinator) = self.coordinate(node) else { return };
         let step = coordinator.groups.commit(token.into(), request(offset), now);
@@ -100,7 +100,7 @@ impl World {
     fn coordinate(&mut self, node: NodeId) -> Option<&mut Coordinator> {
         let partition = self.partition(node).unwrap();
         let now = self.wall(node);
-        let wrong = self.wrong;
+        let wrong = self.injected_bug;
         let epoch = partition.leader_epoch();
         let coordinator = &mut self.up(node).unwrap().coordinator;
 
@@ -122,7 +122,13 @@ impl World {
                 GroupCoordinatorResult::default(),
                 "a group without members does not wait"
             );
-            *coordinator = Some(Coordinator { groups, partition, epoch, under_way: VecDeque::new(), written: -1 });
+            *coordinator = Some(Coordinator {
+                groups,
+                partition,
+                epoch,
+                pending_writes: VecDeque::new(),
+                last_written_offset: -1,
+            });
         }
         coordinator.as_mut()
     }
@@ -147,7 +153,7 @@ impl World {
             let Some(coordinator) = self.up(node).and_then(|up| up.coordinator.as_mut()) else { return };
             match coordinator.partition.append_acks_all(batch::<GroupCoordinatorShard>(&records, now).unwrap(), now) {
                 Ok((appended, replication)) => {
-                    coordinator.under_way.push_back((id, appended.first_offset, replication));
+                    coordinator.pending_writes.push_back((id, appended.first_offset, replication));
                 }
                 Err(PartitionAppendError::Log(AppendError::Storage(error))) => return self.stop_on(node, &error),
                 Err(error) => {
@@ -162,16 +168,19 @@ impl World {
         let Reply::Commit(reply) = reply else { panic!("a commit is answered with {reply:?}") };
         let error = reply.topics[0].1[0].1;
         let offset = Offset::try_from(token.0).unwrap();
-        if self.committer.waits != Some((offset, node)) {
+        if self.committer.pending_commit != Some((offset, node)) {
             return;
         }
 
-        self.committer.waits = None;
+        self.committer.pending_commit = None;
         if error == ErrorCode::NONE {
-            let at =
-                self.up(node).and_then(|up| up.coordinator.as_ref()).map(|coordinator| coordinator.written).unwrap();
+            let at = self
+                .up(node)
+                .and_then(|up| up.coordinator.as_ref())
+                .map(|coordinator| coordinator.last_written_offset)
+                .unwrap();
             self.committer.committed = Some((offset, at));
-            self.seen.committed += 1;
+            self.stats.committed += 1;
             self.trace(|| format!("{node} has committed {offset}, at {at}"));
         }
     }
@@ -181,12 +190,12 @@ impl World {
         for node in NODES {
             let now = self.wall(node);
             while let Some(coordinator) = self.up(node).and_then(|up| up.coordinator.as_mut())
-                && let Some((id, at, replication)) = coordinator.under_way.front().copied()
+                && let Some((id, at, replication)) = coordinator.pending_writes.front().copied()
                 && let Some(end) =
                     replication.map_or(Some(Ok(())), |append| coordinator.partition.replication_result(append))
             {
-                coordinator.under_way.pop_front();
-                coordinator.written = at;
+                coordinator.pending_writes.pop_front();
+                coordinator.last_written_offset = at;
                 let step = coordinator.groups.on_written(id, end, now);
                 self.take_step(node, step);
             }

@@ -32,13 +32,13 @@ pub(super) struct Controllers {
     pub(super) log: Vec<Vec<MetadataRecord>>,
     /// The term of the active controller, or of the last one.
     term: u32,
-    crashed: bool,
+    has_crashed: bool,
     /// The time of the controllers.
     pub(super) now: Duration,
     /// The log end offsets that brokers have reported to the active controller.
     pub(super) log_ends: ReportedReplicaLogEnds,
-    pub(super) damage: CorruptReplicaReports,
-    under_way: Option<Decision>,
+    pub(super) corrupt_replicas: CorruptReplicaReports,
+    pending_decision: Option<Decision>,
     /// The latest snapshot: the number of log entries that it covers, and the image as records.
     snapshot: (usize, Vec<MetadataRecord>),
 }
@@ -53,7 +53,7 @@ struct Decision {
 impl Controllers {
     /// Returns whether there is no uncommitted proposal.
     pub(super) fn is_idle(&self) -> bool {
-        self.under_way.is_none()
+        self.pending_decision.is_none()
     }
 
     /// Returns the current image and the images that may soon follow: after the proposal in flight, after `more`, and
@@ -66,7 +66,7 @@ impl Controllers {
         };
 
         let mut images = vec![self.image.clone()];
-        images.extend(self.under_way.as_ref().map(|decision| with(&self.image, &decision.records)));
+        images.extend(self.pending_decision.as_ref().map(|decision| with(&self.image, &decision.records)));
         if !more.is_empty() {
             images.push(with(&self.image, more));
         }
@@ -85,7 +85,7 @@ impl Controllers {
 
     /// Returns whether a new proposal can be made now.
     fn may_decide(&self) -> bool {
-        !self.crashed && self.under_way.is_none()
+        !self.has_crashed && self.pending_decision.is_none()
     }
 }
 
@@ -102,7 +102,7 @@ impl World {
         }
         match plan(&self.controllers.image) {
             Ok(records) => {
-                self.controllers.under_way = Some(Decision { records, requester });
+                self.controllers.pending_decision = Some(Decision { records, requester });
                 if self.chance(70) {
                     self.agree();
                 }
@@ -118,7 +118,7 @@ impl World {
 
     /// Commits the proposal in flight.
     pub(super) fn agree(&mut self) {
-        let Some(Decision { records, requester }) = self.controllers.under_way.take() else { return };
+        let Some(Decision { records, requester }) = self.controllers.pending_decision.take() else { return };
         self.commit(records);
         if let Some((to, id)) = requester {
             let partition = self.controllers.image.partition(TOPIC, 0).unwrap();
@@ -154,13 +154,13 @@ impl World {
 
         let Some(before) = before else { return };
         let is_elsewhere = before.replicas.iter().any(|node| !now.replicas.contains(node));
-        self.seen.moved += usize::from(is_elsewhere);
+        self.stats.moved += usize::from(is_elsewhere);
         if leader >= 0 && before.leader != leader {
-            self.seen.eligible_led += usize::from(before.eligible.contains(&leader));
-            self.seen.longest_led += usize::from(before.needs_recovery());
+            self.stats.eligible_led += usize::from(before.eligible.contains(&leader));
+            self.stats.longest_led += usize::from(before.needs_recovery());
         }
         if leader >= 0 {
-            let known = *self.led.entry(epoch).or_insert(leader);
+            let known = *self.leaders_by_epoch.entry(epoch).or_insert(leader);
             assert_eq!(known, leader, "two leaders in epoch {epoch}");
         }
     }
@@ -168,14 +168,14 @@ impl World {
     /// Crashes the active controller. Its pending proposal is either committed, as if it had reached a majority, or
     /// lost. Either way, the requester times out.
     pub(super) fn crash_controller(&mut self) {
-        if self.controllers.crashed {
+        if self.controllers.has_crashed {
             return;
         }
-        self.controllers.crashed = true;
+        self.controllers.has_crashed = true;
         let term = self.controllers.term;
         self.trace(|| format!("the controller of term {term} crashes"));
 
-        if let Some(Decision { records, requester }) = self.controllers.under_way.take() {
+        if let Some(Decision { records, requester }) = self.controllers.pending_decision.take() {
             let survives = self.chance(50);
             self.trace(|| format!("what it had under way survives: {survives}"));
             if survives {
@@ -189,7 +189,7 @@ impl World {
 
     /// Elects a new active controller, which has all committed records.
     pub(super) fn take_over(&mut self) {
-        if !self.controllers.crashed {
+        if !self.controllers.has_crashed {
             return;
         }
 
@@ -201,9 +201,9 @@ impl World {
         assert!(rebuilt == *image, "a snapshot and the log after it rebuild another image");
 
         self.controllers.image = rebuilt;
-        self.controllers.crashed = false;
+        self.controllers.has_crashed = false;
         self.controllers.log_ends = ReportedReplicaLogEnds::default();
-        self.controllers.damage = CorruptReplicaReports::default();
+        self.controllers.corrupt_replicas = CorruptReplicaReports::default();
         self.controllers.term += 1;
         let term = self.controllers.term;
         self.trace(|| format!("a controller is active in term {term}"));

@@ -21,7 +21,7 @@ impl World {
     pub(super) fn corrupt(&mut self) {
         let partition = self.controllers.image.partition(TOPIC, 0).unwrap().clone();
         let is_settled = self.corrupted.is_empty() && !partition.is_reassigning() && self.are_all_in_place();
-        if !is_settled || self.nodes.values().any(|node| node.full) {
+        if !is_settled || self.nodes.values().any(|node| node.is_disk_full) {
             return;
         }
 
@@ -32,7 +32,7 @@ impl World {
             let id = candidates.remove(self.one_of(candidates.len()));
             self.corrupt_replica(id);
         }
-        self.seen.corrupted_two += usize::from(self.corrupted.len() == 2);
+        self.stats.corrupted_two += usize::from(self.corrupted.len() == 2);
     }
 
     fn corrupt_replica(&mut self, id: NodeId) {
@@ -74,7 +74,7 @@ impl World {
 
     /// Scrubs a broker's log, and sends its damage report to the controller.
     pub(super) fn report_damage(&mut self, id: NodeId) {
-        let manager = &self.nodes[&id].up.as_ref().unwrap().manager;
+        let manager = &self.nodes[&id].process.as_ref().unwrap().manager;
         if self.corrupted.contains(&id) {
             LogScrubProgress::new(manager, 0).step(manager, u64::MAX);
         }
@@ -86,10 +86,10 @@ impl World {
         // The simulated disks fail more often than a broker would tolerate.
         let report = |replica: &CorruptReplica| CorruptReplicaReport { can_replace: true, ..replica.report() };
         let reports: Vec<_> = damaged.iter().map(report).collect();
-        self.controllers.damage.update(id, &reports);
+        self.controllers.corrupt_replicas.update(id, &reports);
         let Some(CorruptReplica { partition, .. }) = damaged.into_iter().next() else { return };
 
-        let (actions, records) = self.controllers.damage.plan(&self.controllers.image, id, &reports);
+        let (actions, records) = self.controllers.corrupt_replicas.plan(&self.controllers.image, id, &reports);
         if !records.is_empty() {
             self.decide(None, |_| Ok(records));
         } else if self.controllers.is_idle() {
@@ -110,7 +110,7 @@ impl World {
         up.position = None;
         self.resign(id);
         self.corrupted.remove(&id);
-        self.seen.repaired += 1;
+        self.stats.repaired += 1;
         self.trace(|| format!("{id} sets its damaged log aside"));
     }
 
@@ -119,7 +119,7 @@ impl World {
         for id in NODES {
             let is_repairing = self.up(id).is_some_and(|up| !up.manager.repairing().is_empty());
             if is_repairing && self.chance(10) && self.may_fall(id, false) {
-                self.seen.interrupted_repairs += 1;
+                self.stats.interrupted_repairs += 1;
                 self.kill(id, self.may_fall(id, true));
             }
         }

@@ -19,7 +19,7 @@ use super::{NODES, TOPIC, World};
 impl World {
     /// Kills a broker. With `power`, its machine also loses power, and with it everything that was not synced.
     pub(super) fn kill(&mut self, id: NodeId, power: bool) {
-        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.take()) else { return };
+        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.process.take()) else { return };
         drop(up);
         self.forget(id);
         self.trace(|| format!("{id} is killed, power {power}"));
@@ -31,11 +31,11 @@ impl World {
     /// Simulates a power loss after `at` disk operations, discarding unsynced data. The broker is marked as damaged
     /// (see [`promise`](super::promise)).
     fn lose_power(&mut self, id: NodeId, at: usize) {
-        self.seen.lost_power += 1;
-        self.damaged.extend(self.controllers.image.broker(id).map(|known| (id, known.epoch)));
+        self.stats.lost_power += 1;
+        self.power_loss_epochs.extend(self.controllers.image.broker(id).map(|known| (id, known.epoch)));
         if !self.keeps_eligible {
             // The other brokers must not fail now.
-            self.cut.clear();
+            self.cut_links.clear();
             self.nodes.values().for_each(|node| node.fs.fail_at(None));
         }
         self.cut_disk(id, at);
@@ -51,32 +51,32 @@ impl World {
     pub(super) fn lose_disk(&mut self, id: NodeId) {
         self.kill(id, false);
         self.lose_power(id, self.nodes[&id].fs.operations());
-        self.seen.lost_disks += 1;
+        self.stats.lost_disks += 1;
         let is_new = self.chance(70);
         let node = self.nodes.get_mut(&id).unwrap();
         node.fs = Arc::new(MemoryFs::new());
-        node.stopped = None;
-        node.full = false;
-        node.formatted += u8::from(is_new);
+        node.clean_shutdown_epoch = None;
+        node.is_disk_full = false;
+        node.format_count += u8::from(is_new);
         self.trace(|| format!("{id} has lost its disk, new id {is_new}"));
     }
 
     /// Stops or kills all brokers at the same time, and crashes the active controller. If the durability guarantee
     /// allows it, one broker may also lose its disk or its unsynced data.
     pub(super) fn end_all(&mut self) {
-        if !self.damaged.is_empty() {
+        if !self.power_loss_epochs.is_empty() {
             return;
         }
 
         let kind = self.one_of(4);
         let victim = NODES[self.one_of(NODES.len())];
         let loses = kind >= 2 && self.may_lose_one_of_all();
-        self.seen.ended_all += 1;
+        self.stats.ended_all += 1;
         self.trace(|| format!("all brokers end, in way {kind}"));
 
         for id in NODES {
             match kind {
-                0 if self.damaged.is_empty() => self.stop(id),
+                0 if self.power_loss_epochs.is_empty() => self.stop(id),
                 0 => {}
                 _ => self.kill(id, false),
             }
@@ -93,13 +93,13 @@ impl World {
     /// Asks a broker for a controlled shutdown, or stops it without one.
     pub(super) fn ask_to_stop(&mut self, id: NodeId) {
         // While a broker that lost power may still be counted as in sync, the other brokers must keep running.
-        if !self.keeps_eligible && !self.damaged.is_empty() {
+        if !self.keeps_eligible && !self.power_loss_epochs.is_empty() {
             return;
         }
         let hands_over = self.chance(50);
         let Some(up) = self.up(id) else { return };
         if hands_over {
-            up.leaving = true;
+            up.is_shutting_down = true;
         } else {
             self.stop(id);
         }
@@ -109,13 +109,13 @@ impl World {
     /// data is lost.
     pub(super) fn stop(&mut self, id: NodeId) {
         // A broker that does not know its broker epoch cannot record which registration was stopped cleanly.
-        let is_registered = self.nodes[&id].up.as_ref().is_some_and(|up| up.epoch.is_some());
+        let is_registered = self.nodes[&id].process.as_ref().is_some_and(|up| up.epoch.is_some());
         if !is_registered && !self.may_fall(id, false) {
             return;
         }
 
         let may_lose = self.may_fall(id, true);
-        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.up.take()) else { return };
+        let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.process.take()) else { return };
         let now = self.wall(id);
         let from = self.nodes[&id].fs.operations();
 
@@ -127,16 +127,16 @@ impl World {
 
         let node = self.nodes.get_mut(&id).unwrap();
         let is_marked = node.fs.stat(&Path::new(DATA).join(CLEAN_SHUTDOWN)).unwrap().is_some();
-        node.stopped = closed.is_ok().then_some(epoch).filter(|_| is_marked);
-        let stopped = node.stopped;
+        node.clean_shutdown_epoch = closed.is_ok().then_some(epoch).filter(|_| is_marked);
+        let stopped = node.clean_shutdown_epoch;
         let to = node.fs.operations();
-        self.seen.stopped += usize::from(stopped.is_some());
+        self.stats.stopped += usize::from(stopped.is_some());
         self.trace(|| format!("{id} is stopped, cleanly at {stopped:?}, and ended at {end:?}"));
 
         if may_lose && self.chance(20) {
             let at = from + self.one_of(to - from + 1);
             self.trace(|| format!("its power is lost after {} of {} writes", at - from, to - from));
-            self.nodes.get_mut(&id).unwrap().stopped = None;
+            self.nodes.get_mut(&id).unwrap().clean_shutdown_epoch = None;
             self.lose_power(id, at);
         } else if stopped.is_some() && self.corrupted.is_empty() && self.chance(30) {
             self.trace(|| "its power is lost after that".to_owned());
@@ -147,7 +147,7 @@ impl World {
     /// Stops every broker that has had a failed disk write.
     pub(super) fn stop_on_failures(&mut self) {
         for id in NODES {
-            if self.nodes[&id].up.as_ref().is_some_and(|up| up.failed.load(Ordering::Relaxed)) {
+            if self.nodes[&id].process.as_ref().is_some_and(|up| up.has_disk_failed.load(Ordering::Relaxed)) {
                 self.stop_on(id, &"its disk has failed");
             }
         }
@@ -160,7 +160,7 @@ impl World {
     }
 
     /// Simulates a full disk: one of the next writes fails, and so do all later writes.
-    pub(super) fn fill(&mut self, id: NodeId) {
+    pub(super) fn fill_disk(&mut self, id: NodeId) {
         if !self.may_fall(id, false) {
             return;
         }
@@ -174,12 +174,12 @@ impl World {
             is_permanent: true,
             partial_write_bytes,
         }));
-        node.full = true;
+        node.is_disk_full = true;
         self.trace(|| format!("the disk of {id} is full"));
     }
 
     /// Either advances a broker's monotonic clock, so that it detects lagging followers, or skews its wall clock.
-    pub(super) fn leap(&mut self, id: NodeId) {
+    pub(super) fn jump_clock(&mut self, id: NodeId) {
         if self.chance(50) {
             let leap = Duration::from_millis(1 + self.one_of(20_000) as u64);
             self.nodes[&id].clock.advance(leap);
@@ -189,7 +189,7 @@ impl World {
             }
         } else {
             let hours = [-6, -1, 0, 0, 1, 6][self.one_of(6)];
-            self.nodes.get_mut(&id).unwrap().wrong = hours * 3_600_000;
+            self.nodes.get_mut(&id).unwrap().clock_skew_ms = hours * 3_600_000;
             self.trace(|| format!("the clock of {id} is wrong by {hours} hours"));
             let now = self.wall(id);
             if let Some(partition) = self.partition(id) {
@@ -206,7 +206,7 @@ impl World {
         let topic_id = self.controllers.image.topic(TOPIC).unwrap().id;
         for id in NODES {
             if let Some(up) = self.up(id) {
-                up.patience = 0;
+                up.turns_until_refetch = 0;
                 // An ISR request that was lost gets no response, so the broker treats it as failed.
                 up.manager.handle_isr_response(
                     &TopicPartition::new(TOPIC, 0),
@@ -222,7 +222,7 @@ impl World {
         self.controllers.now += Duration::from_secs(1);
         for node in self.nodes.values_mut() {
             node.clock.advance(Duration::from_secs(1));
-            node.wrong = 0;
+            node.clock_skew_ms = 0;
         }
     }
 }

@@ -29,7 +29,7 @@ impl World {
     pub(super) fn run_maintenance(&mut self, id: NodeId) {
         let now = self.wall(id);
         let which = self.one_of(5);
-        let wrong = self.wrong;
+        let wrong = self.injected_bug;
         let Some(partition) = self.partition(id) else { return };
         let manager = &self.up(id).unwrap().manager;
 
@@ -77,8 +77,8 @@ impl World {
 
         let to = from + 1 + self.one_of(usize::try_from(to - from).unwrap()) as Offset;
         let start = partition.delete_records(to).unwrap();
-        self.deleted = self.deleted.max(start);
-        self.seen.deleted += 1;
+        self.deleted_to = self.deleted_to.max(start);
+        self.stats.deleted += 1;
         self.trace(|| format!("{id} deletes the records before {start}"));
     }
 

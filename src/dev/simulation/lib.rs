@@ -109,25 +109,25 @@ struct World {
     producers: Vec<Producer>,
     committer: Committer,
     /// Links that are cut, as pairs of sender and receiver.
-    cut: BTreeSet<(NodeId, NodeId)>,
+    cut_links: BTreeSet<(NodeId, NodeId)>,
     messages: VecDeque<Message>,
     acknowledged: BTreeMap<Offset, String>,
     /// The values of all records that have been below some high watermark, indexed by offset.
     readable: Vec<String>,
     /// The offset up to which some leader has deleted records.
-    deleted: Offset,
-    led: BTreeMap<i32, NodeId>,
+    deleted_to: Offset,
+    leaders_by_epoch: BTreeMap<i32, NodeId>,
     /// The log settings of the topic.
     log: LogConfig,
     /// Whether replicas that leave the ISR stay eligible.
     keeps_eligible: bool,
     /// Brokers that lost power but may still count as in sync or eligible, with their broker epochs at that time.
-    damaged: BTreeMap<NodeId, i64>,
+    power_loss_epochs: BTreeMap<NodeId, i64>,
     /// Brokers whose corrupted log has not been set aside yet.
     corrupted: BTreeSet<NodeId>,
     /// The injected bug, if any.
-    wrong: InjectedBug,
-    seen: RunStats,
+    injected_bug: InjectedBug,
+    stats: RunStats,
     event_log: Vec<String>,
 }
 
@@ -197,7 +197,7 @@ impl std::ops::AddAssign for RunStats {
 }
 
 impl World {
-    fn new(seed: u64, wrong: InjectedBug) -> World {
+    fn new(seed: u64, injected_bug: InjectedBug) -> World {
         let mut choose = choices(seed);
         let keeps_eligible = choose(2) == 1;
         let log = World::log_config(&mut choose);
@@ -207,18 +207,18 @@ impl World {
             nodes: NODES.iter().map(|id| (*id, Node::new())).collect(),
             producers: [-1, 0, 1].map(Producer::new).into_iter().collect(),
             committer: Committer::default(),
-            cut: BTreeSet::new(),
+            cut_links: BTreeSet::new(),
             messages: VecDeque::new(),
             acknowledged: BTreeMap::new(),
             readable: Vec::new(),
-            deleted: 0,
-            led: BTreeMap::new(),
+            deleted_to: 0,
+            leaders_by_epoch: BTreeMap::new(),
             log,
             keeps_eligible,
-            damaged: BTreeMap::new(),
+            power_loss_epochs: BTreeMap::new(),
             corrupted: BTreeSet::new(),
-            wrong,
-            seen: RunStats::default(),
+            injected_bug,
+            stats: RunStats::default(),
             event_log: Vec::new(),
         };
 
@@ -231,7 +231,7 @@ impl World {
 
         while !NODES.iter().all(|id| world.controllers.image.broker(*id).is_some_and(|broker| broker.is_active())) {
             for id in NODES {
-                world.beat(id);
+                world.heartbeat(id);
                 world.agree();
                 world.receive_metadata(id);
             }
@@ -268,7 +268,7 @@ impl World {
     }
 
     fn reaches(&self, from: NodeId, to: NodeId) -> bool {
-        !self.cut.contains(&(from, to))
+        !self.cut_links.contains(&(from, to))
     }
 
     /// Starts a new phase: picks the slow brokers, and sometimes repairs the links. Returns whether the phase is calm,
@@ -276,14 +276,14 @@ impl World {
     fn turn(&mut self) -> bool {
         let calm = self.chance(50);
         if calm && self.chance(70) {
-            self.cut.clear();
+            self.cut_links.clear();
         }
 
         for id in NODES {
             let slow = !calm && self.chance(15);
-            self.nodes.get_mut(&id).unwrap().slow = slow;
+            self.nodes.get_mut(&id).unwrap().is_disk_slow = slow;
         }
-        let slow: Vec<_> = NODES.into_iter().filter(|id| self.nodes[id].slow).collect();
+        let slow: Vec<_> = NODES.into_iter().filter(|id| self.nodes[id].is_disk_slow).collect();
         self.trace(|| format!("calm {calm}, slow {slow:?}"));
         calm
     }
@@ -291,7 +291,7 @@ impl World {
     /// Runs one step: a random event, followed by the per-step checks.
     fn run_step(&mut self, calm: bool) {
         self.clear_recovered_brokers();
-        let calm = calm || !self.keeps_eligible && !self.damaged.is_empty();
+        let calm = calm || !self.keeps_eligible && !self.power_loss_epochs.is_empty();
 
         let id = NODES[self.one_of(NODES.len())];
         self.nodes[&id].clock.advance(TURN);
@@ -307,7 +307,7 @@ impl World {
             200..=439 => self.fetch(id),
             440..=779 => self.deliver(),
             780..=879 => self.receive_metadata(id),
-            880..=909 => self.beat(id),
+            880..=909 => self.heartbeat(id),
             910..=919 => self.agree(),
             920..=929 => self.fence(id),
             930..=949 if !self.is_up(id) => self.start(id),
@@ -319,26 +319,26 @@ impl World {
             970..=974 | 989..=991 | 1_013 if !self.corrupted.is_empty() => {}
             970..=971 => self.delete_records(),
             972..=974 => self.reassign(),
-            975..=982 => self.leap(id),
+            975..=982 => self.jump_clock(id),
             983..=988 => {
                 let power = self.chance(30) && self.may_fall(id, true);
                 if power || self.may_fall(id, false) {
                     self.kill(id, power);
                 }
             }
-            989..=991 => self.fill(id),
+            989..=991 => self.fill_disk(id),
             992..=994 => self.crash_controller(),
             995..=1_001 => {
                 let other = [CONTROLLER, 0, 1, 2, 3][self.one_of(NODES.len() + 1)];
                 if other != id {
                     self.trace(|| format!("{id} and {other} are cut off"));
-                    self.cut.insert((id, other));
+                    self.cut_links.insert((id, other));
                     if self.chance(70) {
-                        self.cut.insert((other, id));
+                        self.cut_links.insert((other, id));
                     }
                 }
             }
-            1_002..=1_009 => self.cut.clear(),
+            1_002..=1_009 => self.cut_links.clear(),
             1_010..=1_011 => self.lose_messages(),
             1_012 if self.may_fall(id, true) => self.lose_disk(id),
             1_013 => self.end_all(),
@@ -371,8 +371,8 @@ impl World {
 
     /// Stops all faults, and runs the cluster until it has fully recovered. Panics if it does not.
     fn heal(&mut self) {
-        self.cut.clear();
-        self.nodes.values_mut().for_each(|node| node.slow = false);
+        self.cut_links.clear();
+        self.nodes.values_mut().for_each(|node| node.is_disk_slow = false);
         for step in 0..HEALING {
             self.take_over();
             for id in NODES {
@@ -380,7 +380,7 @@ impl World {
                     self.start(id);
                 }
                 self.receive_metadata(id);
-                self.beat(id);
+                self.heartbeat(id);
                 self.agree();
                 self.fetch(id);
                 self.ask_controller(id);

@@ -23,7 +23,7 @@ impl World {
         let reassignment = ReassignmentTarget { topic: TOPIC.into(), partition: 0, target, may_change_factor: true };
 
         let records = match &reassignment.target {
-            Some(target) if self.wrong == InjectedBug::MovesTooSoon => self.moved_already(target),
+            Some(target) if self.injected_bug == InjectedBug::MovesTooSoon => self.moved_already(target),
             _ => plan::reassign(&self.controllers.image, &reassignment).unwrap_or_default(),
         };
 
@@ -31,7 +31,7 @@ impl World {
             return;
         }
         if self.decide(None, |_| Ok(records)) {
-            self.seen.cancelled += usize::from(reassignment.target.is_none());
+            self.stats.cancelled += usize::from(reassignment.target.is_none());
             self.trace(|| format!("the replicas are to be {:?}", reassignment.target));
         }
     }

@@ -48,7 +48,7 @@ impl World {
         if !self.keeps_eligible {
             return !power || self.are_all_in_place();
         }
-        if !power && self.damaged.is_empty() {
+        if !power && self.power_loss_epochs.is_empty() {
             return true;
         }
         self.controllers.images(&self.messages, &[]).iter().all(|image| self.holds(image, Some(id)))
@@ -65,13 +65,13 @@ impl World {
     /// leader may have lost power.
     pub(super) fn patience(&self) -> Duration {
         let last = &self.controllers.image.partition(TOPIC, 0).map(|partition| partition.last_known_eligible.clone());
-        let has_fallen = last.iter().flatten().any(|id| self.damaged.contains_key(id));
+        let has_fallen = last.iter().flatten().any(|id| self.power_loss_epochs.contains_key(id));
         Duration::from_secs(if has_fallen { u32::MAX.into() } else { 2 })
     }
 
     /// Returns whether these records may be committed without losing acknowledged records.
     pub(super) fn may_change(&self, records: &[MetadataRecord]) -> bool {
-        if self.damaged.is_empty() {
+        if self.power_loss_epochs.is_empty() {
             return true;
         }
         self.keeps_eligible
@@ -86,12 +86,12 @@ impl World {
         let survives = |other: NodeId| Some(other) != crashing && self.survives(other, image);
 
         // The leader may add a broker to the ISR based on a fetch from before that broker crashed.
-        let leads = self.nodes.get(leader).is_some_and(|node| node.up.is_some());
+        let leads = self.nodes.get(leader).is_some_and(|node| node.process.is_some());
         let is_active = |other: &NodeId| image.broker(*other).is_some_and(BrokerImage::is_active);
         let may_join = |other: &NodeId| leads && replicas.contains(other) && is_active(other);
 
         // A broker whose disk is full may still join the ISR before it stops.
-        let is_full = |other: &NodeId| replicas.contains(other) && self.nodes[other].full;
+        let is_full = |other: &NodeId| replicas.contains(other) && self.nodes[other].is_disk_full;
         let counts = |other: &NodeId| isr.contains(other) || may_join(other) || is_full(other);
 
         let crashed = NODES.into_iter().filter(counts).filter(|other| !survives(*other)).count();
@@ -105,12 +105,12 @@ impl World {
         let image = &self.controllers.image;
         let in_sync = &image.partition(TOPIC, 0).unwrap().isr;
         let in_place = |node: NodeId| {
-            let up = self.nodes[&node].up.as_ref().filter(|up| !up.leaving);
+            let up = self.nodes[&node].process.as_ref().filter(|up| !up.is_shutting_down);
             let epoch = up.and_then(|up| up.epoch);
             image.broker(node).is_some_and(|known| known.is_active() && Some(known.epoch) == epoch)
         };
         in_sync.len() > usize::try_from(MIN_IN_SYNC).unwrap()
-            && self.damaged.is_empty()
+            && self.power_loss_epochs.is_empty()
             && self.controllers.is_idle()
             && NODES.into_iter().all(in_place)
     }
@@ -119,21 +119,21 @@ impl World {
     fn survives(&self, id: NodeId, image: &MetadataImage) -> bool {
         let (node, Some(known)) = (&self.nodes[&id], image.broker(id)) else { return false };
         let was_stopped = |epoch: Option<i64>| epoch == Some(known.epoch);
-        let survives = match &node.up {
+        let survives = match &node.process {
             Some(up) => known.incarnation_id == up.incarnation || was_stopped(up.previous_epoch),
-            None => was_stopped(node.stopped),
+            None => was_stopped(node.clean_shutdown_epoch),
         };
-        survives && !node.full && !self.damaged.contains_key(&id)
+        survives && !node.is_disk_full && !self.power_loss_epochs.contains_key(&id)
     }
 
     /// Removes brokers from `damaged` once no earlier ISR request can make them count as in sync or eligible again.
     pub(super) fn clear_recovered_brokers(&mut self) {
-        if self.damaged.is_empty() {
+        if self.power_loss_epochs.is_empty() {
             return;
         }
         let images = self.controllers.images(&self.messages, &[]);
         let keeps = self.keeps_eligible;
-        self.damaged.retain(|id, epoch| {
+        self.power_loss_epochs.retain(|id, epoch| {
             images.iter().any(|image| {
                 let partition = image.partition(TOPIC, 0).unwrap();
                 let counts = [&partition.isr, &partition.eligible, &partition.last_known_eligible];

@@ -28,7 +28,7 @@ fn run_with(seed: u64, wrong: InjectedBug, verbose: bool, faults: fn(&mut World)
         }
         world.heal();
         world.check_logs();
-        RunStats { acknowledged: world.acknowledged.len(), ..world.seen }
+        RunStats { acknowledged: world.acknowledged.len(), ..world.stats }
     }));
 
     if verbose {

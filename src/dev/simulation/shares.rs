@@ -56,8 +56,8 @@ const STEPS: usize = 800;
 struct Leader {
     machine: SharePartition,
     /// The write in flight to the share coordinator.
-    writing: Option<ShareUpdate>,
-    letters: Vec<DeadLetterRange>,
+    pending_write: Option<ShareUpdate>,
+    dead_letters: Vec<DeadLetterRange>,
 }
 
 /// An acknowledgement that is awaiting its response.
@@ -76,7 +76,7 @@ struct RecordHistory {
     was_rejected: bool,
     /// Whether a member knows that its decision took effect.
     is_final: bool,
-    is_buried: bool,
+    is_dead_lettered: bool,
 }
 
 struct Simulation {
@@ -87,11 +87,11 @@ struct Simulation {
     broker: Broker,
     coordinator: Option<Running<ShareCoordinatorShard>>,
     next_token: u64,
-    rules: SharePartitionConfig,
+    config: SharePartitionConfig,
     leader: Option<Leader>,
     leader_epoch: LeaderEpoch,
     /// Writes from earlier leaders that are still in flight.
-    late: Vec<ShareUpdate>,
+    late_writes: Vec<ShareUpdate>,
     log: Vec<ShareFetchBatchInfo>,
     log_start: Offset,
     records: BTreeMap<Offset, RecordHistory>,
@@ -119,7 +119,7 @@ impl Simulation {
             broker: Broker::new("__share_group_state", 0),
             coordinator: None,
             next_token: 0,
-            rules: SharePartitionConfig {
+            config: SharePartitionConfig {
                 lock_ms: LOCK_MS,
                 delivery_limit: LIMIT,
                 max_locks: 200,
@@ -128,7 +128,7 @@ impl Simulation {
             },
             leader: None,
             leader_epoch: 0,
-            late: Vec::new(),
+            late_writes: Vec::new(),
             log: Vec::new(),
             log_start: 0,
             records: BTreeMap::new(),
@@ -211,11 +211,11 @@ impl Simulation {
         }
 
         let state = read.unwrap();
-        let start = state.start.max(self.log_start);
-        let (machine, step) = SharePartition::load(self.rules.clone(), start, true, state.states.batches());
+        let start = state.start_offset.max(self.log_start);
+        let (machine, step) = SharePartition::load(self.config.clone(), start, true, state.states.batches());
         self.trace(format!("leader {epoch} begins at {start}"));
         self.leader_epoch = epoch;
-        self.leader = Some(Leader { machine, writing: None, letters: Vec::new() });
+        self.leader = Some(Leader { machine, pending_write: None, dead_letters: Vec::new() });
         self.follow(step);
     }
 
@@ -224,7 +224,7 @@ impl Simulation {
         let Some(leader) = self.leader.take() else { return };
         self.trace(format!("leader {} is killed", self.leader_epoch));
         if self.chance(50) {
-            self.late.extend(leader.writing);
+            self.late_writes.extend(leader.pending_write);
         }
         self.locked.clear();
         self.requests.clear();
@@ -251,10 +251,11 @@ impl Simulation {
         }
 
         let Some(leader) = &mut self.leader else { return };
-        leader.letters.extend(step.dead_letters);
-        if let Some(ShareStateChange { start, done, batches }) = step.write {
-            assert!(leader.writing.is_none(), "two writes are under way");
-            leader.writing = Some(ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches });
+        leader.dead_letters.extend(step.dead_letters);
+        if let Some(ShareStateChange { start_offset, completed_count, batches }) = step.write {
+            assert!(leader.pending_write.is_none(), "two writes are under way");
+            leader.pending_write =
+                Some(ShareUpdate { leader_epoch: self.leader_epoch, start_offset, completed_count, batches });
         }
     }
 
@@ -266,7 +267,7 @@ impl Simulation {
 
     /// Delivers the leader's pending write. If there is no response, the leader usually retries and sometimes gives up.
     fn write(&mut self) {
-        let Some(update) = self.leader.as_ref().and_then(|leader| leader.writing.clone()) else { return };
+        let Some(update) = self.leader.as_ref().and_then(|leader| leader.pending_write.clone()) else { return };
         let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
         let result = match written {
             Some(ShareStateChangeResult(result)) if !self.fails(15) => result,
@@ -276,14 +277,14 @@ impl Simulation {
 
         assert!(matches!(result, Ok(()) | Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)), "the leader gets {result:?}");
         let (now, Some(leader)) = (self.clock.now(), &mut self.leader) else { return };
-        leader.writing = None;
+        leader.pending_write = None;
         let step = leader.machine.on_written(result, now);
         self.follow(step);
     }
 
     /// Delivers a write of an earlier leader.
     fn write_late(&mut self) {
-        let Some(update) = self.late.pop() else { return };
+        let Some(update) = self.late_writes.pop() else { return };
         let is_fenced = update.leader_epoch < self.leader_epoch;
         let written = self.ask(|shard, token, now| shard.change(token, key(), STATE_EPOCH, update, now));
         if is_fenced && let Some(ShareStateChangeResult(result)) = written {
@@ -292,15 +293,15 @@ impl Simulation {
     }
 
     /// Writes the next range to the dead-letter topic. The leader may fail before it records the write.
-    fn bury(&mut self) {
-        let Some(leader) = self.leader.as_mut().filter(|leader| !leader.letters.is_empty()) else { return };
-        let letters = leader.letters.remove(0);
-        self.records.range_mut(letters.first..=letters.last).for_each(|(_, record)| record.is_buried = true);
+    fn write_dead_letters(&mut self) {
+        let Some(leader) = self.leader.as_mut().filter(|leader| !leader.dead_letters.is_empty()) else { return };
+        let letters = leader.dead_letters.remove(0);
+        self.records.range_mut(letters.first..=letters.last).for_each(|(_, record)| record.is_dead_lettered = true);
         if self.fails(20) {
             return self.resign();
         }
         if let Some(leader) = &mut self.leader {
-            let step = leader.machine.on_buried(letters);
+            let step = leader.machine.on_dead_letters_written(letters);
             self.follow(step);
         }
     }
@@ -356,9 +357,9 @@ impl Simulation {
 
     fn fetch(&mut self, member: usize) {
         let wanted = ShareAcquireLimit {
-            records: 1 + self.one_of(30) as i64,
+            max_records: 1 + self.one_of(30) as i64,
             is_strict: self.chance(50),
-            range: 10,
+            target_range_len: 10,
             dead_letter_delivery: 0,
         };
         let now = self.clock.now();
@@ -371,7 +372,7 @@ impl Simulation {
         let acquired = leader.machine.acquire(&MemberId::from(MEMBERS[member]), wanted, offset, batches, now);
         self.trace(format!("{} gets {acquired:?}", MEMBERS[member]));
 
-        for AcquiredOffsetRange { first, last, count } in acquired {
+        for AcquiredOffsetRange { first, last, delivery_count: count } in acquired {
             assert!(count <= LIMIT, "{first} to {last} are delivered {count} times");
             for offset in first..=last {
                 let record = self.records.get_mut(&offset).unwrap_or_else(|| panic!("there is no record at {offset}"));
@@ -441,7 +442,7 @@ impl Simulation {
             26..28 => self.disconnect(member),
             28 => self.delete(),
             29..32 => self.write_late(),
-            32..40 => self.bury(),
+            32..40 => self.write_dead_letters(),
             40..55 => self.produce(),
             55..110 => self.write(),
             110..140 => self.fetch(member),
@@ -458,7 +459,7 @@ impl Simulation {
     fn settle(&mut self) -> usize {
         self.is_calm = true;
         self.coordinate();
-        while !self.late.is_empty() {
+        while !self.late_writes.is_empty() {
             self.write_late();
         }
         self.elect();
@@ -478,8 +479,8 @@ impl Simulation {
         }
 
         for (offset, record) in &self.records {
-            let is_given_up = if self.rules.has_dead_letters {
-                record.is_buried
+            let is_given_up = if self.config.has_dead_letters {
+                record.is_dead_lettered
             } else {
                 record.was_rejected || record.deliveries >= LIMIT
             };
@@ -492,9 +493,13 @@ impl Simulation {
 
     /// Delivers all writes and dead letters.
     fn finish(&mut self) {
-        while self.leader.as_ref().is_some_and(|leader| leader.writing.is_some() || !leader.letters.is_empty()) {
+        while self
+            .leader
+            .as_ref()
+            .is_some_and(|leader| leader.pending_write.is_some() || !leader.dead_letters.is_empty())
+        {
             self.write();
-            self.bury();
+            self.write_dead_letters();
         }
     }
 }

@@ -65,7 +65,7 @@ struct Simulation {
     broker: Broker,
     manager: RemoteLogManager,
     /// Deposed leaders that do not yet know that they have been replaced.
-    former: Vec<(Arc<Partition>, RemoteLogManager)>,
+    former_leaders: Vec<(Arc<Partition>, RemoteLogManager)>,
     store: FaultyStore,
     files: RemoteSegmentStore,
     store_health: StoreHealth,
@@ -74,7 +74,7 @@ struct Simulation {
     acknowledged: BTreeMap<Offset, u64>,
     /// The offset below which records were deleted by a DeleteRecords request.
     deleted_to: Offset,
-    next: u64,
+    next_serial: u64,
     copied: usize,
     /// Injected bug: a local segment may be deleted before the state in the store lists its copy.
     forgets_the_state: bool,
@@ -146,14 +146,14 @@ impl Simulation {
             clock: ManualClock::new(NOW),
             broker: Broker::replicated(TOPIC, 0).with_config(config),
             manager: RemoteLogManager::new(0),
-            former: Vec::new(),
+            former_leaders: Vec::new(),
             store,
             files: RemoteSegmentStore::new(objects).in_parts_of(PART),
             store_health: StoreHealth::Fine,
             sent: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             deleted_to: 0,
-            next: 0,
+            next_serial: 0,
             copied: 0,
             forgets_the_state,
             event_log: Vec::new(),
@@ -187,7 +187,7 @@ impl Simulation {
         } else {
             let manager = std::mem::replace(&mut self.manager, RemoteLogManager::new(0));
             if self.one_of(2) == 0 {
-                self.former.push((self.partition(), manager));
+                self.former_leaders.push((self.partition(), manager));
             }
             self.broker.fail_over();
         }
@@ -196,11 +196,11 @@ impl Simulation {
 
     fn produce(&mut self) {
         let mut builder = BatchBuilder::new(BatchOptions::default());
-        let value = format!("{:<150}", self.next);
+        let value = format!("{:<150}", self.next_serial);
         builder.append(self.clock.now(), None, Some(value.as_bytes()), std::iter::empty());
         let appended = self.partition().append(builder.build().unwrap(), self.clock.now()).unwrap();
-        self.sent.insert(appended.first_offset, self.next);
-        self.next += 1;
+        self.sent.insert(appended.first_offset, self.next_serial);
+        self.next_serial += 1;
     }
 
     /// Lets the follower fetch, which acknowledges all records.
@@ -237,7 +237,7 @@ impl Simulation {
         let now = self.clock.now();
         let local =
             collect_log_state(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
-        assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.event_log);
+        assert_eq!(self.manager.missing_offsets(&local), None, "{:#?}", self.event_log);
         let Some(task) = self.manager.next(&local, now) else { return false };
 
         self.choose_store_faults();
@@ -257,7 +257,7 @@ impl Simulation {
             }
         }
 
-        self.manager.done(&task, outcome);
+        self.manager.apply_outcome(&task, outcome);
         assert!(task != TieringTask::Load || self.manager.check(&local), "{:#?}", self.event_log);
         apply_to_log(&partition, &self.manager);
         true
@@ -265,7 +265,7 @@ impl Simulation {
 
     /// Lets a deposed leader execute one more task.
     fn work_late(&mut self) {
-        let Some((partition, mut manager)) = self.former.pop() else { return };
+        let Some((partition, mut manager)) = self.former_leaders.pop() else { return };
         let local =
             collect_log_state(&partition, RemoteTopicMetadata::default(), manager.stored_end(), self.clock.now())
                 .unwrap();
@@ -274,8 +274,8 @@ impl Simulation {
         let done = execute_task(&self.files, &partition, manager.epoch(), &task).now_or_never();
         self.event_log.push(format!("late, in epoch {}: {task:?}: {done:?}", manager.epoch()));
         if let Some(outcome) = done {
-            manager.done(&task, outcome);
-            self.former.push((partition, manager));
+            manager.apply_outcome(&task, outcome);
+            self.former_leaders.push((partition, manager));
         }
     }
 
@@ -358,7 +358,7 @@ impl Simulation {
 
     /// Stops all faults, and checks that the store contains exactly the segments that are needed.
     fn settle(&mut self) {
-        self.former.clear();
+        self.former_leaders.clear();
         self.store_health = StoreHealth::Fine;
         // An earlier leader may have left objects after the last sweep. The next leader finds them.
         self.broker.kill();

@@ -156,7 +156,7 @@ impl Restore {
                 let available = stored.topics.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
                 return Err(Failure::Message(format!("topic {name}: the store has {available}")));
             };
-            topic.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
+            topic.warnings.iter().for_each(|note| eprintln!("strandline: {note}"));
 
             let mut new = self.new_topic(&name, &topic);
             let mut messages = keep_retention(&mut new, &topic, &defaults);

@@ -193,7 +193,7 @@ impl ScanTopic {
                     Ok::<_, Failure>((topics.files, topic.ok_or_else(missing)?))
                 });
                 let (files, topic) = stored?;
-                for note in &topic.notes {
+                for note in &topic.warnings {
                     eprintln!("strandline: {note}");
                 }
 

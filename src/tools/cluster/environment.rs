@@ -143,7 +143,9 @@ impl BrokerSettings {
             for mechanism in enabled.chain(between_nodes.map(|config_key| values.get(config_key))) {
                 let keys = keys.of_mechanism(&mechanism);
                 let module = modules.iter().find(|(name, text)| name == section && is_module_of(text, &mechanism));
-                if let Some((_, text)) = module.filter(|_| keys.own(key::SASL_JAAS_CONFIG).flatten().is_none()) {
+                if let Some((_, text)) =
+                    module.filter(|_| keys.prefixed_value(key::SASL_JAAS_CONFIG).flatten().is_none())
+                {
                     self.set(&keys.name_of(key::SASL_JAAS_CONFIG), text);
                 }
             }

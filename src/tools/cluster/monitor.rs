@@ -25,7 +25,7 @@ pub(super) fn kill_on_failure(
 ) -> watch::Receiver<Option<String>> {
     let bucket_failed = broker.node().bucket.as_ref().map(|bucket| bucket.failed());
     let disk_failed = broker.disk_failed();
-    let superseded = broker.controller().superseded();
+    let superseded = broker.controller().wait_until_superseded();
     let directory_lost = directory_lost(broker, data_dir, clock);
 
     let failed = async move {

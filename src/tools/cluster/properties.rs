@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
-use strandline_config::{ConfigScope, shown};
+use strandline_config::{ConfigScope, redacted};
 
 /// Property names and values. The `Debug` output redacts passwords, because it may be logged.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -13,7 +13,9 @@ pub(super) struct Properties(pub(super) Vec<(String, String)>);
 
 impl fmt::Debug for Properties {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.iter().map(|(name, value)| (name, shown(ConfigScope::Broker, name, value)))).finish()
+        f.debug_map()
+            .entries(self.iter().map(|(name, value)| (name, redacted(ConfigScope::Broker, name, value))))
+            .finish()
     }
 }
 

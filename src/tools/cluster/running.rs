@@ -619,7 +619,7 @@ async fn join_cluster(
 ) -> Result<(), StartError> {
     tokio::select! {
         joined = broker.join(endpoints) => joined.map_err(StartError::Join),
-        Some(reason) = broker.controller().superseded() => {
+        Some(reason) = broker.controller().wait_until_superseded() => {
             Err(StartError::Join(ApiError::new(ErrorCode::INCONSISTENT_VOTER_SET, reason)))
         }
         cause = broker.node().shutdown.supervisor().failed() => Err(BrokerStartError::Panicked(cause).into()),

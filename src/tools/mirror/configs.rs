@@ -163,7 +163,7 @@ impl Plan {
             // Prefer the recorded id: a source older than Kafka 2.8 may have been assigned topic ids after the mirror
             // topic was created.
             let topic_id = copy.source().map_or(topic_id, mirror::topic_of);
-            self.set(copy, name, &mirror::extended(earlier, topic_id));
+            self.set(copy, name, &mirror::append_entry(earlier, topic_id));
         }
 
         if let Some(failovers) = original.failovers() {

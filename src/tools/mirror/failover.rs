@@ -217,7 +217,7 @@ async fn stop_at(
 
 fn stopped_at(copy: &Configs, ends: &[Offset]) -> Edits {
     let entry = mirror::failover_entry(copy.source().unwrap_or_default(), ends);
-    let failovers = mirror::extended(copy.failovers(), &entry);
+    let failovers = mirror::append_entry(copy.failovers(), &entry);
     configs::setting([(key::MIRROR_STATE.name(), STOPPED), (key::MIRROR_FAILOVERS.name(), &failovers)])
 }
 

@@ -130,11 +130,11 @@ impl Access {
                     SaslMechanism::Plain | SaslMechanism::OauthBearer | SaslMechanism::Gssapi => return None,
                 };
                 let salt = rand::random::<[u8; 20]>().to_vec();
-                let salted = rand::random::<[u8; 32]>().to_vec();
+                let salted_password = rand::random::<[u8; 32]>().to_vec();
                 Some(ScramCredentialChange {
                     user: user.clone(),
                     mechanism,
-                    new: Some(NewScramCredential { salt, salted, iterations }),
+                    new: Some(NewScramCredential { salt, salted_password, iterations }),
                 })
             });
             // A request may change only one credential per user.

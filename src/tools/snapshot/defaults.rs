@@ -40,7 +40,7 @@ fn topic_default(broker: &ConfigValues, key: &str) -> Option<String> {
 /// Returns whether a broker's static properties set the default of the topic config `key`, through any of its synonyms.
 fn is_property(broker: &ConfigValues, key: &str) -> bool {
     let synonyms = find(ConfigScope::Topic, key).map_or(&[][..], |def| def.synonyms);
-    broker.given(ConfigSource::StaticBroker).any(|(name, _)| synonyms.iter().any(|synonym| synonym.name == name))
+    broker.values_from(ConfigSource::StaticBroker).any(|(name, _)| synonyms.iter().any(|synonym| synonym.name == name))
 }
 
 /// Returns whether `value` retains records that `default` would delete. A negative duration means no limit.

@@ -303,7 +303,7 @@ impl AssembledLogDir {
 
 /// Returns whether the metadata contains SCRAM credentials, delegation tokens or sensitive broker configs.
 pub(super) fn contains_secrets(image: &MetadataImage) -> bool {
-    let brokers = image.configured(ResourceType::Broker);
+    let brokers = image.resources_with_configs(ResourceType::Broker);
     let mut configs = brokers.filter_map(|broker| image.configs(ResourceType::Broker, broker)).flatten();
     // As in Kafka, an unknown key counts as sensitive. That includes per-listener overrides.
     let has_sensitive_config =

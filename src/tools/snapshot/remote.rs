@@ -71,7 +71,7 @@ impl AssembledLogDir {
                     (None, Some(earlier)) => files.inherited(&name, &earlier, false).await.map_err(failed(&files))?,
                     (None, None) => RemoteLogState::none(),
                 };
-                let lacking = state.reach().max(offsets.start)..offsets.end;
+                let lacking = state.covered_end().max(offsets.start)..offsets.end;
                 if lacking.is_empty() { Ok(()) } else { Err(missing(&files, &name, lacking)) }
             })
         });

@@ -125,7 +125,8 @@ impl TlsServer {
     fn new(keys: &SecurityConfigReader<'_>, has_login: bool) -> Result<TlsServer, SecurityConfigError> {
         let settings = TlsSettings::from_config(keys)?;
         // As in Kafka, a SASL listener honors only its listener-specific `ssl.client.auth`.
-        let client_auth = if has_login { keys.own(key::SSL_CLIENT_AUTH) } else { Some(keys.get(key::SSL_CLIENT_AUTH)) };
+        let client_auth =
+            if has_login { keys.prefixed_value(key::SSL_CLIENT_AUTH) } else { Some(keys.get(key::SSL_CLIENT_AUTH)) };
         let client_auth = client_auth.unwrap_or_else(|| "none".to_owned());
         let rules = SslPrincipalMapper::parse(&keys.get(key::SSL_PRINCIPAL_MAPPING_RULES))?;
         let readings = AtomicU64::new(0);
@@ -319,7 +320,7 @@ impl SaslSettings {
 
         if logins.mechanisms.contains(&SaslMechanism::Plain) {
             let keys = keys.of_mechanism(SaslMechanism::Plain.name());
-            let text = keys.own(key::SASL_JAAS_CONFIG).flatten().ok_or_else(|| {
+            let text = keys.prefixed_value(key::SASL_JAAS_CONFIG).flatten().ok_or_else(|| {
                 let name = keys.name_of(key::SASL_JAAS_CONFIG);
                 SecurityConfigError(format!(
                     "{name} is not set: PLAIN needs users, as in CLASS required user_app=\"secret\";"
@@ -334,7 +335,7 @@ impl SaslSettings {
         ];
         for (mechanism, users) in scram_users {
             let keys = keys.of_mechanism(mechanism.name());
-            if let Some(text) = keys.own(key::SASL_JAAS_CONFIG).flatten() {
+            if let Some(text) = keys.prefixed_value(key::SASL_JAAS_CONFIG).flatten() {
                 *users = parse_passwords(&keys, &text)?;
             }
         }

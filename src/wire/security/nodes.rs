@@ -44,7 +44,7 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
     let with_context = |error| SecurityConfigError(format!("connections to other nodes on listener {name}: {error}"));
     let keys = SecurityConfigReader::of_listener(values, name).of_mechanism(mechanism);
     let is_kerberos = protocol.has_login() && SaslMechanism::named(mechanism) == Some(SaslMechanism::Gssapi);
-    if is_kerberos && keys.own(key::SASL_JAAS_CONFIG).flatten().is_none() {
+    if is_kerberos && keys.prefixed_value(key::SASL_JAAS_CONFIG).flatten().is_none() {
         return Err(with_context(SecurityConfigError(format!(
             "their mechanism is GSSAPI, which is Kafka's default, and {} is not set: name a keytab there, or choose another \
              mechanism with sasl.mechanism.inter.broker.protocol and sasl.mechanism.controller.protocol",
@@ -115,7 +115,7 @@ fn principal(values: &ConfigValues, name: &str, mechanism: &str) -> Option<Princ
 }
 
 fn login_module(keys: &SecurityConfigReader<'_>, mechanism: &str) -> Option<JaasLoginModule> {
-    jaas::parse(&keys.of_mechanism(mechanism).own(key::SASL_JAAS_CONFIG)??).ok()
+    jaas::parse(&keys.of_mechanism(mechanism).prefixed_value(key::SASL_JAAS_CONFIG)??).ok()
 }
 
 /// Validates the settings for connections between nodes. Returns warnings about settings that may not work, and about

@@ -36,7 +36,7 @@ impl ClusterMetadata {
         Ok(DelegationTokenConfig {
             key,
             max_lifetime: values.get(key::DELEGATION_TOKEN_MAX_LIFETIME_MS),
-            period: values.get(key::DELEGATION_TOKEN_EXPIRY_TIME_MS),
+            expiry_time_ms: values.get(key::DELEGATION_TOKEN_EXPIRY_TIME_MS),
         })
     }
 
@@ -51,7 +51,7 @@ impl ClusterMetadata {
         let token = self.read(|image| image.delegation_tokens().get(id).cloned());
         let token = token.filter(|token| !token.is_expired(now))?;
         let credential = rules.key.credential(hash, id)?;
-        Some(DelegationTokenCredential { owner: token.owner.name, credential, expires: token.expires })
+        Some(DelegationTokenCredential { owner: token.owner.name, credential, expires: token.expires_at })
     }
 
     /// Creates a token, and returns it with its HMAC.

@@ -178,7 +178,7 @@ impl ShareStatePersister {
 
                 let batches = result.state_batches.iter().filter_map(|batch| {
                     let state = ShareRecordState::from_code(batch.delivery_state)?;
-                    let value = DeliveryState { count: batch.delivery_count, state };
+                    let value = DeliveryState { delivery_count: batch.delivery_count, state };
                     Some(OffsetRun { first: batch.first_offset, last: batch.last_offset, value })
                 });
                 let batches = batches.collect();
@@ -198,7 +198,7 @@ impl ShareStatePersister {
         let state = state?;
         Ok(LoadedShareState {
             state_epoch: state.state_epoch,
-            start_offset: state.start,
+            start_offset: state.start_offset,
             batches: state.states.batches(),
         })
     }
@@ -217,15 +217,15 @@ impl ShareStatePersister {
                     first_offset: batch.first,
                     last_offset: batch.last,
                     delivery_state: batch.value.state.code(),
-                    delivery_count: batch.value.count,
+                    delivery_count: batch.value.delivery_count,
                 };
 
                 let partition = write::PartitionData {
                     partition: key.partition,
                     state_epoch,
                     leader_epoch: update.leader_epoch,
-                    start_offset: update.start,
-                    delivery_complete_count: update.done,
+                    start_offset: update.start_offset,
+                    delivery_complete_count: update.completed_count,
                     state_batches: update.batches.iter().map(batch).collect(),
                 };
                 let topic = write::WriteStateData { topic_id: key.topic_id, partitions: vec![partition] };
@@ -307,8 +307,8 @@ impl ShareStatePersister {
             shard.state(key).map_or(none, |state| ShareStateSummary {
                 state_epoch: state.state_epoch,
                 leader_epoch: state.leader_epoch,
-                start_offset: state.start,
-                completed_count: state.done,
+                start_offset: state.start_offset,
+                completed_count: state.completed_count,
             })
         })
     }

@@ -87,7 +87,7 @@ fn join() -> ClassicJoinRequest {
         protocol_type: "consumer".into(),
         protocols: vec![ClassicMemberProtocol { name: "range".into(), metadata: Bytes::new() }],
         reason: None,
-        fresh_id: Uuid([1; 16]),
+        new_member_id: Uuid([1; 16]),
         requires_known_member_id: true,
         supports_skipping_assignment: true,
     }

@@ -106,7 +106,7 @@ impl TransactionCoordinator {
     /// The data directory is in an object store, and the broker stopped before it had stored the markers.
     pub(crate) async fn wait_for_markers(&self, transactional_id: &str) -> Result<(), ErrorCode> {
         let settled = self.send_request::<TxnCompletedReply>(transactional_id, |shard, token, _| {
-            shard.settle(token, transactional_id)
+            shard.wait_for_transition(token, transactional_id)
         });
         if self.markers.node.bucket.is_some() {
             return settled.await.map(drop);

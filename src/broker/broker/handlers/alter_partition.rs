@@ -126,7 +126,7 @@ fn result(image: &MetadataImage, topic_id: Uuid, index: i32, code: ErrorCode, le
         result.leader_id = partition.leader;
         result.leader_epoch = partition.leader_epoch;
         result.isr = partition.isr.clone();
-        result.leader_recovery_state = i8::from(partition.recovering);
+        result.leader_recovery_state = i8::from(partition.is_leader_recovering);
         result.partition_epoch = partition.partition_epoch;
         if code.is_none() && partition.leader != leader {
             result.error_code = ErrorCode::NEW_LEADER_ELECTED;

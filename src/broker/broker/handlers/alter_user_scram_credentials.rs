@@ -28,7 +28,7 @@ pub(super) async fn handle(
         mechanism: upsertion.mechanism,
         new: Some(NewScramCredential {
             salt: upsertion.salt.to_vec(),
-            salted: upsertion.salted_password.to_vec(),
+            salted_password: upsertion.salted_password.to_vec(),
             iterations: upsertion.iterations,
         }),
     });

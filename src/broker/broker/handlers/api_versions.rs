@@ -68,7 +68,7 @@ pub(super) async fn handle(
     });
 
     let mut api_keys = served_versions(context.connection.listener);
-    if metadata.read(|image| image.configured(ResourceType::ClientMetrics).next().is_none()) {
+    if metadata.read(|image| image.resources_with_configs(ResourceType::ClientMetrics).next().is_none()) {
         api_keys.retain(|api| !TELEMETRY.iter().any(|key| key.spec().key == api.api_key));
     }
 

@@ -58,7 +58,10 @@ pub(super) async fn handle(
 }
 
 fn may_describe_topics(context: &RequestContext, group: &ConsumerGroup) -> bool {
-    group.all_subscribed().into_iter().all(|name| context.may(Operation::Describe, AuthorizerResource::topic(name)))
+    group
+        .all_subscribed_topics()
+        .into_iter()
+        .all(|name| context.may(Operation::Describe, AuthorizerResource::topic(name)))
 }
 
 fn describe(group: &ConsumerGroup, image: &MetadataImage, assignors: &[ServerSideAssignor]) -> DescribedGroup {
@@ -91,9 +94,9 @@ fn describe_member(group: &ConsumerGroup, id: &str, member: &ConsumerGroupMember
         client_id: Str::from(subscription.client_id.as_str()),
         client_host: Str::from(subscription.client_host.as_str()),
         subscribed_topic_names: subscription.topics.iter().map(|name| Str::from(name.as_str())).collect(),
-        subscribed_topic_regex: Some(subscription.expression.as_deref().map_or(Str::EMPTY, Str::from)),
+        subscribed_topic_regex: Some(subscription.topic_regex.as_deref().map_or(Str::EMPTY, Str::from)),
         assignment: assignment(&owned, image),
-        target_assignment: group.target.get(id).map(|target| assignment(target, image)).unwrap_or_default(),
+        target_assignment: group.target_assignment.get(id).map(|target| assignment(target, image)).unwrap_or_default(),
         member_type: if subscription.classic.is_some() { CLASSIC } else { CONSUMER },
     }
 }

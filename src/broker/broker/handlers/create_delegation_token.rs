@@ -61,9 +61,9 @@ pub(super) async fn handle(
 
     match created {
         Ok((token, hmac)) => {
-            response.issue_timestamp_ms = token.issued;
-            response.expiry_timestamp_ms = token.expires;
-            response.max_timestamp_ms = token.max;
+            response.issue_timestamp_ms = token.issued_at;
+            response.expiry_timestamp_ms = token.expires_at;
+            response.max_timestamp_ms = token.max_expires_at;
             response.token_id = Str::from(token.id);
             response.hmac = hmac.into();
         }

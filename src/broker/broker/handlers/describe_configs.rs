@@ -132,7 +132,8 @@ fn listener_configs(
     if kind != Some(ResourceType::Broker) || resource.resource_name.is_empty() {
         return Vec::new();
     }
-    let described = metadata.node.values().of_listeners().into_iter().filter(|(name, _)| is_requested(resource, name));
+    let described =
+        metadata.node.values().listener_configs().into_iter().filter(|(name, _)| is_requested(resource, name));
     described
         .map(|(name, config)| DescribeConfigsResourceResult { name: name.into(), ..response(config, include) })
         .collect()
@@ -149,7 +150,7 @@ fn unknown_configs(
 
     let is_shown = |source| !resource.resource_name.is_empty() || source == ConfigSource::DynamicDefaultBroker;
     let values = metadata.node.values();
-    let foreign = values.foreign().filter(|(name, source)| is_requested(resource, name) && is_shown(*source));
+    let foreign = values.unknown_configs().filter(|(name, source)| is_requested(resource, name) && is_shown(*source));
     let result = |(name, source): (&str, ConfigSource)| DescribeConfigsResourceResult {
         name: Str::from(name),
         read_only: true,

@@ -58,7 +58,8 @@ async fn describe(
     }
 
     let group_id = group.group_id;
-    let known = groups.read(&group_id, |shard| shard.share_group(&group_id).map(|group| group.states.clone())).await;
+    let known =
+        groups.read(&group_id, |shard| shard.share_group(&group_id).map(|group| group.state_partitions.clone())).await;
     let states = match known.and_then(|states| states.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)) {
         Ok(states) => states,
         Err(error_code) => {

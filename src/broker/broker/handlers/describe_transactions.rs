@@ -50,7 +50,7 @@ pub(super) async fn handle(
             transactional_id,
             transaction_state: Str::from_static(transaction.state.name()),
             transaction_timeout_ms: transaction.timeout_ms,
-            transaction_start_time_ms: transaction.started,
+            transaction_start_time_ms: transaction.started_at,
             producer_id: transaction.producer.id,
             producer_epoch: transaction.producer.epoch,
             topics: topics(visible_partitions),

@@ -37,7 +37,7 @@ pub fn to_coordinator(
     version: i16,
     client_id: String,
     client_host: String,
-    fresh_id: Uuid,
+    new_member_id: Uuid,
 ) -> ClassicJoinRequest {
     let protocols = request.protocols.into_iter().map(|protocol| ClassicMemberProtocol {
         name: protocol.name.to_string(),
@@ -56,7 +56,7 @@ pub fn to_coordinator(
         protocol_type: request.protocol_type.to_string(),
         protocols: protocols.collect(),
         reason: request.reason.map(String::from),
-        fresh_id,
+        new_member_id,
         requires_known_member_id: version >= 4,
         supports_skipping_assignment: version >= 9,
     }

@@ -48,7 +48,7 @@ pub(super) async fn handle(
     }
     for kind in [ResourceType::Group, ResourceType::ClientMetrics] {
         if requested.contains(&(kind as i8)) {
-            let names = |image: &MetadataImage| image.configured(kind).map(Str::from).collect();
+            let names = |image: &MetadataImage| image.resources_with_configs(kind).map(Str::from).collect();
             list(kind as i8, metadata.read(names));
         }
     }

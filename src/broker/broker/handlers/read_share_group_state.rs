@@ -24,7 +24,7 @@ pub(super) async fn handle(
             first_offset: batch.first,
             last_offset: batch.last,
             delivery_state: batch.value.state.code(),
-            delivery_count: batch.value.count,
+            delivery_count: batch.value.delivery_count,
         };
         let state_batches = state.batches.iter().map(batch).collect();
         Ok(PartitionResult {

@@ -125,9 +125,9 @@ pub(super) async fn handle(
 
 fn acquire_limit(request: &ShareFetchRequest) -> ShareAcquireLimit {
     ShareAcquireLimit {
-        records: request.max_records.into(),
+        max_records: request.max_records.into(),
         is_strict: request.share_acquire_mode == 1,
-        range: i64::from(request.batch_size).max(1),
+        target_range_len: i64::from(request.batch_size).max(1),
         dead_letter_delivery: request.dead_letter_delivery,
     }
 }
@@ -221,7 +221,7 @@ fn respond(
                 let range = |range: &AcquiredOffsetRange| AcquiredRecords {
                     first_offset: range.first,
                     last_offset: range.last,
-                    delivery_count: range.count,
+                    delivery_count: range.delivery_count,
                 };
                 data.acquired_records = acquired.ranges.iter().map(range).collect();
                 data.records = Records::from(acquired.records);

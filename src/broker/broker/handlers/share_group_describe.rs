@@ -46,7 +46,7 @@ fn may_describe_topics(context: &RequestContext, group: &ShareGroup) -> bool {
     let may = |operation, resource| context.may(operation, resource);
     // ClusterAction is enough, because partition leaders use this API to look up a group's members.
     may(Operation::ClusterAction, AuthorizerResource::CLUSTER)
-        || group.subscribed().into_iter().all(|name| may(Operation::Describe, AuthorizerResource::topic(name)))
+        || group.subscribed_topics().into_iter().all(|name| may(Operation::Describe, AuthorizerResource::topic(name)))
 }
 
 fn describe(group: &ShareGroup, image: &MetadataImage) -> DescribedGroup {
@@ -62,7 +62,7 @@ fn describe(group: &ShareGroup, image: &MetadataImage) -> DescribedGroup {
 }
 
 fn describe_member(id: &str, member: &ShareMember, image: &MetadataImage) -> Member {
-    let subscriber = &member.subscriber;
+    let subscriber = &member.metadata;
     let current = &member.current;
 
     // Deleted topics are omitted.

@@ -67,7 +67,7 @@ fn describe(group: &StreamsGroup) -> DescribedGroup {
         topology: group.topology.as_ref().map(|topology| DescribedTopology {
             epoch: topology.epoch,
             // Without a valid layout, the partition counts are unknown.
-            subtopologies: matches!(group.soft.layout.as_deref(), Some(Ok(_)))
+            subtopologies: matches!(group.soft_state.layout.as_deref(), Some(Ok(_)))
                 .then(|| topology.subtopologies.iter().map(subtopology).collect()),
         }),
         members: group.members.iter().map(|(id, member)| describe_member(group, id, member)).collect(),
@@ -77,9 +77,14 @@ fn describe(group: &StreamsGroup) -> DescribedGroup {
 }
 
 fn describe_member(group: &StreamsGroup, id: &str, member: &StreamsMember) -> Member {
-    let thread = &member.thread;
+    let thread = &member.metadata;
     let current = &member.current;
-    let restored = group.soft.restored.get(id).map(|restored| TaskRestoreProgress::clone(restored)).unwrap_or_default();
+    let restored = group
+        .soft_state
+        .restore_progress
+        .get(id)
+        .map(|restored| TaskRestoreProgress::clone(restored))
+        .unwrap_or_default();
 
     // The assignment includes tasks that are still being revoked.
     let owned = [&current.assigned, &current.revoked];
@@ -104,11 +109,11 @@ fn describe_member(group: &StreamsGroup, id: &str, member: &StreamsMember) -> Me
         topology_epoch: thread.topology_epoch,
         process_id: Str::from(thread.process_id.as_str()),
         user_endpoint: thread.endpoint.as_ref().map(records::endpoint),
-        client_tags: records::pairs(&thread.tags),
+        client_tags: records::to_key_values(&thread.tags),
         task_offsets: offsets(&restored.offsets),
-        task_end_offsets: offsets(&restored.ends),
+        task_end_offsets: offsets(&restored.end_offsets),
         assignment: current_assignment,
-        target_assignment: group.target.get(id).map(|target| assignment(target)).unwrap_or_default(),
+        target_assignment: group.target_assignment.get(id).map(|target| assignment(target)).unwrap_or_default(),
         is_classic: false,
     }
 }

@@ -83,7 +83,7 @@ pub(super) async fn handle(
         acceptable_recovery_lag_legacy: saturating_i32(reply.recovery_lag),
         acceptable_recovery_lag: reply.recovery_lag,
         task_offset_interval_ms: saturating_i32(reply.offset_interval_ms),
-        status: Some(reply.conditions.into_iter().map(status).collect()),
+        status: Some(reply.statuses.into_iter().map(status).collect()),
         active_tasks,
         standby_tasks,
         warmup_tasks,
@@ -128,7 +128,7 @@ fn check_names(program: &Topology, context: &RequestContext) -> Option<Heartbeat
 }
 
 fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Result<StreamsHeartbeat, HeartbeatError> {
-    let owned = match (&request.active_tasks, &request.standby_tasks, &request.warmup_tasks) {
+    let owned_tasks = match (&request.active_tasks, &request.standby_tasks, &request.warmup_tasks) {
         (None, None, None) => None,
         (Some(active), Some(standby), Some(warmup)) => Some(StreamsTaskAssignment {
             active: StreamsTaskSet::from_ids(active),
@@ -158,13 +158,13 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Resu
         rack_id: request.rack_id.map(String::from),
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         topology: request.topology,
-        owned,
+        owned_tasks,
         process_id: request.process_id.map(String::from),
         endpoint: request.user_endpoint.map(|endpoint| HostPort::new(endpoint.host, endpoint.port)),
-        tags: request.client_tags.map(records::map),
+        tags: request.client_tags.map(records::from_key_values),
         offsets: request.task_offsets.map(offsets),
-        ends: request.task_end_offsets.map(offsets),
-        shuts_down: request.shutdown_application,
+        end_offsets: request.task_end_offsets.map(offsets),
+        requests_shutdown: request.shutdown_application,
         knows_tags: context.version >= 1,
         client_id: context.client_id(),
         client_host: context.client_host(),
@@ -173,27 +173,27 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Resu
 
 /// Starts creating the topology's missing internal topics, or adds the reason why they cannot be created to the reply.
 fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &mut StreamsHeartbeatReply) {
-    if reply.missing.is_empty() {
+    if reply.missing_topics.is_empty() {
         return;
     }
 
     let may_create_any = context.may(Operation::Create, AuthorizerResource::CLUSTER);
-    let names = reply.missing.iter().map(|topic| &*topic.name);
+    let names = reply.missing_topics.iter().map(|topic| &*topic.name);
     let denied: BTreeSet<&str> = names
         .filter(|name| !may_create_any && !context.authorize(Operation::Create, AuthorizerResource::topic(name)))
         .collect();
-    let mut configs = reply.missing.iter().flat_map(|topic| &topic.topic_configs);
+    let mut configs = reply.missing_topics.iter().flat_map(|topic| &topic.topic_configs);
     let authorized = configs
         .try_for_each(|config| super::config_references::authorize_new_topic(context, &config.key, &config.value));
 
     let detail = if let Err(error) = authorized {
         format!("; Creation failed: {}.", error.message)
     } else if denied.is_empty() {
-        let topics = std::mem::take(&mut reply.missing).into_iter().map(|topic| CreateTopic {
+        let topics = std::mem::take(&mut reply.missing_topics).into_iter().map(|topic| CreateTopic {
             name: topic.name.into(),
             partitions: topic.partitions,
             replication_factor: if topic.replication_factor == 0 { -1 } else { topic.replication_factor },
-            configs: records::map(topic.topic_configs).into_iter().collect(),
+            configs: records::from_key_values(topic.topic_configs).into_iter().collect(),
             ..CreateTopic::default()
         });
 
@@ -210,7 +210,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
         format!("; Unauthorized to CREATE on topics {}.", denied.into_iter().collect::<Vec<_>>().join(", "))
     };
 
-    let mut conditions = reply.conditions.iter_mut();
+    let mut conditions = reply.statuses.iter_mut();
     if let Some(condition) = conditions.find(|condition| condition.code == topology::MISSING_INTERNAL_TOPICS) {
         condition.text.push_str(&detail);
     }

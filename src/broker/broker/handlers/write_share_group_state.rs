@@ -26,15 +26,15 @@ pub(super) async fn handle(
     let results = each_partition!(request, WriteStateResult, |key, data| {
         let batch = |batch: &StateBatch| {
             let state = ShareRecordState::from_code(batch.delivery_state)?;
-            let value = DeliveryState { count: batch.delivery_count, state };
+            let value = DeliveryState { delivery_count: batch.delivery_count, state };
             let is_range = 0 <= batch.first_offset && batch.first_offset <= batch.last_offset;
             is_range.then_some(OffsetRun { first: batch.first_offset, last: batch.last_offset, value })
         };
         let batches = data.state_batches.iter().map(batch).collect::<Option<_>>().ok_or(ErrorCode::INVALID_REQUEST)?;
 
-        let start = data.start_offset;
-        let done = data.delivery_complete_count;
-        let update = ShareUpdate { leader_epoch: data.leader_epoch, start, done, batches };
+        let start_offset = data.start_offset;
+        let completed_count = data.delivery_complete_count;
+        let update = ShareUpdate { leader_epoch: data.leader_epoch, start_offset, completed_count, batches };
         states.write_locally(key, data.state_epoch, update).await.map(|()| PartitionResult::default())
     });
     ApiHandlerOutcome::Reply(WriteShareGroupStateResponse { results })

@@ -178,7 +178,7 @@ impl HealthMonitor {
             has_stepped_aside: replicas.stepped_aside() == Some(node.id),
             clock_skew_ms: if is_skew_confirmed { node.clock_skew_ms() } else { 0 },
             strays,
-            store_error: node.bucket.as_ref().and_then(|bucket| bucket.trouble()),
+            store_error: node.bucket.as_ref().and_then(|bucket| bucket.upload_error()),
             unreadable_certificate: unreadable.map(ToString::to_string).next(),
             refused_certificate: rejection_reasons.into_iter().next(),
             silent_leaders: self.silent_leaders(),

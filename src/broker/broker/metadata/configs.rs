@@ -69,7 +69,7 @@ impl ClusterMetadata {
         let base = self.inherited_values(kind);
         if self.applies_to_this_node(kind, &name)
             && let Err(refusal) = self
-                .read(|image| plan::altered(image, &base, kind, &name, &changes))
+                .read(|image| plan::apply_changes(image, &base, kind, &name, &changes))
                 .and_then(|wanted| self.check_on_this_node(&name, &wanted))
         {
             return Ok(Err(refusal));

@@ -30,7 +30,8 @@ impl Broker {
         // A share group commits no offsets.
         for (index, group) in groups.iter().enumerate().filter(|(_, group)| group.offsets.is_empty()) {
             let id = &group.group_id;
-            let topics = self.coordinators.groups.read(id, |shard| Some(shard.share_group(id)?.states.clone())).await;
+            let topics =
+                self.coordinators.groups.read(id, |shard| Some(shard.share_group(id)?.state_partitions.clone())).await;
             for (topic_id, (topic, partitions)) in topics.iter().flatten().flat_map(|states| &states.initialized) {
                 share_partitions.extend(partitions.iter().map(|partition| {
                     let key = SharePartitionKey { group_id: id.clone(), topic_id: *topic_id, partition: *partition };

@@ -193,13 +193,13 @@ impl SharePartitionManager {
         letters: DeadLetterRange,
         originals: Option<Bytes>,
     ) -> Result<(Bytes, Offset), DeadLetterError> {
-        let DeadLetterRange { first, last, count, is_rejected } = letters;
+        let DeadLetterRange { first, last, delivery_count, is_rejected } = letters;
         let message =
             if is_rejected { "Offset rejected by client." } else { "Offset delivery count exceeded the threshold." };
         let now = self.node.clock.now();
         let id = leader.partition.id();
         let partition = id.partition.to_string();
-        let count = count.to_string();
+        let delivery_count = delivery_count.to_string();
 
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let mut next_offset = first;
@@ -210,7 +210,7 @@ impl SharePartitionManager {
                 ("__dlq.errors.partition", &partition),
                 ("__dlq.errors.offset", &offset_text),
                 ("__dlq.errors.group", &leader.key.group_id),
-                ("__dlq.errors.delivery.count", &count),
+                ("__dlq.errors.delivery.count", &delivery_count),
                 ("__dlq.errors.message", message),
             ];
             let headers =

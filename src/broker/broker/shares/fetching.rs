@@ -53,7 +53,7 @@ impl SharePartitionManager {
     /// an error.
     pub(crate) async fn fetch(self: &Arc<Self>, fetch: &ShareFetch<'_>) -> Vec<ShareFetchPartitionResult> {
         let mut timeout = self.node.socket_clock.sleep(fetch.max_wait);
-        if fetch.partitions.is_empty() || fetch.acquire_limit.records <= 0 || fetch.max_bytes == 0 {
+        if fetch.partitions.is_empty() || fetch.acquire_limit.max_records <= 0 || fetch.max_bytes == 0 {
             return Vec::new();
         }
 
@@ -115,7 +115,7 @@ impl SharePartitionManager {
     ) -> (Vec<ShareFetchPartitionResult>, Vec<Arc<SharePartitionLeader>>) {
         let mut deliveries = Vec::new();
         let mut leaders = Vec::with_capacity(fetch.partitions.len());
-        let mut records_left = fetch.acquire_limit.records;
+        let mut records_left = fetch.acquire_limit.max_records;
         let mut bytes_left = fetch.max_bytes;
         let clock = &self.node.socket_clock;
         let deadline = clock.monotonic() + WAIT_WITH_OTHERS;
@@ -135,7 +135,7 @@ impl SharePartitionManager {
             };
 
             if records_left > 0 && bytes_left > 0 {
-                let limit = ShareAcquireLimit { records: records_left, ..fetch.acquire_limit };
+                let limit = ShareAcquireLimit { max_records: records_left, ..fetch.acquire_limit };
                 let remote = match &self.partitions.remote_segments {
                     Some(remote_segments) => tokio::select! {
                         biased;

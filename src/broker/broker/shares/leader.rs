@@ -173,7 +173,7 @@ impl SharePartitionLeader {
 
     /// Returns how many records members have locked.
     pub(super) fn locked_record_count(&self) -> i64 {
-        self.state.lock().machine.locked()
+        self.state.lock().machine.locked_count()
     }
 
     /// Releases the records of a member.
@@ -400,8 +400,8 @@ impl SharePartitionLeader {
 
     async fn persist_change(self: Arc<Self>, change: ShareStateChange) -> Result<(), ErrorCode> {
         let Some(shares) = self.manager.upgrade() else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
-        let ShareStateChange { start, done, batches } = change;
-        let update = ShareUpdate { leader_epoch: self.leader_epoch, start, done, batches };
+        let ShareStateChange { start_offset, completed_count, batches } = change;
+        let update = ShareUpdate { leader_epoch: self.leader_epoch, start_offset, completed_count, batches };
         let states = &shares.persister;
 
         let written = states.with_retries(MAX_ATTEMPTS, || states.write(&self.key, self.state_epoch, &update)).await;
@@ -439,7 +439,7 @@ impl SharePartitionLeader {
             let _order = leader.dead_letter_lock.lock().await;
             for letters in letters {
                 tokio::select! {
-                    () = shares.write_dead_letters(&leader, letters) => leader.run(|machine, _| machine.on_buried(letters)),
+                    () = shares.write_dead_letters(&leader, letters) => leader.run(|machine, _| machine.on_dead_letters_written(letters)),
                     () = shares.node.shutdown.begun() => return,
                 }
             }

@@ -100,7 +100,8 @@ impl ClientMetricsSubscriptions {
                 patterns: patterns.ok()?,
             })
         };
-        let subscriptions = image.configured(ResourceType::ClientMetrics).filter_map(read_subscription).collect();
+        let subscriptions =
+            image.resources_with_configs(ResourceType::ClientMetrics).filter_map(read_subscription).collect();
 
         let default = key::INTERVAL_MS.def().default_value();
         let default_interval_ms = interval(default.text().and_then(|text| text.parse().ok()).unwrap_or(i64::MAX));

@@ -215,7 +215,7 @@ impl RemoteSegments {
     /// records.
     fn unopened_partitions(&self, partitions: &LocalPartitions) -> Vec<TopicPartition> {
         let led: Vec<(TopicPartition, bool)> = self.metadata.read(|image| {
-            let tiered = image.configured(ResourceType::Topic).filter(|topic| is_tiered(image, topic));
+            let tiered = image.resources_with_configs(ResourceType::Topic).filter(|topic| is_tiered(image, topic));
             let led_partitions = |topic: &TopicImage| {
                 let has_origin = image.origin_of(&topic.name).is_some();
                 let led = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader == self.node.id);
@@ -281,7 +281,7 @@ impl RemoteSegments {
                 None => return,
             };
 
-            if let Some(lacking) = manager.lacking(&local) {
+            if let Some(lacking) = manager.missing_offsets(&local) {
                 log_lacking_offsets(partition.id(), &lacking);
                 // Reset the manager, so that the next round rereads the store.
                 *manager = RemoteLogManager::new(manager.epoch());
@@ -291,7 +291,7 @@ impl RemoteSegments {
             let Some(task) = manager.next(&local, now) else { return };
             let outcome = self.run_task(partition, &task, turn).await;
             let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
-            manager.done(&task, outcome);
+            manager.apply_outcome(&task, outcome);
 
             if task == TieringTask::Load && !manager.check(&local) {
                 tracing::error!(

@@ -81,7 +81,7 @@ impl RemoteSegments {
         let reaches_offset = |state: &RemoteLogState| state.end().is_some_and(|end| end >= offset);
         let state = self.states.get(partition, reaches_offset).await.map_err(|error| error.to_string())?;
         let name = self.states.name(partition.id(), partition.topic_id());
-        let start = RemoteLog { state: &state, reader: &self.cache }.start_behind(&name, offset, None).await;
+        let start = RemoteLog { state: &state, reader: &self.cache }.log_start_after(&name, offset, None).await;
         start.map_err(|error| error.to_string())?.ok_or_else(|| format!("the object store ends before offset {offset}"))
     }
 
@@ -164,6 +164,6 @@ impl RemoteSegments {
         let Some(end) = state.end() else {
             return Ok((state.log_start > 0).then(|| TieredLogStart::empty(state.log_start)));
         };
-        RemoteLog { state: &state, reader: &self.cache }.start_behind(name, end, Some(epoch)).await
+        RemoteLog { state: &state, reader: &self.cache }.log_start_after(name, end, Some(epoch)).await
     }
 }

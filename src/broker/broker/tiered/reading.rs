@@ -90,10 +90,14 @@ impl RemoteSegments {
     /// [`RemoteStorageError::Behind`] if the store is missing those records. A client must not mistake that for a
     /// deletion and skip them.
     async fn state_up_to(&self, partition: &Partition, end: Offset) -> Result<Arc<RemoteLogState>, RemoteStorageError> {
-        let covers_end = |state: &RemoteLogState| state.reach().max(partition.log_start_offset()) >= end;
+        let covers_end = |state: &RemoteLogState| state.covered_end().max(partition.log_start_offset()) >= end;
         let state = self.states.get(partition, covers_end).await?;
         if !covers_end(&state) {
-            return Err(RemoteStorageError::Behind(format!("{} ends at offset {}", self.files.url(), state.reach())));
+            return Err(RemoteStorageError::Behind(format!(
+                "{} ends at offset {}",
+                self.files.url(),
+                state.covered_end()
+            )));
         }
         Ok(state)
     }

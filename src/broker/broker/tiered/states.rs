@@ -136,7 +136,7 @@ impl RemoteLogStateCache {
         // them too.
         let needed = origin.end_of(name.partition).filter(|end| *end > 0 && !origin.is_complete && !origin.is_fork);
         if let Some(end) = needed
-            && self.files.inherited(name, &origin, false).await?.reach() == 0
+            && self.files.inherited(name, &origin, false).await?.covered_end() == 0
         {
             return Err(RemoteStorageError::Behind(format!(
                 "{} lacks the offsets before {end} in {}/{}, from which the topic was restored: mount the store's \

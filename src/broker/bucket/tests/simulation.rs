@@ -27,8 +27,14 @@ use crate::protocol::{self, JournalReadOutcome, ObjectStoreFuture, ObjectStoreOp
 use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 use crate::writer::JournalWriter;
 
-const LIMITS: UploadRoundLimits =
-    UploadRoundLimits { chunk: 16, growth: 12, tail: 10, resting_tail: 4, journal_objects: 3, journal_bytes: 40 };
+const LIMITS: UploadRoundLimits = UploadRoundLimits {
+    max_chunk_bytes: 16,
+    min_chunk_growth: 12,
+    min_tail_bytes: 10,
+    resting_tail: 4,
+    journal_objects: 3,
+    journal_bytes: 40,
+};
 const STEPS: usize = 1500;
 const SEEDS: u64 = 100;
 
@@ -171,16 +177,16 @@ impl Actor {
     /// Mirrors the startup and the upload rounds of a real data directory.
     async fn start(&mut self) -> Result<(), BucketErrorKind> {
         let early = if self.has(Flaw::LoadsBeforeItClaims) { protocol::read(&self.line).await.ok() } else { None };
-        let claim = WriterEpochClaim::take(self, format!("{:?}", self.line.actor).into()).await?;
+        let claim = WriterEpochClaim::claim_epoch(self, format!("{:?}", self.line.actor).into()).await?;
         self.has_claim = true;
         let table = match early {
             Some(JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _)) => table,
-            _ => claim.load(&self.line).await?.unwrap_or_default().table,
+            _ => claim.load(&self.line).await?.unwrap_or_default().manifest,
         };
         let mut round = round_of(&table);
         let chunks = table.chunks();
         if self.has(Flaw::DeletesLeftoversBeforeItsCheckpoint) {
-            protocol::delete(self, &claim.leftovers(self, &chunks).await?).await?;
+            protocol::delete(self, &claim.garbage_of_earlier_epochs(self, &chunks).await?).await?;
         }
         // With this flaw, the next claim is read only before the write, so hide it from the regular check.
         let has_early_check = self.has(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten);
@@ -188,7 +194,7 @@ impl Actor {
         let objects: &dyn ObjectStoreOperations = if has_early_check { &blind } else { self };
         let table = Arc::new(Mutex::new(table));
         let mut writer = JournalWriter::new(claim.clone(), table.clone(), LIMITS);
-        writer.round(objects, DataDirChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
+        writer.run_round(objects, DataDirChangeSet::default(), &|_, _| Ok(Bytes::new())).await?;
         self.history.lock().confirm(round);
         let chunks = table.lock().chunks();
         let (garbage, deletions) = mpsc::unbounded_channel();
@@ -200,7 +206,7 @@ impl Actor {
                     let (_, bytes) = files.values().find(|(other, _)| *other == id).unwrap();
                     Ok(Bytes::copy_from_slice(&bytes[range.start as usize..range.end as usize]))
                 };
-                let unneeded = writer.round(objects, change_set, &read).await?;
+                let unneeded = writer.run_round(objects, change_set, &read).await?;
                 self.history.lock().confirm(next);
                 garbage.send(unneeded).unwrap();
                 round = next;
@@ -217,7 +223,7 @@ impl Actor {
         chunks: &BTreeSet<crate::names::ChunkObjectName>,
         mut rounds: mpsc::UnboundedReceiver<Vec<ObjectName>>,
     ) -> Result<(), BucketErrorKind> {
-        let mut leftovers = claim.leftovers(self, chunks).await?;
+        let mut leftovers = claim.garbage_of_earlier_epochs(self, chunks).await?;
         if self.has(Flaw::DeletesEarlierClaims) {
             leftovers.extend((1..claim.epoch).map(ObjectName::Claim));
         }

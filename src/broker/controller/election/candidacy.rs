@@ -25,7 +25,7 @@ pub(crate) struct VoterState {
     pub(crate) voted_for: Option<NodeId>,
     /// Whether `voted_for` has won the election.
     pub(crate) has_leader: bool,
-    pub(crate) last: LastLogTermAndIndex,
+    pub(crate) last_entry: LastLogTermAndIndex,
 }
 
 /// A request for a vote.
@@ -33,7 +33,7 @@ pub(crate) struct VoterState {
 pub(crate) struct CandidateVoteRequest {
     pub(crate) term: u64,
     pub(crate) candidate: NodeId,
-    pub(crate) last: LastLogTermAndIndex,
+    pub(crate) last_entry: LastLogTermAndIndex,
 }
 
 /// The outcome of an election attempt.
@@ -116,7 +116,7 @@ impl CandidateStateMachine {
             potential_supporters: voter_sets.iter().flatten().copied().chain([id]).collect(),
             voter_sets,
             own_state,
-            ballot: CandidateVoteRequest { term: own_state.term + 1, candidate: id, last: own_state.last },
+            ballot: CandidateVoteRequest { term: own_state.term + 1, candidate: id, last_entry: own_state.last_entry },
             phase: CandidacyPhase::CollectingPreVotes,
             pre_votes: BTreeSet::from([id]),
             votes: BTreeSet::from([id]),
@@ -132,7 +132,7 @@ impl CandidateStateMachine {
 
     /// Handles the result of an effect. `has_contact` is whether a leader or a candidate has recently sent a request.
     pub(crate) fn handle(&mut self, event: CandidacyEvent, has_contact: bool) -> Vec<CandidacyEffect> {
-        let CandidateVoteRequest { term, candidate, last } = self.ballot;
+        let CandidateVoteRequest { term, candidate, last_entry } = self.ballot;
         let term_and_vote = |state: &VoterState| (state.term, state.voted_for);
 
         match (self.phase, event) {
@@ -152,15 +152,16 @@ impl CandidateStateMachine {
                 self.advance_if_all_granted()
             }
             (CandidacyPhase::CheckingState, CandidacyEvent::State(Some(state)))
-                if term_and_vote(&state) == term_and_vote(&self.own_state) && state.last == last =>
+                if term_and_vote(&state) == term_and_vote(&self.own_state) && state.last_entry == last_entry =>
             {
-                self.enter(CandidacyPhase::Electing, CandidacyEffect::Elect)
+                self.enter_phase(CandidacyPhase::Electing, CandidacyEffect::Elect)
             }
             // If this node already leads, it has appended its first entry, so the last entry may differ.
             (CandidacyPhase::Electing, CandidacyEvent::State(Some(state)))
-                if term_and_vote(&state) == (term, Some(candidate)) && (state.has_leader || state.last == last) =>
+                if term_and_vote(&state) == (term, Some(candidate))
+                    && (state.has_leader || state.last_entry == last_entry) =>
             {
-                self.enter(CandidacyPhase::AwaitingResult, CandidacyEffect::AwaitResult(self.ballot))
+                self.enter_phase(CandidacyPhase::AwaitingResult, CandidacyEffect::AwaitResult(self.ballot))
             }
             (CandidacyPhase::AwaitingResult, CandidacyEvent::Result(true)) => {
                 vec![CandidacyEffect::End(ElectionOutcome::Won)]
@@ -173,7 +174,7 @@ impl CandidateStateMachine {
     fn count_pre_vote(&mut self, voter: NodeId, state: Option<VoterState>, has_contact: bool) -> Vec<CandidacyEffect> {
         debug_assert_eq!(self.phase, CandidacyPhase::CollectingPreVotes);
 
-        match state.filter(|state| state.last <= self.own_state.last) {
+        match state.filter(|state| state.last_entry <= self.own_state.last_entry) {
             Some(state) => {
                 self.ballot.term = self.ballot.term.max(state.term + 1);
                 self.pre_votes.insert(voter);
@@ -187,9 +188,9 @@ impl CandidateStateMachine {
         } else if !has_majority {
             Vec::new()
         } else if self.ballot.term > self.own_state.term + 1 {
-            self.enter(
+            self.enter_phase(
                 CandidacyPhase::AdvancingTerm,
-                CandidacyEffect::AdvanceTerm(self.ballot.term - 1, self.ballot.last),
+                CandidacyEffect::AdvanceTerm(self.ballot.term - 1, self.ballot.last_entry),
             )
         } else {
             self.request_votes()
@@ -210,13 +211,13 @@ impl CandidateStateMachine {
     /// Once all votes are granted, rereads this node's state, because a change in the meantime invalidates the ballot.
     fn advance_if_all_granted(&mut self) -> Vec<CandidacyEffect> {
         if self.votes == self.pre_votes {
-            self.enter(CandidacyPhase::CheckingState, CandidacyEffect::ReadState)
+            self.enter_phase(CandidacyPhase::CheckingState, CandidacyEffect::ReadState)
         } else {
             Vec::new()
         }
     }
 
-    fn enter(&mut self, phase: CandidacyPhase, effect: CandidacyEffect) -> Vec<CandidacyEffect> {
+    fn enter_phase(&mut self, phase: CandidacyPhase, effect: CandidacyEffect) -> Vec<CandidacyEffect> {
         debug_assert!(phase > self.phase, "phases only advance");
 
         self.phase = phase;

@@ -52,7 +52,7 @@ fn last_log_id(last: LastLogTermAndIndex) -> Option<LogId> {
 fn voter_state(VoteResponse { vote, last_log_id, .. }: VoteResponse<NodeId>) -> VoterState {
     let term = vote.leader_id.term;
     let voted_for = vote.leader_id.voted_for;
-    VoterState { term, voted_for, has_leader: vote.committed, last: last_entry(last_log_id) }
+    VoterState { term, voted_for, has_leader: vote.committed, last_entry: last_entry(last_log_id) }
 }
 
 /// Extracts the ballot from a vote request, or returns `None` for a pre-vote.
@@ -61,12 +61,12 @@ pub(super) fn ballot(request: &VoteRequest<NodeId>) -> Option<CandidateVoteReque
     Some(CandidateVoteRequest {
         term: leader.term,
         candidate: leader.voted_for?,
-        last: last_entry(request.last_log_id),
+        last_entry: last_entry(request.last_log_id),
     })
 }
 
 fn vote_request(ballot: CandidateVoteRequest) -> VoteRequest<NodeId> {
-    VoteRequest { vote: Vote::new(ballot.term, ballot.candidate), last_log_id: last_log_id(ballot.last) }
+    VoteRequest { vote: Vote::new(ballot.term, ballot.candidate), last_log_id: last_log_id(ballot.last_entry) }
 }
 
 /// Builds a pre-vote request.
@@ -76,9 +76,9 @@ pub(super) fn pre_vote() -> VoteRequest<NodeId> {
 
 /// Starts an election whenever the leader falls silent, until the controller stops.
 pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
-    let seed = core.timing.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
+    let seed = core.timeouts.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
     let mut rng = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
-    let (max_jitter, election_timeout) = core.timing.election;
+    let (max_jitter, election_timeout) = core.timeouts.election;
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     let mut has_tried = false;
@@ -103,7 +103,7 @@ pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
 
         tokio::select! {
             biased;
-            () = core.contact.notified() => {
+            () = core.contact_signal.notified() => {
                 has_tried = false;
                 lost_elections = 0;
             }
@@ -128,7 +128,7 @@ impl ControllerCore {
     /// Returns whether a leader or a candidate has sent a request within the election timeout.
     pub(super) fn has_contact(&self) -> bool {
         let last = *self.last_contact.lock();
-        !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timing.election.1
+        !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timeouts.election.1
     }
 
     /// Returns whether this node must reject pre-votes, because it is the leader, follows a leader, or is in an
@@ -167,7 +167,7 @@ impl ControllerCore {
         let voters = self.other_voters();
         let mut events = FuturesUnordered::new();
         let mut deadline = self.clock.sleep(timeout);
-        let mut heartbeat = self.clock.sleep(self.timing.heartbeat);
+        let mut heartbeat = self.clock.sleep(self.timeouts.heartbeat);
         let mut is_campaigning = false;
 
         loop {
@@ -193,7 +193,7 @@ impl ControllerCore {
                 }
                 () = &mut heartbeat => {
                     self.repeat_requests(&voters);
-                    heartbeat = self.clock.sleep(self.timing.heartbeat);
+                    heartbeat = self.clock.sleep(self.timeouts.heartbeat);
                 }
                 () = &mut deadline => return ElectionOutcome::Lost,
             }

@@ -48,14 +48,14 @@ fn length(log: &ModelCheckerRaftLog) -> usize {
 impl ModelCheckerRaftNode {
     fn state(&self) -> VoterState {
         let index = length(&self.log) - 1;
-        let last = Some((u64::from(self.log[index]), index as u64));
-        VoterState { term: self.term, voted_for: self.voted_for, has_leader: self.has_leader, last }
+        let last_entry = Some((u64::from(self.log[index]), index as u64));
+        VoterState { term: self.term, voted_for: self.voted_for, has_leader: self.has_leader, last_entry }
     }
 
     /// Applies Raft's voting rule and returns whether the vote is granted. With no candidate, only the term advances.
     fn vote(&mut self, term: u64, candidate: Option<NodeId>, last: Option<(u64, u64)>) -> bool {
         let is_free = !self.has_leader && (self.voted_for.is_none() || self.voted_for == candidate);
-        let grants = last >= self.state().last && (term > self.term || term == self.term && is_free);
+        let grants = last >= self.state().last_entry && (term > self.term || term == self.term && is_free);
         if grants {
             self.term = term;
             self.voted_for = candidate;
@@ -199,7 +199,7 @@ impl ModelCheckerQuorumState {
             CandidacyEffect::RequestVote(voter, ballot) => {
                 let voter_node = self.node(voter);
                 let is_rival = voter_node.candidacy.as_ref().is_some_and(|own| own.rejects_rival(ballot));
-                CandidacyEvent::Vote(voter, !is_rival && voter_node.vote(ballot.term, Some(id), ballot.last))
+                CandidacyEvent::Vote(voter, !is_rival && voter_node.vote(ballot.term, Some(id), ballot.last_entry))
             }
             CandidacyEffect::AwaitResult(ballot) => {
                 let node = self.node(id);
@@ -231,7 +231,7 @@ impl ModelCheckerQuorumState {
         node.voted_for = Some(id);
         node.has_leader = false;
 
-        let ballot = CandidateVoteRequest { term: node.term, candidate: id, last: node.state().last };
+        let ballot = CandidateVoteRequest { term: node.term, candidate: id, last_entry: node.state().last_entry };
         let others = VOTERS.into_iter().filter(|voter| *voter != id);
         let has_majority = node
             .candidacy

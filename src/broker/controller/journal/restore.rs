@@ -24,24 +24,25 @@ impl MetadataLog {
     ) -> Result<RestoredMetadataState, ControllerError> {
         let content =
             newest.map(|(id, bytes)| Ok::<_, ControllerError>((id, snapshot::decode(&bytes)?))).transpose()?;
-        let own = content.as_ref().and_then(|(_, content)| {
+        let local_node = content.as_ref().and_then(|(_, content)| {
             let members =
                 content.position.iter().flat_map(|(_, membership)| membership.nodes().map(|(_, member)| member));
             members.chain(&content.initial_voters).find(|voter| voter.id == node.id).cloned()
         });
 
         let restored = match content {
-            Some((id, snapshot::SnapshotContent { image, position: Some((last, membership)), .. })) => {
+            Some((id, snapshot::SnapshotContent { image, position: Some((last_log_id, membership)), .. })) => {
                 self.voters = membership.voter_ids().collect();
-                self.first = last.index + 1;
-                self.purged = Some(last);
-                self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
+                self.first_index = last_log_id.index + 1;
+                self.last_purged = Some(last_log_id);
+                self.snapshot =
+                    Some(LatestSnapshot { id, last_log_id, membership: membership.clone(), unwritten_content: None });
                 self.scan(id.offset)?;
                 Ok(RestoredMetadataState {
                     image,
-                    last: Some(last),
+                    last_log_id: Some(last_log_id),
                     membership,
-                    end: id.offset,
+                    end_offset: id.offset,
                     ..RestoredMetadataState::default()
                 })
             }
@@ -64,11 +65,11 @@ impl MetadataLog {
                     Some((id, content)) => (id, content.image),
                     None => (SnapshotId { offset: self.log.log_start_offset(), epoch: 0 }, MetadataImage::default()),
                 };
-                self.adopt(dir, id, image, node, now)
+                self.upgrade_unindexed_log(dir, id, image, node, now)
             }
         };
 
-        restored.map(|restored| RestoredMetadataState { own, ..restored })
+        restored.map(|restored| RestoredMetadataState { local_node, ..restored })
     }
 
     /// Returns whether the log begins with a membership entry that Strandline wrote.
@@ -82,7 +83,7 @@ impl MetadataLog {
 
     /// Upgrades a log without entry indexes: replays everything after snapshot `id`, and writes a new snapshot that
     /// includes the indexes.
-    fn adopt(
+    fn upgrade_unindexed_log(
         &mut self,
         dir: &LogDir,
         id: SnapshotId,
@@ -90,56 +91,63 @@ impl MetadataLog {
         node: &QuorumNode,
         now: Timestamp,
     ) -> Result<RestoredMetadataState, ControllerError> {
-        let mut end = id.offset.max(self.log.log_start_offset());
+        let mut end_offset = id.offset.max(self.log.log_start_offset());
         let reader = self.log.reader();
         // A log without entry indexes was written by Kafka if it has control batches or record types that Strandline
         // ignores.
         let mut written_by_kafka = false;
-        let mut cursor = reader.batches(end..Offset::MAX);
+        let mut cursor = reader.batches(end_offset..Offset::MAX);
 
         while let Some(batch) = cursor.next_batch()? {
-            let batch_error = |source| ControllerError::Batch { offset: end, source };
+            let batch_error = |source| ControllerError::Batch { offset: end_offset, source };
             batch.verify_crc().map_err(batch_error)?;
             let body = batch.body(batches::MAX_BATCH).map_err(batch_error)?;
 
             for record in body.iter().filter(|_| !batch.is_control()) {
                 let record = record.map_err(batch_error)?;
-                if let Some(value) = record.value.filter(|_| record.offset >= end) {
+                if let Some(value) = record.value.filter(|_| record.offset >= end_offset) {
                     snapshot::apply(&mut image, value, record.offset)?;
                 }
             }
 
-            end = batch.next_offset();
+            end_offset = batch.next_offset();
             written_by_kafka |= batch.is_control();
         }
 
         let epoch = self.log.leader_epochs().latest().unwrap_or(0).max(id.epoch);
         written_by_kafka |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
         if written_by_kafka {
-            self.log = from_kafka::continue_beside(dir, &mut self.log, end, now)?;
+            self.log = from_kafka::start_continuation_log(dir, &mut self.log, end_offset, now)?;
             let skipped = image.set_next_producer_id(from_kafka::first_producer_id(now));
-            skipped.map_err(|source| ControllerError::Image { offset: end, source })?;
+            skipped.map_err(|source| ControllerError::Image { offset: end_offset, source })?;
         }
 
-        let last = log_id(epoch, 0);
+        let last_log_id = log_id(epoch, 0);
         let voters = membership(&[BTreeSet::from([node.id])], BTreeMap::from([(node.id, node.clone())]));
-        let membership = StoredMembership::new(Some(last), voters);
+        let membership = StoredMembership::new(Some(last_log_id), voters);
         self.voters = vec![node.id];
-        self.first = 1;
-        self.purged = Some(last);
+        self.first_index = 1;
+        self.last_purged = Some(last_log_id);
 
-        let id = SnapshotId { offset: end, epoch };
-        let bytes = snapshot::encode(id, &image.records(), last, &membership, now)?;
+        let id = SnapshotId { offset: end_offset, epoch };
+        let bytes = snapshot::encode(id, &image.records(), last_log_id, &membership, now)?;
         self.log.flush(now)?;
         snapshot::write(self.fs.as_ref(), self.log.dir(), id, &bytes)?;
-        self.snapshot = Some(LatestSnapshot { id, last, membership: membership.clone(), unwritten: None });
+        self.snapshot =
+            Some(LatestSnapshot { id, last_log_id, membership: membership.clone(), unwritten_content: None });
         if written_by_kafka {
-            from_kafka::complete(self.fs.as_ref(), self.log.dir(), end)?;
+            from_kafka::mark_converted(self.fs.as_ref(), self.log.dir(), end_offset)?;
         }
 
-        self.since_snapshot = 0;
+        self.bytes_since_snapshot = 0;
         self.clean_up(true, now)?;
         tracing::info!(name = id.name(), "took over the metadata log of a single controller");
-        Ok(RestoredMetadataState { image, last: Some(last), membership, end, ..RestoredMetadataState::default() })
+        Ok(RestoredMetadataState {
+            image,
+            last_log_id: Some(last_log_id),
+            membership,
+            end_offset,
+            ..RestoredMetadataState::default()
+        })
     }
 }

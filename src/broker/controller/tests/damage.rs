@@ -208,8 +208,8 @@ async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
         quorum.disks.insert(2, crashed.clone());
         quorum.run(2).await;
         let core = &quorum.nodes[&2].core;
-        let has_entries =
-            core.store.journal.lock().end() >= RaftCommitPosition::read(&crashed, Path::new(&strays(&crashed)[0])).end;
+        let has_entries = core.store.journal.lock().end()
+            >= RaftCommitPosition::read(&crashed, Path::new(&strays(&crashed)[0])).end_offset;
         assert!(has_entries || core.peers.staleness.is_stale(), "at {at}");
         assert_eq!(strays(&crashed).len(), 1, "at {at}");
 

@@ -67,7 +67,7 @@ impl TestCluster {
         let ids =
             |replicas: &[QuorumReplicaStatus]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
         let mut metrics = lead.core.raft().server_metrics();
-        let mut applied = lead.core.state.applied.subscribe();
+        let mut applied = lead.core.state.last_applied.subscribe();
         let converged = async {
             loop {
                 let view = lead.quorum();

@@ -133,7 +133,7 @@ impl Operator {
     async fn check(&mut self) {
         sleep_secs(6).await;
         for id in IDS {
-            if let Some(reason) = self.cluster.nodes[&id].superseded().now_or_never().flatten() {
+            if let Some(reason) = self.cluster.nodes[&id].wait_until_superseded().now_or_never().flatten() {
                 assert!(reason.contains("--no-initial-controllers"), "{reason}");
                 self.superseded += 1;
                 self.cluster.kill(id).await;
@@ -187,7 +187,9 @@ async fn duplicate_cluster_without_configured_peers_is_detected() {
     cluster.leader(&[1, 2]).await;
     cluster.format(&[3]);
     cluster.run(3, &[]).await;
-    assert!(soon(cluster.nodes[&3].superseded()).await.is_some_and(|reason| reason.contains("2 of the nodes")));
+    assert!(
+        soon(cluster.nodes[&3].wait_until_superseded()).await.is_some_and(|reason| reason.contains("2 of the nodes"))
+    );
     assert!(!cluster.nodes[&3].leader().borrow().is_us);
     soon(create_topic(cluster.leader(&[1, 2]).await, "tide")).await.unwrap();
     cluster.stop().await;
@@ -249,7 +251,7 @@ async fn observer_follows_a_leader_whose_disk_was_replaced_while_it_was_down() {
     for fetches in [false, true] {
         let observe = |options: &mut ControllerOptions| {
             options.cluster_id = Some("cluster 0".into());
-            options.fetches = fetches;
+            options.fetches_log = fetches;
         };
         let mut operator = Operator::start(0).await;
         operator.check().await;
@@ -298,7 +300,7 @@ async fn observer_does_not_follow_a_reformatted_voter_that_leads_a_second_cluste
     cluster.run(4, &SERVERS).await;
     sleep_secs(30).await;
 
-    assert!(cluster.nodes[&4].core.rejected.lock().contains_key(&1));
+    assert!(cluster.nodes[&4].core.last_rejections.lock().contains_key(&1));
     assert!(!has_topic(&cluster.nodes[&4], "second-0"));
 }
 

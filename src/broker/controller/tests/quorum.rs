@@ -36,7 +36,7 @@ impl Quorum {
     pub(super) async fn run(&mut self, id: NodeId) {
         let ids = self.ids.clone();
         let node = start(&self.disks[&id], &self.clock, self.limits, (&self.net, id, &ids)).await.unwrap();
-        *node.core.store.delay.lock() = self.syncs.get(&id).copied().unwrap_or_default();
+        *node.core.store.sync_delay.lock() = self.syncs.get(&id).copied().unwrap_or_default();
         self.nodes.insert(id, node);
     }
 
@@ -44,7 +44,7 @@ impl Quorum {
     pub(super) fn slow_down(&mut self, id: NodeId, sync: Duration) {
         self.syncs.insert(id, sync);
         if let Some(node) = self.nodes.get(&id) {
-            *node.core.store.delay.lock() = sync;
+            *node.core.store.sync_delay.lock() = sync;
         }
     }
 

@@ -34,7 +34,8 @@ async fn slow_disk_triggers_no_election_unless_it_hangs() {
     let epoch = quorum.nodes[&leader].leader().borrow().epoch;
     let others = quorum.others(leader);
     for (slow, name) in [(vec![leader], "leader"), (others.clone(), "followers"), (vec![1, 2, 3], "all")] {
-        let delay = |ids: &[NodeId], time| ids.iter().for_each(|id| *quorum.nodes[id].core.store.delay.lock() = time);
+        let delay =
+            |ids: &[NodeId], time| ids.iter().for_each(|id| *quorum.nodes[id].core.store.sync_delay.lock() = time);
         delay(&slow, Duration::from_secs(1));
         let mut announced = quorum.nodes[&leader].leader();
         announced.mark_unchanged();
@@ -45,7 +46,7 @@ async fn slow_disk_triggers_no_election_unless_it_hangs() {
     }
     assert_eq!(quorum.nodes[&leader].leader().borrow().epoch, epoch);
 
-    *quorum.nodes[&leader].core.store.delay.lock() = Duration::from_secs(20);
+    *quorum.nodes[&leader].core.store.sync_delay.lock() = Duration::from_secs(20);
     let node = quorum.nodes[&leader].clone();
     let proposal = tokio::spawn(async move { create_topic(&node, "lost").await });
     let next = within(Duration::from_secs(7), quorum.leader(&others)).await;
@@ -205,7 +206,7 @@ async fn a_voter_that_is_far_behind_installs_a_snapshot() {
     for n in 0..RETAINED_ENTRIES + 200 {
         create_topic(&quorum.nodes[&leader], &format!("tide {n}")).await.unwrap();
     }
-    assert!(quorum.nodes[&leader].core.store.journal.lock().purged().is_some());
+    assert!(quorum.nodes[&leader].core.store.journal.lock().last_purged().is_some());
     quorum.run(gone).await;
     let mut applied = quorum.nodes[&gone].subscribe();
     assert!(matches!(applied.recv().await, Some(MetadataUpdate::Snapshot)), "the first is to look at all");

@@ -173,7 +173,9 @@ impl Storm {
     /// Adds or removes a voter. A removed voter continues as an observer.
     fn change_voters(&mut self) {
         let up = self.up();
-        let Some(leads) = up.iter().copied().find(|id| self.quorum.nodes[id].leader().borrow().is_us) else { return };
+        let Some(leads) = up.iter().copied().find(|id| self.quorum.nodes[id].leader().borrow().is_us) else {
+            return;
+        };
         let node = self.quorum.nodes[&leads].clone();
         let ids = self.quorum.ids.clone();
         let one = voter(self.any(&ids));

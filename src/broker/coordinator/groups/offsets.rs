@@ -107,7 +107,7 @@ impl CommitOffsetsReply {
     }
 
     /// Replaces all successful results with an error.
-    pub(crate) fn failed(mut self, error: ErrorCode) -> CommitOffsetsReply {
+    pub(crate) fn with_error(mut self, error: ErrorCode) -> CommitOffsetsReply {
         for (_, partition) in self.topics.iter_mut().flat_map(|(_, partitions)| partitions).map(|p| ((), &mut p.1)) {
             if *partition == ErrorCode::NONE {
                 *partition = error;
@@ -169,16 +169,22 @@ impl OffsetStore {
     }
 
     /// Keeps an offset's current value visible to readers until the write `changed_by` is replicated.
-    pub(crate) fn keep(&mut self, group_id: &str, topic: &str, partition: i32, changed_by: CoordinatorWriteId) {
+    pub(crate) fn keep_replicated_value(
+        &mut self,
+        group_id: &str,
+        topic: &str,
+        partition: i32,
+        changed_by: CoordinatorWriteId,
+    ) {
         let current = self.groups.get(group_id).and_then(|topics| topics.get(topic)?.get(&partition));
-        self.replicated.keep(group_id, topic, partition, current, changed_by);
+        self.replicated.save_previous(group_id, topic, partition, current, changed_by);
     }
 
     /// Makes the offsets of a replicated write visible to readers.
-    pub(crate) fn advance(&mut self, records: &[GroupRecord], changed_by: CoordinatorWriteId) {
+    pub(crate) fn mark_replicated(&mut self, records: &[GroupRecord], changed_by: CoordinatorWriteId) {
         for record in records {
             if let GroupRecord::Offset { group_id, topic, partition, value } = record {
-                self.replicated.advance(group_id, topic, *partition, value.as_ref(), changed_by);
+                self.replicated.mark_replicated(group_id, topic, *partition, value.as_ref(), changed_by);
             }
         }
     }

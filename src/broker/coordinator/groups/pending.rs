@@ -44,7 +44,7 @@ impl PendingTxnOffsets {
 
     /// Supersedes a partition's pending offsets after a non-transactional commit (`replaced`), or removes them after a
     /// deletion.
-    pub(crate) fn overrule(&mut self, group_id: &str, topic: &str, partition: i32, replaced: bool) {
+    pub(crate) fn supersede(&mut self, group_id: &str, topic: &str, partition: i32, replaced: bool) {
         if self.producers.is_empty() {
             return;
         }

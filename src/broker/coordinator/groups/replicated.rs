@@ -27,7 +27,7 @@ struct LastReplicatedOffsetCommit {
 impl LastReplicatedOffsetCommits {
     /// Saves an offset's current value before the write `changed_by` changes it, unless an earlier value is already
     /// saved.
-    pub(crate) fn keep(
+    pub(crate) fn save_previous(
         &mut self,
         group_id: &str,
         topic: &str,
@@ -41,7 +41,7 @@ impl LastReplicatedOffsetCommits {
     }
 
     /// Records that the write `changed_by` has reached all in-sync replicas.
-    pub(crate) fn advance(
+    pub(crate) fn mark_replicated(
         &mut self,
         group_id: &str,
         topic: &str,

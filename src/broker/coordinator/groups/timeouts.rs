@@ -48,7 +48,7 @@ impl GroupTimeouts {
     }
 
     /// Returns the timeouts with a group's own overrides applied, clamping values to the broker's limits.
-    pub fn with(&self, own: &ResourceConfigMap) -> GroupTimeouts {
+    pub fn with_overrides(&self, own: &ResourceConfigMap) -> GroupTimeouts {
         let value = |index: usize, broker_default: i64| {
             let (min, max) = self.limits[index];
             let own = own.get(self.keys[index]).and_then(|text| text.trim().parse::<i64>().ok());

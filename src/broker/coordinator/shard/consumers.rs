@@ -36,9 +36,9 @@ pub(crate) struct PendingConsumerGroupChange {
     /// The updated group. It is a classic group if the change downgraded it.
     group: Group,
     /// The member whose request caused the change.
-    member: Option<String>,
+    member_id: Option<String>,
     /// Whether the members of a downgraded group must rejoin.
-    rebalances: bool,
+    needs_rebalance: bool,
 }
 
 impl GroupCoordinatorShard {
@@ -196,7 +196,7 @@ impl GroupCoordinatorShard {
 
     /// Returns the configuration of a consumer group.
     fn config_of(&self, group_id: &str) -> &ConsumerGroupConfig {
-        self.configured.get(group_id).unwrap_or(&self.config.consumer)
+        self.consumer_configs.get(group_id).unwrap_or(&self.config.consumer)
     }
 
     /// Returns the session timeout of a member.
@@ -265,28 +265,29 @@ impl GroupCoordinatorShard {
         self.write_change(change, Vec::new(), None, None, step, now);
     }
 
-    /// Writes a change, and then sends `reply`. `member` is the member whose request caused the change.
+    /// Writes a change, and then sends `reply`. `member_id` is the member whose request caused the change.
     fn write_change(
         &mut self,
         change: ConsumerGroupChange,
         tombstones: Vec<GroupRecord>,
-        member: Option<&str>,
+        member_id: Option<&str>,
         reply: Option<(PendingRequestId, Reply)>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
         let ConsumerGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
-        let member = member.map(str::to_owned);
+        let member_id = member_id.map(str::to_owned);
 
         if records.is_empty() {
             let has_pending_write = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
-            let changed = PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false };
+            let changed =
+                PendingConsumerGroupChange { group: Group::Consumer(group), member_id, needs_rebalance: false };
             self.change_group(changed, None, step, now);
             if has_pending_write && reply.is_some() {
                 // The reply depends on an earlier change that is not replicated yet, so wait for that write.
                 let action = GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() };
-                self.writes.begin(step, Vec::new(), action);
+                self.writes.begin_write(step, Vec::new(), action);
             } else {
                 step.replies.extend(reply);
             }
@@ -301,14 +302,14 @@ impl GroupCoordinatorShard {
                 tracing::info!(group = group_id, "a consumer group changes to the classic protocol");
                 records.extend(GroupOperations::tombstones(&group));
                 records.push(GroupRecord::group(&group_id, classic.snapshot(None)));
-                let rebalances = !migration::is_settled(&group, &classic);
-                PendingConsumerGroupChange { group: Group::Classic(classic), member, rebalances }
+                let needs_rebalance = !migration::is_settled(&group, &classic);
+                PendingConsumerGroupChange { group: Group::Classic(classic), member_id, needs_rebalance }
             }
-            None => PendingConsumerGroupChange { group: Group::Consumer(group), member, rebalances: false },
+            None => PendingConsumerGroupChange { group: Group::Consumer(group), member_id, needs_rebalance: false },
         };
 
         let action = GroupPostWriteActions::ConsumerGroupChanged { reply, changed: Box::new(changed) };
-        self.writes.begin(step, records, action);
+        self.writes.begin_write(step, records, action);
     }
 
     /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
@@ -320,7 +321,7 @@ impl GroupCoordinatorShard {
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
-        let PendingConsumerGroupChange { group, member, rebalances } = change;
+        let PendingConsumerGroupChange { group, member_id: member, needs_rebalance } = change;
         let group_id = group.kind().id().to_owned();
         match group {
             Group::Consumer(mut group) => {
@@ -353,8 +354,8 @@ impl GroupCoordinatorShard {
                     for member_id in &members {
                         cx.expect_heartbeat(group, member_id);
                     }
-                    if rebalances {
-                        rebalance::prepare(group, cx);
+                    if needs_rebalance {
+                        rebalance::prepare_rebalance(group, cx);
                     }
                 });
             }

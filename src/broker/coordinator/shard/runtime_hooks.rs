@@ -50,7 +50,7 @@ impl Coordinator for GroupCoordinatorShard {
     ) -> Result<(), CoordinatorRecordError> {
         match GroupRecord::decode(key, value) {
             Ok(Some(record)) => {
-                self.replayed.applied += 1;
+                self.replay_counts.applied += 1;
                 match producer {
                     // The record takes effect only if its transaction is committed.
                     Some(producer) => self.apply_pending(producer.id, &record, 0),
@@ -59,11 +59,11 @@ impl Coordinator for GroupCoordinatorShard {
                 Ok(())
             }
             Ok(None) => {
-                self.replayed.skipped += 1;
+                self.replay_counts.skipped += 1;
                 Ok(())
             }
             Err(error) => {
-                self.replayed.damaged += 1;
+                self.replay_counts.damaged += 1;
                 Err(error)
             }
         }
@@ -87,7 +87,7 @@ impl Coordinator for GroupCoordinatorShard {
                 }
                 // `group.max.size` may have been changed.
                 if members.len() > cx.config.max_size {
-                    rebalance::prepare(group, cx);
+                    rebalance::prepare_rebalance(group, cx);
                 }
             });
         }
@@ -102,7 +102,7 @@ impl Coordinator for GroupCoordinatorShard {
         let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
         self.state_codes = if is_upgraded { MemberStateEncoding::Kafka } else { MemberStateEncoding::FromOne };
 
-        self.configured = group_overrides(image, |overrides| self.config.consumer.with(overrides));
+        self.consumer_configs = group_overrides(image, |overrides| self.config.consumer.with_overrides(overrides));
 
         let mut step = GroupCoordinatorResult::default();
         let is_deleted = |name: &str, topic_id: Uuid| {
@@ -114,11 +114,11 @@ impl Coordinator for GroupCoordinatorShard {
             }
         };
         let mut records = self.offsets.delete_topics(is_deleted);
-        records.extend(self.pending.delete_topics(is_deleted));
+        records.extend(self.pending_txn_offsets.delete_topics(is_deleted));
         self.apply_in_batches(&mut step, records);
 
-        self.configured_shares = group_overrides(image, |overrides| self.config.share.with(overrides));
-        self.configured_streams = group_overrides(image, |overrides| self.config.streams.with(overrides));
+        self.share_configs = group_overrides(image, |overrides| self.config.share.with_overrides(overrides));
+        self.streams_configs = group_overrides(image, |overrides| self.config.streams.with_overrides(overrides));
 
         self.forget_deleted_topics(image, &mut step, now);
         step
@@ -133,7 +133,7 @@ impl Coordinator for GroupCoordinatorShard {
 
         for mut action in self.writes.drain() {
             for (token, reply) in action.take_replies() {
-                step.replies.push((token, reply.failed(ErrorCode::NOT_COORDINATOR)));
+                step.replies.push((token, reply.into_write_error(ErrorCode::NOT_COORDINATOR)));
             }
         }
         self.fail_deferred_share_replies(&mut step);
@@ -233,7 +233,7 @@ impl Coordinator for GroupCoordinatorShard {
             }
             Some(action) => {
                 let replies = action.take_replies().into_iter();
-                step.replies.extend(replies.map(|(token, reply)| (token, reply.failed(error))));
+                step.replies.extend(replies.map(|(token, reply)| (token, reply.into_write_error(error))));
             }
             None => {}
         }
@@ -255,7 +255,7 @@ impl Coordinator for GroupCoordinatorShard {
         match action {
             GroupPostWriteActions::AssignmentReceived { group_id, generation_id, assignments } => {
                 self.with_group(&group_id, now, &mut step, |group, cx| {
-                    sync::written(group, cx, generation_id, &assignments, result);
+                    sync::handle_assignment_written(group, cx, generation_id, &assignments, result);
                 });
                 return step;
             }
@@ -268,10 +268,10 @@ impl Coordinator for GroupCoordinatorShard {
                     config: &self.config,
                     timers: &mut self.timers,
                     writes: &mut self.writes,
-                    step: &mut step,
+                    result: &mut step,
                     now,
                 };
-                join::replaced(group, &mut cx, token, *replaced, result);
+                join::handle_replacement_written(group, &mut cx, token, *replaced, result);
                 return step;
             }
             GroupPostWriteActions::ShareGroupChanged { then, .. } => {
@@ -283,7 +283,7 @@ impl Coordinator for GroupCoordinatorShard {
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);
             }
-            GroupPostWriteActions::RecordsApplied { ref records, .. } => self.offsets.advance(records, id),
+            GroupPostWriteActions::RecordsApplied { ref records, .. } => self.offsets.mark_replicated(records, id),
             GroupPostWriteActions::TransactionMarker { end, .. } if result.is_ok() => {
                 self.end_pending(end.producer.id, end.committed, now)
             }
@@ -293,7 +293,7 @@ impl Coordinator for GroupCoordinatorShard {
         step.replies.extend(action.take_replies());
         if let Err(error) = result {
             let replies = std::mem::take(&mut step.replies).into_iter();
-            step.replies = replies.map(|(token, reply)| (token, reply.failed(error))).collect();
+            step.replies = replies.map(|(token, reply)| (token, reply.into_write_error(error))).collect();
         }
         step
     }
@@ -313,7 +313,7 @@ impl GroupCoordinatorShard {
             GroupPostWriteActions::ApplyRecords { reply, records } => {
                 for record in &records {
                     if let (Some(id), GroupRecord::Offset { group_id, topic, partition, .. }) = (unreplicated, record) {
-                        self.offsets.keep(group_id, topic, *partition, id);
+                        self.offsets.keep_replicated_value(group_id, topic, *partition, id);
                     }
                     self.apply_at(record, now);
                 }
@@ -345,7 +345,7 @@ impl GroupCoordinatorShard {
 /// Returns the config of each group that has overrides, built by `apply`.
 fn group_overrides<C>(image: &MetadataImage, apply: impl Fn(&ResourceConfigMap) -> C) -> BTreeMap<String, C> {
     let mut configs = BTreeMap::new();
-    for group_id in image.configured(ResourceType::Group) {
+    for group_id in image.resources_with_configs(ResourceType::Group) {
         if let Some(overrides) = image.configs(ResourceType::Group, group_id) {
             configs.insert(group_id.to_owned(), apply(overrides));
         }

@@ -21,7 +21,7 @@ use crate::groups::admin::DeleteGroupOutcome;
 use crate::groups::consumer::heartbeat::{HeartbeatError, not_written};
 use crate::groups::kind::{Group, GroupOperations};
 use crate::groups::share::heartbeat::{
-    self, ShareGroupConfig, ShareHeartbeat, ShareHeartbeatResult, TopicPartitionCounts, late_reply, sizes,
+    self, ShareGroupConfig, ShareHeartbeat, ShareHeartbeatResult, TopicPartitionCounts, late_reply, look_up_topics,
 };
 use crate::groups::share::records::ShareGroupRecord;
 use crate::groups::share::states::ShareOffsetResets;
@@ -70,10 +70,10 @@ enum DeferredShareGroupReply {
 /// In-memory share group state: deferred replies, in-flight RPCs and pending offset resets.
 #[derive(Debug, Default)]
 pub(super) struct ShareGroupsState {
-    waits: BTreeMap<String, Vec<DeferredShareGroupReply>>,
+    deferred_replies: BTreeMap<String, Vec<DeferredShareGroupReply>>,
     /// The groups that have an RPC in flight.
-    calling: BTreeSet<String>,
-    moves: BTreeMap<String, ShareOffsetResets>,
+    groups_with_rpc: BTreeSet<String>,
+    offset_resets: BTreeMap<String, ShareOffsetResets>,
 }
 
 /// A share group with a change that is being written.
@@ -81,7 +81,7 @@ pub(super) struct ShareGroupsState {
 pub(crate) struct PendingShareGroupChange {
     group: ShareGroup,
     /// The member whose heartbeat caused the change.
-    member: Option<String>,
+    member_id: Option<String>,
 }
 
 /// The actions to perform once a share group's change is replicated.
@@ -89,13 +89,16 @@ pub(crate) struct PendingShareGroupChange {
 pub(crate) struct ShareGroupPostWriteActions {
     group_id: String,
     reply: Option<(PendingRequestId, Reply)>,
-    wait: Option<DeferredShareGroupReply>,
+    deferred_reply: Option<DeferredShareGroupReply>,
 }
 
 impl ShareGroupPostWriteActions {
     /// Removes and returns the replies that wait for the write.
     pub(crate) fn take(&mut self) -> Vec<(PendingRequestId, Reply)> {
-        let wait = self.wait.take().map(|wait| wait.into_error(&self.group_id, ErrorCode::COORDINATOR_NOT_AVAILABLE));
+        let wait = self
+            .deferred_reply
+            .take()
+            .map(|wait| wait.into_error(&self.group_id, ErrorCode::COORDINATOR_NOT_AVAILABLE));
         self.reply.take().into_iter().chain(wait).collect()
     }
 }
@@ -117,9 +120,9 @@ impl GroupCoordinatorShard {
         image: &MetadataImage,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
-        let subscribed = self.share_group(&request.group_id).map(ShareGroup::subscribed).unwrap_or_default();
+        let subscribed = self.share_group(&request.group_id).map(ShareGroup::subscribed_topics).unwrap_or_default();
         let named = request.topics.iter().flatten().map(String::as_str);
-        let sizes = sizes(image, subscribed.into_iter().chain(named));
+        let sizes = look_up_topics(image, subscribed.into_iter().chain(named));
         let group_id = request.group_id.clone();
         self.share_event(&group_id, ShareGroupEvent::Heartbeat(token, request, sizes), now)
     }
@@ -158,7 +161,7 @@ impl GroupCoordinatorShard {
 
     /// Returns the config of a share group.
     fn share_config(&self, group_id: &str) -> &ShareGroupConfig {
-        self.configured_shares.get(group_id).unwrap_or(&self.config.share)
+        self.share_configs.get(group_id).unwrap_or(&self.config.share)
     }
 
     pub(super) fn share_event(
@@ -210,7 +213,7 @@ impl GroupCoordinatorShard {
                 step.reply(token, ShareOffsetsChangeResult(Err(ErrorCode::NON_EMPTY_GROUP)));
             }
             ShareGroupEvent::Move(token, partitions) => {
-                let moves = self.shares.moves.entry(group_id.to_owned()).or_default();
+                let moves = self.shares.offset_resets.entry(group_id.to_owned()).or_default();
                 moves.extend(partitions.iter().map(|(partition, _, offset)| (*partition, *offset)));
                 let moved = partitions.iter().map(|(partition, ..)| *partition).collect();
                 change.move_states(partitions.into_iter().map(|((topic, index), name, _)| (topic, name, index)));
@@ -226,8 +229,13 @@ impl GroupCoordinatorShard {
                 step.reply(token, vec![DeleteGroupOutcome { group_id: group_id.to_owned(), error }]);
             }
             ShareGroupEvent::Delete(token) => {
-                let topics: Vec<Uuid> =
-                    group.states.initialized.keys().chain(group.states.initializing.keys()).copied().collect();
+                let topics: Vec<Uuid> = group
+                    .state_partitions
+                    .initialized
+                    .keys()
+                    .chain(group.state_partitions.initializing.keys())
+                    .copied()
+                    .collect();
                 change.delete_states(topics);
                 self.write_share(change, None, None, Some(DeferredShareGroupReply::Deleted(token)), step, now);
             }
@@ -248,18 +256,18 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) {
         let group_id = change.group.group_id.clone();
-        self.shares.calling.remove(&group_id);
+        self.shares.groups_with_rpc.remove(&group_id);
         if let ShareCoordinatorRpcResult::Created { partitions, .. } = answer
-            && let Some(moves) = self.shares.moves.get_mut(&group_id)
+            && let Some(moves) = self.shares.offset_resets.get_mut(&group_id)
         {
             moves.retain(|partition, _| !partitions.contains(partition));
         }
 
-        change.answered(answer);
-        change.assign(self.share_config(&group_id).times.assignment_ms, now);
-        for wait in self.shares.waits.get(&group_id).into_iter().flatten() {
+        change.apply_rpc_result(answer);
+        change.assign(self.share_config(&group_id).timeouts.assignment_ms, now);
+        for wait in self.shares.deferred_replies.get(&group_id).into_iter().flatten() {
             if let DeferredShareGroupReply::Assignment(_, member) = wait {
-                change.advance(member);
+                change.reconcile_member(member);
             }
         }
         self.write_share(change, None, None, None, step, now);
@@ -284,7 +292,7 @@ impl GroupCoordinatorShard {
             _ => return,
         }
 
-        change.assign(self.share_config(group_id).times.assignment_ms, now);
+        change.assign(self.share_config(group_id).timeouts.assignment_ms, now);
         if !change.records.is_empty() {
             // Rearm the timer, so that the change is retried if the write fails.
             self.timers.set(key, now.saturating_add(RETRY_MS));
@@ -292,33 +300,33 @@ impl GroupCoordinatorShard {
         self.write_share(change, None, None, None, step, now);
     }
 
-    /// Writes a change. `member` is the member whose heartbeat caused it.
+    /// Writes a change. `member_id` is the member whose heartbeat caused it.
     fn write_share(
         &mut self,
         change: ShareGroupChange,
-        member: Option<String>,
+        member_id: Option<String>,
         reply: Option<(PendingRequestId, Reply)>,
-        wait: Option<DeferredShareGroupReply>,
+        deferred_reply: Option<DeferredShareGroupReply>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
         let ShareGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
         let has_pending_write = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
-        let changed = PendingShareGroupChange { group, member };
-        let then = ShareGroupPostWriteActions { group_id: group_id.clone(), reply, wait };
+        let changed = PendingShareGroupChange { group, member_id };
+        let then = ShareGroupPostWriteActions { group_id: group_id.clone(), reply, deferred_reply };
 
         if !records.is_empty() {
             let record = |record| GroupRecord::Share { group_id: group_id.clone(), record };
             let records: Vec<GroupRecord> = records.into_iter().map(record).collect();
             let action = GroupPostWriteActions::ShareGroupChanged { changed: Some(Box::new(changed)), then };
-            return self.writes.begin(step, records, action);
+            return self.writes.begin_write(step, records, action);
         }
 
         self.change_share(changed, None, now);
         if has_pending_write {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
-            self.writes.begin(step, Vec::new(), GroupPostWriteActions::ShareGroupChanged { changed: None, then });
+            self.writes.begin_write(step, Vec::new(), GroupPostWriteActions::ShareGroupChanged { changed: None, then });
         } else {
             self.share_written(then, Ok(()), step, now);
         }
@@ -332,9 +340,9 @@ impl GroupCoordinatorShard {
         unreplicated: Option<CoordinatorWriteId>,
         now: Timestamp,
     ) {
-        let PendingShareGroupChange { mut group, member } = changed;
+        let PendingShareGroupChange { mut group, member_id } = changed;
         group.changed_by = unreplicated.or(group.changed_by);
-        self.set_share_timers(&group, member.as_deref(), now);
+        self.set_share_timers(&group, member_id.as_deref(), now);
         self.groups.insert(group.group_id.clone(), Group::Share(group));
     }
 
@@ -346,20 +354,20 @@ impl GroupCoordinatorShard {
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
-        let ShareGroupPostWriteActions { group_id, reply, wait } = then;
+        let ShareGroupPostWriteActions { group_id, reply, deferred_reply } = then;
         if let Err(error) = result {
-            step.replies.extend(reply.map(|(token, reply)| (token, reply.failed(error))));
-            step.replies.extend(wait.map(|wait| wait.into_error(&group_id, error)));
+            step.replies.extend(reply.map(|(token, reply)| (token, reply.into_write_error(error))));
+            step.replies.extend(deferred_reply.map(|deferred_reply| deferred_reply.into_error(&group_id, error)));
             return;
         }
 
         step.replies.extend(reply);
-        if matches!(wait, Some(DeferredShareGroupReply::Assignment(..))) {
+        if matches!(deferred_reply, Some(DeferredShareGroupReply::Assignment(..))) {
             let key = CoordinatorTimerKey::Assignment { group_id: group_id.clone() };
             self.timers.set_once(key, now.saturating_add(MAX_WAIT_MS));
         }
 
-        self.shares.waits.entry(group_id.clone()).or_default().extend(wait);
+        self.shares.deferred_replies.entry(group_id.clone()).or_default().extend(deferred_reply);
         self.call_for_states(&group_id, step);
         self.send_ready_share_replies(&group_id, step);
     }
@@ -367,8 +375,8 @@ impl GroupCoordinatorShard {
     fn set_share_timers(&mut self, group: &ShareGroup, member: Option<&str>, now: Timestamp) {
         let group_id = group.group_id.clone();
         let config = self.share_config(&group_id);
-        let session_ms = config.times.session_ms;
-        let interval_ms = config.times.assignment_ms;
+        let session_ms = config.timeouts.session_ms;
+        let interval_ms = config.timeouts.assignment_ms;
 
         if let Some(id) = member {
             let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
@@ -387,24 +395,24 @@ impl GroupCoordinatorShard {
 
     /// Sends the group's next share coordinator RPC, if it needs one and has none in flight.
     pub(super) fn call_for_states(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
-        let Some(group) = self.share_group(group_id).filter(|_| !self.shares.calling.contains(group_id)) else {
+        let Some(group) = self.share_group(group_id).filter(|_| !self.shares.groups_with_rpc.contains(group_id)) else {
             return;
         };
 
         let no_resets = ShareOffsetResets::new();
-        let moves = self.shares.moves.get(group_id).unwrap_or(&no_resets);
-        if let Some(call) = group.states.next_call(group_id, group.epoch, moves) {
+        let moves = self.shares.offset_resets.get(group_id).unwrap_or(&no_resets);
+        if let Some(call) = group.state_partitions.next_call(group_id, group.epoch, moves) {
             step.calls.push(call);
-            self.shares.calling.insert(group_id.to_owned());
+            self.shares.groups_with_rpc.insert(group_id.to_owned());
         }
     }
 
     /// Responds to heartbeats that timed out waiting for share state. A short interval makes the members retry soon.
     fn time_out_waiting_heartbeats(&mut self, group: &ShareGroup, step: &mut GroupCoordinatorResult) {
         let mut config = self.share_config(&group.group_id).clone();
-        config.times.heartbeat_ms = config.times.heartbeat_ms.min(SHORT_INTERVAL_MS);
+        config.timeouts.heartbeat_ms = config.timeouts.heartbeat_ms.min(SHORT_INTERVAL_MS);
 
-        let waits = self.shares.waits.remove(&group.group_id).unwrap_or_default();
+        let waits = self.shares.deferred_replies.remove(&group.group_id).unwrap_or_default();
         let (heartbeats, others): (Vec<DeferredShareGroupReply>, Vec<DeferredShareGroupReply>) =
             waits.into_iter().partition(|wait| matches!(wait, DeferredShareGroupReply::Assignment(..)));
         for wait in heartbeats {
@@ -414,19 +422,19 @@ impl GroupCoordinatorShard {
         }
 
         if !others.is_empty() {
-            self.shares.waits.insert(group.group_id.clone(), others);
+            self.shares.deferred_replies.insert(group.group_id.clone(), others);
         }
     }
 
     /// Sends the deferred replies whose conditions the group now meets.
     fn send_ready_share_replies(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
-        let Some(waits) = self.shares.waits.remove(group_id) else { return };
+        let Some(waits) = self.shares.deferred_replies.remove(group_id) else { return };
         let Some(group) = self.share_group(group_id).cloned() else { return };
 
         let mut still_waiting = Vec::new();
         for wait in waits {
             let is_initializing = |(topic, index): &(Uuid, i32)| {
-                group.states.initializing.get(topic).is_some_and(|(_, partitions)| partitions.contains(index))
+                group.state_partitions.initializing.get(topic).is_some_and(|(_, partitions)| partitions.contains(index))
             };
             match wait {
                 DeferredShareGroupReply::Assignment(token, member) if !group.waits_for_states(&member) => {
@@ -441,11 +449,11 @@ impl GroupCoordinatorShard {
                     step.reply(token, ShareOffsetsChangeResult(Ok(())));
                 }
                 DeferredShareGroupReply::Forgotten(token, topics)
-                    if !topics.iter().any(|topic| group.states.deleting.contains_key(topic)) =>
+                    if !topics.iter().any(|topic| group.state_partitions.deleting.contains_key(topic)) =>
                 {
                     step.reply(token, ShareOffsetsChangeResult(Ok(())));
                 }
-                DeferredShareGroupReply::Deleted(token) if group.states.deleting.is_empty() => {
+                DeferredShareGroupReply::Deleted(token) if group.state_partitions.deleting.is_empty() => {
                     let error = group.check_delete().err().unwrap_or(ErrorCode::NONE);
                     let reply = vec![DeleteGroupOutcome { group_id: group_id.to_owned(), error }];
                     let records = if error.is_none() { group.tombstones() } else { Vec::new() };
@@ -456,7 +464,7 @@ impl GroupCoordinatorShard {
         }
 
         if !still_waiting.is_empty() {
-            self.shares.waits.insert(group_id.to_owned(), still_waiting);
+            self.shares.deferred_replies.insert(group_id.to_owned(), still_waiting);
         }
     }
 
@@ -465,7 +473,7 @@ impl GroupCoordinatorShard {
     pub(super) fn on_shares_loaded(&mut self, step: &mut GroupCoordinatorResult, now: Timestamp) {
         let ids: Vec<String> = self.groups.keys().filter(|id| self.share_group(id).is_some()).cloned().collect();
         for group_id in ids {
-            let session_ms = self.share_config(&group_id).times.session_ms;
+            let session_ms = self.share_config(&group_id).timeouts.session_ms;
             let members = self.share_group(&group_id).into_iter().flat_map(|group| group.members.keys().cloned());
             for member_id in members.collect::<Vec<_>>() {
                 let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id };
@@ -483,7 +491,7 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) {
         let deleted_topics = |group: &ShareGroup| -> BTreeSet<Uuid> {
-            let states = &group.states;
+            let states = &group.state_partitions;
             let topics = states.initialized.keys().chain(states.initializing.keys()).chain(states.deleting.keys());
             topics.copied().filter(|topic| image.topic_by_id(*topic).is_none()).collect()
         };
@@ -499,7 +507,7 @@ impl GroupCoordinatorShard {
 
     /// Fails all deferred replies with NOT_COORDINATOR, because the coordinator is moving.
     pub(super) fn fail_deferred_share_replies(&mut self, step: &mut GroupCoordinatorResult) {
-        for (group_id, waits) in std::mem::take(&mut self.shares.waits) {
+        for (group_id, waits) in std::mem::take(&mut self.shares.deferred_replies) {
             step.replies.extend(waits.into_iter().map(|wait| wait.into_error(&group_id, ErrorCode::NOT_COORDINATOR)));
         }
     }

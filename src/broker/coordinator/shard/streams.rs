@@ -12,7 +12,7 @@ use crate::CoordinatorWriteId;
 use crate::groups::consumer::group::STATIC_MEMBER_LEAVE_EPOCH;
 use crate::groups::consumer::heartbeat::HeartbeatError;
 use crate::groups::kind::Group;
-use crate::groups::share::heartbeat::sizes;
+use crate::groups::share::heartbeat::look_up_topics;
 use crate::groups::streams::heartbeat::{self, StreamsGroupConfig, StreamsHeartbeat, StreamsHeartbeatResult};
 use crate::groups::streams::records::{StreamsGroupRecord, StreamsMemberState};
 use crate::groups::streams::{StreamsGroup, StreamsGroupChange, topology};
@@ -29,7 +29,7 @@ const RETRY_MS: i64 = 1_000;
 pub(crate) struct PendingStreamsGroupChange {
     group: StreamsGroup,
     /// The member whose heartbeat caused the change.
-    member: Option<String>,
+    member_id: Option<String>,
 }
 
 impl GroupCoordinatorShard {
@@ -60,7 +60,7 @@ impl GroupCoordinatorShard {
         };
 
         let topologies = group.topology.as_deref().into_iter().chain(&request.topology);
-        let sizes = sizes(image, topologies.flat_map(topology::topics));
+        let sizes = look_up_topics(image, topologies.flat_map(topology::topics));
         let mut change = StreamsGroupChange::new(&group);
         let result = heartbeat::heartbeat(&mut change, request, &sizes, self.streams_config(group_id), now);
         if result.is_err() {
@@ -75,7 +75,7 @@ impl GroupCoordinatorShard {
 
     /// Returns the config of a streams group.
     fn streams_config(&self, group_id: &str) -> &StreamsGroupConfig {
-        self.configured_streams.get(group_id).unwrap_or(&self.config.streams)
+        self.streams_configs.get(group_id).unwrap_or(&self.config.streams)
     }
 
     /// Finds or creates the streams group for a heartbeat. If it replaces an empty group of another type, also returns
@@ -124,8 +124,8 @@ impl GroupCoordinatorShard {
                 change.remove(member_id, now);
             }
             // After a restart the topics are unknown until the first heartbeat, which computes the assignment.
-            CoordinatorTimerKey::Assignment { .. } if group.soft.layout.is_some() => {
-                change.assign(self.streams_config(group_id).standbys, now);
+            CoordinatorTimerKey::Assignment { .. } if group.soft_state.layout.is_some() => {
+                change.assign(self.streams_config(group_id).standby_replicas, now);
             }
             _ => return,
         }
@@ -135,34 +135,34 @@ impl GroupCoordinatorShard {
         self.write_streams(change, Vec::new(), None, None, step, now);
     }
 
-    /// Writes a change, and then sends `reply`. `member` is the member whose heartbeat caused the change.
+    /// Writes a change, and then sends `reply`. `member_id` is the member whose heartbeat caused the change.
     fn write_streams(
         &mut self,
         change: StreamsGroupChange,
         tombstones: Vec<GroupRecord>,
-        member: Option<String>,
+        member_id: Option<String>,
         reply: Option<(PendingRequestId, Reply)>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
         let StreamsGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
-        let has_pending_write = group.soft.changed_by.is_some_and(|change| self.writes.is_pending(change));
-        let changed = PendingStreamsGroupChange { group, member };
+        let has_pending_write = group.soft_state.changed_by.is_some_and(|change| self.writes.is_pending(change));
+        let changed = PendingStreamsGroupChange { group, member_id };
 
         if !records.is_empty() {
             let group_records =
                 records.into_iter().map(|record| GroupRecord::Streams { group_id: group_id.clone(), record });
             let records: Vec<GroupRecord> = tombstones.into_iter().chain(group_records).collect();
             let action = GroupPostWriteActions::StreamsGroupChanged { reply, changed: Box::new(changed) };
-            return self.writes.begin(step, records, action);
+            return self.writes.begin_write(step, records, action);
         }
 
         self.change_streams(changed, None, now);
         if has_pending_write && reply.is_some() {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
             let action = GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() };
-            self.writes.begin(step, Vec::new(), action);
+            self.writes.begin_write(step, Vec::new(), action);
         } else {
             step.replies.extend(reply);
         }
@@ -176,20 +176,20 @@ impl GroupCoordinatorShard {
         unreplicated: Option<CoordinatorWriteId>,
         now: Timestamp,
     ) {
-        let PendingStreamsGroupChange { mut group, member } = changed;
+        let PendingStreamsGroupChange { mut group, member_id } = changed;
         let group_id = group.group_id.clone();
-        group.soft.changed_by = unreplicated.or(group.soft.changed_by);
+        group.soft_state.changed_by = unreplicated.or(group.soft_state.changed_by);
 
         if self.streams_group(&group_id).is_none() {
             self.timers.cancel_group(&group_id);
         }
-        self.set_streams_timers(&group, member.as_deref(), now);
+        self.set_streams_timers(&group, member_id.as_deref(), now);
         self.groups.insert(group_id, Group::Streams(group));
     }
 
     fn set_streams_timers(&mut self, group: &StreamsGroup, member: Option<&str>, now: Timestamp) {
         let group_id = group.group_id.clone();
-        let times = &self.streams_config(&group_id).times;
+        let times = &self.streams_config(&group_id).timeouts;
         let session_ms = times.session_ms;
         let interval_ms = times.assignment_ms;
 
@@ -200,7 +200,7 @@ impl GroupCoordinatorShard {
             // Restart the revocation timeout whenever the member's assignment changes and it still has tasks to revoke.
             let revoking =
                 new.filter(|new| new.current.state == StreamsMemberState::Unrevoked && previous != Some(&new.current));
-            let revoking = revoking.map(|new| (new.current.epoch, new.thread.rebalance_timeout_ms));
+            let revoking = revoking.map(|new| (new.current.epoch, new.metadata.rebalance_timeout_ms));
 
             let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
             match new.map(|new| new.current.epoch) {
@@ -228,7 +228,7 @@ impl GroupCoordinatorShard {
     pub(super) fn restart_streams(&mut self, now: Timestamp) {
         for group in self.groups.values() {
             let Group::Streams(group) = group else { continue };
-            let expires_at = now.saturating_add(self.streams_config(&group.group_id).times.session_ms);
+            let expires_at = now.saturating_add(self.streams_config(&group.group_id).timeouts.session_ms);
             for member_id in group.members.keys() {
                 let key =
                     CoordinatorTimerKey::Session { group_id: group.group_id.clone(), member_id: member_id.clone() };

@@ -157,7 +157,7 @@ impl World {
             protocol_type: "consumer".to_owned(),
             protocols: vec![protocol("range", "t"), protocol("roundrobin", "t")],
             reason: None,
-            fresh_id: Uuid(self.next_id.to_be_bytes()),
+            new_member_id: Uuid(self.next_id.to_be_bytes()),
             requires_known_member_id: true,
             supports_skipping_assignment: true,
         }

@@ -101,9 +101,9 @@ pub struct ShareUpdate {
     /// The epoch of the partition leader that wrote the update.
     pub leader_epoch: LeaderEpoch,
     /// The first offset that is not done, or -1 if it is unchanged or not yet chosen.
-    pub start: Offset,
+    pub start_offset: Offset,
     /// The number of records at or after the start offset that are done, or -1 if unknown.
-    pub done: i32,
+    pub completed_count: i32,
     /// The delivery states, by offset range.
     pub batches: Vec<ShareStateBatch>,
 }
@@ -120,8 +120,8 @@ impl ShareStateRecord {
                     snapshot_epoch: snapshot.epoch,
                     state_epoch: snapshot.state_epoch,
                     leader_epoch: snapshot.update.leader_epoch,
-                    start_offset: snapshot.update.start,
-                    delivery_complete_count: snapshot.update.done,
+                    start_offset: snapshot.update.start_offset,
+                    delivery_complete_count: snapshot.update.completed_count,
                     create_timestamp: snapshot.created_at,
                     write_timestamp: snapshot.written_at,
                     state_batches: snapshot.update.batches.iter().map(batch_value).collect(),
@@ -132,8 +132,8 @@ impl ShareStateRecord {
                 let value = UpdateValue {
                     snapshot_epoch: *snapshot_epoch,
                     leader_epoch: update.leader_epoch,
-                    start_offset: update.start,
-                    delivery_complete_count: update.done,
+                    start_offset: update.start_offset,
+                    delivery_complete_count: update.completed_count,
                     state_batches: update.batches.iter().map(batch_value).collect(),
                 };
                 (UPDATE, Some(value.to_bytes_with_version(0)?))
@@ -170,8 +170,8 @@ impl ShareStateRecord {
                     written_at: value.write_timestamp,
                     update: ShareUpdate {
                         leader_epoch: value.leader_epoch,
-                        start: value.start_offset,
-                        done: value.delivery_complete_count,
+                        start_offset: value.start_offset,
+                        completed_count: value.delivery_complete_count,
                         batches: value.state_batches.iter().filter_map(state_batch).collect(),
                     },
                 })
@@ -180,8 +180,8 @@ impl ShareStateRecord {
                 let (_, value) = UpdateValue::from_bytes_with_version(value)?;
                 let update = ShareUpdate {
                     leader_epoch: value.leader_epoch,
-                    start: value.start_offset,
-                    done: value.delivery_complete_count,
+                    start_offset: value.start_offset,
+                    completed_count: value.delivery_complete_count,
                     batches: value.state_batches.iter().filter_map(state_batch).collect(),
                 };
                 ShareStateRecordValue::Update(value.snapshot_epoch, update)
@@ -196,7 +196,7 @@ fn batch_value(batch: &ShareStateBatch) -> StateBatchValue {
         first_offset: batch.first,
         last_offset: batch.last,
         delivery_state: batch.value.state.code(),
-        delivery_count: batch.value.count,
+        delivery_count: batch.value.delivery_count,
     }
 }
 
@@ -204,7 +204,7 @@ fn batch_value(batch: &ShareStateBatch) -> StateBatchValue {
 /// that those records are delivered again.
 fn state_batch(value: &StateBatchValue) -> Option<ShareStateBatch> {
     let state = ShareRecordState::from_code(value.delivery_state)?;
-    let delivery = DeliveryState { count: value.delivery_count, state };
+    let delivery = DeliveryState { delivery_count: value.delivery_count, state };
     (0 <= value.first_offset && value.first_offset <= value.last_offset && value.last_offset < Offset::MAX)
         .then_some(OffsetRun { first: value.first_offset, last: value.last_offset, value: delivery })
 }

@@ -88,14 +88,14 @@ pub struct ShareCoordinatorShard {
     updates_per_snapshot: i32,
     states: BTreeMap<SharePartitionKey, StoredShareState>,
     /// The highest leader epoch and state epoch of each share partition, including writes in flight.
-    fences: BTreeMap<SharePartitionKey, (LeaderEpoch, i32)>,
+    fencing_epochs: BTreeMap<SharePartitionKey, (LeaderEpoch, i32)>,
     writes: BTreeMap<CoordinatorWriteId, ShareStatePostWriteActions>,
     next_write: u64,
     /// The number of records in flight for each share partition.
-    pending: BTreeMap<SharePartitionKey, usize>,
+    in_flight_counts: BTreeMap<SharePartitionKey, usize>,
     /// The number of records replayed or written since the last attempt to prune the log.
-    records: usize,
-    cleaning: ShareStatePruningPhase,
+    records_since_pruning: usize,
+    pruning_phase: ShareStatePruningPhase,
 }
 
 impl ShareCoordinatorShard {
@@ -104,12 +104,12 @@ impl ShareCoordinatorShard {
         ShareCoordinatorShard {
             updates_per_snapshot,
             states: BTreeMap::new(),
-            fences: BTreeMap::new(),
+            fencing_epochs: BTreeMap::new(),
             writes: BTreeMap::new(),
             next_write: 0,
-            pending: BTreeMap::new(),
-            records: 0,
-            cleaning: ShareStatePruningPhase::Idle,
+            in_flight_counts: BTreeMap::new(),
+            records_since_pruning: 0,
+            pruning_phase: ShareStatePruningPhase::Idle,
         }
     }
 
@@ -120,27 +120,32 @@ impl ShareCoordinatorShard {
         token: TypedPendingRequestId<ShareStateChangeResult>,
         key: SharePartitionKey,
         state_epoch: i32,
-        start: Offset,
+        start_offset: Offset,
         now: Timestamp,
     ) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
         let known = self.states.get(&key);
-        let (leader_epoch, newest_state_epoch) = self.fences.get(&key).copied().unwrap_or((-1, -1));
+        let (leader_epoch, newest_state_epoch) = self.fencing_epochs.get(&key).copied().unwrap_or((-1, -1));
         if state_epoch < newest_state_epoch {
             step.reply(token, ShareStateChangeResult(Err(ErrorCode::FENCED_STATE_EPOCH)));
             return step;
         }
-        if known.is_some_and(|known| known.state_epoch == state_epoch && known.created_start == start) {
+        if known.is_some_and(|known| known.state_epoch == state_epoch && known.created_start == start_offset) {
             // This is a retry, because the first response was lost.
             step.reply(token, ShareStateChangeResult(Ok(())));
             return step;
         }
 
-        let update = ShareUpdate { leader_epoch, start, done: if start < 0 { -1 } else { 0 }, batches: Vec::new() };
+        let update = ShareUpdate {
+            leader_epoch,
+            start_offset,
+            completed_count: if start_offset < 0 { -1 } else { 0 },
+            batches: Vec::new(),
+        };
         let epoch = known.map_or(0, |known| known.snapshot_epoch + 1);
         let snapshot = ShareSnapshot { epoch, state_epoch, created_at: now, written_at: now, update };
 
-        self.fences.insert(key.clone(), (leader_epoch, state_epoch));
+        self.fencing_epochs.insert(key.clone(), (leader_epoch, state_epoch));
         let record = ShareStateRecord { key, value: ShareStateRecordValue::Snapshot(snapshot) };
         self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Change(Some(token.id()), vec![record]));
         step
@@ -159,19 +164,24 @@ impl ShareCoordinatorShard {
             return step;
         };
 
-        let (leader_fence, _) = self.fences.entry(key.clone()).or_insert((-1, state.state_epoch));
+        let (leader_fence, _) = self.fencing_epochs.entry(key.clone()).or_insert((-1, state.state_epoch));
         if leader_epoch < *leader_fence {
             step.reply(token, ShareStateReadResult(Err(ErrorCode::FENCED_LEADER_EPOCH)));
             return step;
         }
-        if leader_epoch == state.leader_epoch && !self.pending.contains_key(&key) {
+        if leader_epoch == state.leader_epoch && !self.in_flight_counts.contains_key(&key) {
             step.reply(token, ShareStateReadResult(Ok(state.clone())));
             return step;
         }
 
         // Fence earlier leaders. Their last writes precede this record, so the reply includes them.
         *leader_fence = leader_epoch;
-        let update = ShareUpdate { leader_epoch, start: state.start, done: state.done, batches: Vec::new() };
+        let update = ShareUpdate {
+            leader_epoch,
+            start_offset: state.start_offset,
+            completed_count: state.completed_count,
+            batches: Vec::new(),
+        };
         let record = ShareStateRecord { key, value: ShareStateRecordValue::Update(state.snapshot_epoch, update) };
         self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Read(token, record));
         step
@@ -193,7 +203,7 @@ impl ShareCoordinatorShard {
         };
 
         let (leader_fence, state_fence) =
-            self.fences.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
+            self.fencing_epochs.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
         let fencing_error = if update.leader_epoch < *leader_fence {
             Some(ErrorCode::FENCED_LEADER_EPOCH)
         } else if state_epoch < *state_fence {
@@ -209,7 +219,8 @@ impl ShareCoordinatorShard {
         *leader_fence = update.leader_epoch;
 
         // A snapshot must include all earlier updates, so write one only if none is in flight.
-        let is_snapshot_due = state.updates >= self.updates_per_snapshot && !self.pending.contains_key(&key);
+        let is_snapshot_due =
+            state.updates_since_snapshot >= self.updates_per_snapshot && !self.in_flight_counts.contains_key(&key);
         let value = if is_snapshot_due {
             let mut next = state.clone();
             next.apply(&update);
@@ -230,7 +241,7 @@ impl ShareCoordinatorShard {
         key: SharePartitionKey,
     ) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
-        if !self.states.contains_key(&key) && !self.pending.contains_key(&key) {
+        if !self.states.contains_key(&key) && !self.in_flight_counts.contains_key(&key) {
             step.reply(token, ShareStateChangeResult(Ok(())));
             return step;
         }
@@ -260,9 +271,9 @@ impl ShareCoordinatorShard {
         self.next_write += 1;
 
         for record in &records {
-            *self.pending.entry(record.key.clone()).or_default() += 1;
+            *self.in_flight_counts.entry(record.key.clone()).or_default() += 1;
         }
-        self.records += records.len();
+        self.records_since_pruning += records.len();
         self.writes.insert(id, action);
         step.writes.push(CoordinatorWrite::new(id, records));
     }
@@ -272,7 +283,7 @@ impl ShareCoordinatorShard {
         match value {
             ShareStateRecordValue::Deleted => {
                 self.states.remove(key);
-                self.fences.remove(key);
+                self.fencing_epochs.remove(key);
             }
             ShareStateRecordValue::Snapshot(snapshot) => {
                 self.states.insert(key.clone(), StoredShareState::from_snapshot(snapshot));
@@ -281,7 +292,7 @@ impl ShareCoordinatorShard {
         }
 
         let replaces_state = matches!(value, ShareStateRecordValue::Snapshot(_) | ShareStateRecordValue::Deleted);
-        if replaces_state && let ShareStatePruningPhase::Writing { missing, .. } = &mut self.cleaning {
+        if replaces_state && let ShareStatePruningPhase::Writing { missing, .. } = &mut self.pruning_phase {
             missing.remove(key);
         }
     }

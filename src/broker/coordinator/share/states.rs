@@ -49,7 +49,7 @@ impl ShareRecordState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeliveryState {
     /// The delivery count.
-    pub count: i16,
+    pub delivery_count: i16,
     /// The record's state.
     pub state: ShareRecordState,
 }
@@ -105,8 +105,8 @@ impl DeliveryStatesByOffset {
 mod tests {
     use super::*;
 
-    fn batch(first: Offset, last: Offset, state: ShareRecordState, count: i16) -> ShareStateBatch {
-        OffsetRun { first, last, value: DeliveryState { count, state } }
+    fn batch(first: Offset, last: Offset, state: ShareRecordState, delivery_count: i16) -> ShareStateBatch {
+        OffsetRun { first, last, value: DeliveryState { delivery_count, state } }
     }
 
     #[test]

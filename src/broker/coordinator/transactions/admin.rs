@@ -19,7 +19,7 @@ pub struct DescribedTransaction {
     /// How long a transaction may be open, in milliseconds.
     pub timeout_ms: i32,
     /// When the transaction started, or -1 if there has been none.
-    pub started: Timestamp,
+    pub started_at: Timestamp,
     /// The current producer.
     pub producer: ProducerIdAndEpoch,
     /// The partitions in the open transaction. While markers are being written, only the partitions still waiting for a
@@ -61,10 +61,10 @@ impl TransactionFilter {
     }
 
     pub(super) fn accepts(&self, id: &str, transaction: &TransactionMetadata, now: Timestamp) -> bool {
-        let TransactionMetadata { state, producer, started, .. } = transaction;
+        let TransactionMetadata { state, producer, started_at, .. } = transaction;
         (self.producer_ids.is_empty() || self.producer_ids.contains(&producer.id))
             && (self.states.is_empty() || self.states.iter().any(|name| name == state.name()))
-            && (self.longer_than_ms < 0 || now.saturating_sub(*started) > self.longer_than_ms)
+            && (self.longer_than_ms < 0 || now.saturating_sub(*started_at) > self.longer_than_ms)
             && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn decide(
     }
 
     let raises_epoch = request.version >= RAISES_EPOCH;
-    let (transaction, is_changing) = match context.known {
+    let (transaction, is_changing) = match context.current {
         TxnMetadataLookupResult::Never => return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
         TxnMetadataLookupResult::Changing(_) if raises_epoch => return reject(ErrorCode::CONCURRENT_TRANSACTIONS),
         TxnMetadataLookupResult::Changing(None) => return reject(ErrorCode::CONCURRENT_TRANSACTIONS),
@@ -109,7 +109,7 @@ pub(super) fn abort<T>(
     context: &TxnRequestContext<'_>,
     reply: T,
 ) -> TxnRequestDecision<T> {
-    let outcome = TransactionOutcome { committed: false, version: context.level, by_coordinator: true };
+    let outcome = TransactionOutcome { committed: false, version: context.transaction_version, by_coordinator: true };
     match end(transaction, outcome, context) {
         Some(next) => TxnRequestDecision::Change(next, reply),
         None => TxnRequestDecision::NeedsId,
@@ -124,6 +124,6 @@ fn end(
     context: &TxnRequestContext<'_>,
 ) -> Option<Box<TransactionMetadata>> {
     let needs_new_id = outcome.version >= RAISES_EPOCH && transaction.is_exhausted();
-    let next_id = if needs_new_id { Some(context.fresh?) } else { None };
-    Some(Box::new(transaction.decided(outcome, next_id, context.now)))
+    let next_id = if needs_new_id { Some(context.unused_producer_id?) } else { None };
+    Some(Box::new(transaction.after_prepare(outcome, next_id, context.now)))
 }

@@ -46,13 +46,13 @@ pub(super) fn decide(
         return TxnRequestDecision::Reply(Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
 
-    let transaction = match context.known {
+    let transaction = match context.current {
         TxnMetadataLookupResult::Changing(_) => {
             return TxnRequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS));
         }
         TxnMetadataLookupResult::Settled(transaction) => transaction,
         TxnMetadataLookupResult::Never => {
-            let Some(id) = context.fresh else { return TxnRequestDecision::NeedsId };
+            let Some(id) = context.unused_producer_id else { return TxnRequestDecision::NeedsId };
             let transaction = TransactionMetadata::new(id, timeout_ms, context.now);
             let reply = Ok(transaction.producer);
             return TxnRequestDecision::Change(Box::new(transaction), reply);
@@ -73,7 +73,7 @@ pub(super) fn decide(
 
     let (next, last_epoch) = match current.map(|requested| requested.epoch) {
         requested if requested.is_none_or(|epoch| epoch == producer.epoch) => {
-            let next = match (transaction.is_exhausted(), context.fresh) {
+            let next = match (transaction.is_exhausted(), context.unused_producer_id) {
                 (false, _) => ProducerIdAndEpoch { epoch: producer.epoch + 1, ..producer },
                 (true, Some(id)) => ProducerIdAndEpoch { id, epoch: 0 },
                 (true, None) => return TxnRequestDecision::NeedsId,
@@ -84,6 +84,6 @@ pub(super) fn decide(
         _ => return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED)),
     };
 
-    let renewed = transaction.renewed(next, last_epoch, timeout_ms, context.now);
+    let renewed = transaction.after_init_producer(next, last_epoch, timeout_ms, context.now);
     TxnRequestDecision::Change(Box::new(renewed), Ok(next))
 }

@@ -42,7 +42,7 @@ pub(super) fn decide(
     request: &AddTxnPartitionsRequest,
 ) -> TxnRequestDecision<AddTxnPartitionsReply> {
     let reply = |code| TxnRequestDecision::Reply(AddTxnPartitionsReply(code));
-    let transaction = match context.known {
+    let transaction = match context.current {
         _ if request.transactional_id.is_empty() => return reply(ErrorCode::INVALID_REQUEST),
         TxnMetadataLookupResult::Never => return reply(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
         TxnMetadataLookupResult::Changing(_) => return reply(ErrorCode::CONCURRENT_TRANSACTIONS),
@@ -56,7 +56,7 @@ pub(super) fn decide(
         return reply(ErrorCode::NONE);
     }
 
-    let next = transaction.joined(&request.partitions, request.version, context.now);
+    let next = transaction.after_add_partitions(&request.partitions, request.version, context.now);
     TxnRequestDecision::Change(Box::new(next), AddTxnPartitionsReply(ErrorCode::NONE))
 }
 

@@ -106,8 +106,8 @@ impl TransactionRecord {
             last_epoch: -1,
             timeout_ms: value.transaction_timeout_ms,
             partitions: partitions.collect(),
-            started: value.transaction_start_timestamp_ms,
-            updated: value.transaction_last_update_timestamp_ms,
+            started_at: value.transaction_start_timestamp_ms,
+            updated_at: value.transaction_last_update_timestamp_ms,
             version: value.client_transaction_version,
         };
         Ok(Some((id, Some(transaction))))
@@ -130,8 +130,8 @@ fn encode(value: &TransactionMetadata, version: i16) -> Result<Bytes, EncodeErro
         transaction_status: value.state.code(),
         transaction_partitions: (value.state != TransactionState::Empty)
             .then(|| topics.into_iter().map(schema).collect()),
-        transaction_last_update_timestamp_ms: value.updated,
-        transaction_start_timestamp_ms: value.started,
+        transaction_last_update_timestamp_ms: value.updated_at,
+        transaction_start_timestamp_ms: value.started_at,
         client_transaction_version: value.version,
     };
     Ok(versioned(version, &message.to_bytes(version)?))
@@ -155,7 +155,7 @@ mod tests {
             previous_id: 6,
             next_id: 8,
             partitions: partitions.into_iter().map(|(topic, index)| TopicPartition::new(topic, index)).collect(),
-            started: 10,
+            started_at: 10,
             version: 2,
             ..TransactionMetadata::new(7, 60_000, 20)
         };

@@ -53,7 +53,7 @@ replies! {
     Join(AddTxnPartitionsReply),
     /// The reply to EndTxn.
     End(EndTransactionReply),
-    /// The reply to [`TxnCoordinatorShard::settle`].
+    /// The reply to [`TxnCoordinatorShard::wait_for_transition`].
     Settle(TxnCompletedReply),
 }
 
@@ -118,11 +118,11 @@ pub(super) enum TxnMetadataLookupResult<'a> {
 #[derive(Debug)]
 pub(super) struct TxnRequestContext<'a> {
     /// The transactional ID's current state.
-    pub(super) known: TxnMetadataLookupResult<'a>,
+    pub(super) current: TxnMetadataLookupResult<'a>,
     /// The cluster's `transaction.version`.
-    pub(super) level: i16,
+    pub(super) transaction_version: i16,
     /// An unused producer ID, if one has been allocated.
-    pub(super) fresh: Option<ProducerId>,
+    pub(super) unused_producer_id: Option<ProducerId>,
     /// The current time.
     pub(super) now: Timestamp,
 }
@@ -155,7 +155,7 @@ struct TransactionalIdState {
     /// Whether a write or markers are in flight.
     is_changing: bool,
     /// The partitions that are still waiting for a marker.
-    unmarked: BTreeSet<TopicPartition>,
+    pending_markers: BTreeSet<TopicPartition>,
     /// When the open transaction times out.
     deadline: Option<Timestamp>,
 }
@@ -179,13 +179,13 @@ pub struct TxnCoordinatorShard {
     writes: BTreeMap<CoordinatorWriteId, TxnPostWriteActions>,
     next_write: u64,
     /// The requests waiting for a producer ID, in arrival order.
-    waiting: VecDeque<ProducerIdRequest>,
+    producer_id_requests: VecDeque<ProducerIdRequest>,
     /// The requests waiting for a transactional ID's in-flight change to finish.
-    settling: BTreeMap<String, Vec<TypedPendingRequestId<TxnCompletedReply>>>,
+    awaiting_transition: BTreeMap<String, Vec<TypedPendingRequestId<TxnCompletedReply>>>,
     /// Producer IDs that are allocated but not used yet.
     spare_ids: Vec<ProducerId>,
     /// The cluster's `transaction.version`.
-    level: i16,
+    transaction_version: i16,
     /// The leader epoch of the partition.
     epoch: LeaderEpoch,
 }
@@ -200,10 +200,10 @@ impl TxnCoordinatorShard {
             next_expiry: None,
             writes: BTreeMap::new(),
             next_write: 0,
-            waiting: VecDeque::new(),
-            settling: BTreeMap::new(),
+            producer_id_requests: VecDeque::new(),
+            awaiting_transition: BTreeMap::new(),
             spare_ids: Vec::new(),
-            level: 0,
+            transaction_version: 0,
             epoch: -1,
         }
     }
@@ -229,13 +229,13 @@ impl TxnCoordinatorShard {
     }
 
     /// Replies once the transactional ID has no change in flight, which includes writing all its markers.
-    pub fn settle(
+    pub fn wait_for_transition(
         &mut self,
         token: TypedPendingRequestId<TxnCompletedReply>,
         transactional_id: &str,
     ) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
-        self.settling.entry(transactional_id.to_owned()).or_default().push(token);
+        self.awaiting_transition.entry(transactional_id.to_owned()).or_default().push(token);
         self.report_settled(&mut step, transactional_id);
         step
     }
@@ -265,11 +265,11 @@ impl TxnCoordinatorShard {
     pub fn describe(&self, transactional_id: &str) -> Option<DescribedTransaction> {
         let entry = self.entries.get(transactional_id)?;
         let transaction = entry.stored.as_ref()?;
-        let partitions = if transaction.state.is_prepared() { &entry.unmarked } else { &transaction.partitions };
+        let partitions = if transaction.state.is_prepared() { &entry.pending_markers } else { &transaction.partitions };
         Some(DescribedTransaction {
             state: transaction.state,
             timeout_ms: transaction.timeout_ms,
-            started: transaction.started,
+            started_at: transaction.started_at,
             producer: transaction.producer,
             partitions: partitions.clone(),
         })
@@ -292,14 +292,19 @@ impl TxnCoordinatorShard {
     }
 
     fn request_context(&self, transactional_id: &str, now: Timestamp) -> TxnRequestContext<'_> {
-        let known = match self.entries.get(transactional_id) {
+        let current = match self.entries.get(transactional_id) {
             None => TxnMetadataLookupResult::Never,
             Some(TransactionalIdState { stored: Some(transaction), is_changing: false, .. }) => {
                 TxnMetadataLookupResult::Settled(transaction)
             }
             Some(entry) => TxnMetadataLookupResult::Changing(entry.stored.as_ref()),
         };
-        TxnRequestContext { known, level: self.level, fresh: self.spare_ids.last().copied(), now }
+        TxnRequestContext {
+            current,
+            transaction_version: self.transaction_version,
+            unused_producer_id: self.spare_ids.last().copied(),
+            now,
+        }
     }
 
     fn handle(&mut self, request: ProducerIdRequest, now: Timestamp) -> TxnCoordinatorResult {
@@ -315,7 +320,7 @@ impl TxnCoordinatorShard {
                 self.execute(&mut step, &end.transactional_id, Some(*token), decision)
             }
             ProducerIdRequest::TimeOut(id) => match self.request_context(id, now) {
-                TxnRequestContext { known: TxnMetadataLookupResult::Settled(transaction), .. }
+                TxnRequestContext { current: TxnMetadataLookupResult::Settled(transaction), .. }
                     if transaction.state == TransactionState::Ongoing =>
                 {
                     tracing::info!(transactional_id = id, "aborting a transaction that was open for too long");
@@ -328,7 +333,7 @@ impl TxnCoordinatorShard {
         };
 
         if !is_done {
-            self.waiting.push_back(request);
+            self.producer_id_requests.push_back(request);
             step.calls.push(TxnCoordinatorRpc::AllocateProducerId);
         }
         step
@@ -368,7 +373,7 @@ impl TxnCoordinatorShard {
         changes: Vec<(String, Option<TransactionMetadata>)>,
         reply: Option<(PendingRequestId, Reply)>,
     ) {
-        let version = i16::from(self.level > 0);
+        let version = i16::from(self.transaction_version > 0);
         let mut records = Vec::with_capacity(changes.len());
         for (transactional_id, value) in &changes {
             self.entries.entry(transactional_id.clone()).or_default().is_changing = true;
@@ -396,16 +401,16 @@ impl TxnCoordinatorShard {
         self.set_deadline(id, transaction.deadline());
         let entry = self.entries.entry(id.to_owned()).or_default();
         entry.is_changing = transaction.state.is_prepared();
-        entry.unmarked = if entry.is_changing { transaction.partitions.clone() } else { BTreeSet::new() };
+        entry.pending_markers = if entry.is_changing { transaction.partitions.clone() } else { BTreeSet::new() };
         entry.stored = Some(transaction);
     }
 
-    /// Replies to the waiting `settle` requests, if the ID has no change in flight.
+    /// Replies to the waiting `wait_for_transition` requests, if the ID has no change in flight.
     fn report_settled(&mut self, step: &mut TxnCoordinatorResult, id: &str) {
         if self.entries.get(id).is_some_and(|entry| entry.is_changing) {
             return;
         }
-        for token in self.settling.remove(id).unwrap_or_default() {
+        for token in self.awaiting_transition.remove(id).unwrap_or_default() {
             step.reply(token, TxnCompletedReply);
         }
     }
@@ -427,15 +432,15 @@ impl TxnCoordinatorShard {
     /// Sends the outstanding markers of a prepared transaction. If there are none, writes the record that completes the
     /// transaction.
     fn send_markers(&mut self, step: &mut TxnCoordinatorResult, id: &str, now: Timestamp) {
-        let Some(TransactionalIdState { stored: Some(transaction), unmarked, .. }) = self.entries.get(id) else {
+        let Some(TransactionalIdState { stored: Some(transaction), pending_markers, .. }) = self.entries.get(id) else {
             return;
         };
         if !transaction.state.is_prepared() {
             return;
         }
 
-        if unmarked.is_empty() {
-            let complete = transaction.completed(now);
+        if pending_markers.is_empty() {
+            let complete = transaction.after_completion(now);
             return self.write(step, vec![(id.to_owned(), Some(complete))], None);
         }
 
@@ -449,7 +454,7 @@ impl TxnCoordinatorShard {
                 version: transaction.version,
             })
         };
-        step.calls.extend(unmarked.iter().map(marker));
+        step.calls.extend(pending_markers.iter().map(marker));
     }
 }
 

@@ -106,9 +106,9 @@ pub struct TransactionMetadata {
     /// The partitions of the open transaction.
     pub partitions: BTreeSet<TopicPartition>,
     /// When the transaction started, or -1 if there has been none.
-    pub started: Timestamp,
+    pub started_at: Timestamp,
     /// When this state was last written.
-    pub updated: Timestamp,
+    pub updated_at: Timestamp,
     /// The `transaction.version` protocol that the last change used.
     pub version: i16,
 }
@@ -124,19 +124,19 @@ impl TransactionMetadata {
             last_epoch: -1,
             timeout_ms,
             partitions: BTreeSet::new(),
-            started: -1,
-            updated: now,
+            started_at: -1,
+            updated_at: now,
             version: 0,
         }
     }
 
     /// Returns a copy in the given state, with the fields that every transition updates.
-    fn changed(&self, state: TransactionState, now: Timestamp) -> TransactionMetadata {
-        TransactionMetadata { state, previous_id: self.producer.id, next_id: -1, updated: now, ..self.clone() }
+    fn transition_to(&self, state: TransactionState, now: Timestamp) -> TransactionMetadata {
+        TransactionMetadata { state, previous_id: self.producer.id, next_id: -1, updated_at: now, ..self.clone() }
     }
 
     /// Returns the state after InitProducerId has assigned `producer`.
-    pub(super) fn renewed(
+    pub(super) fn after_init_producer(
         &self,
         producer: ProducerIdAndEpoch,
         last_epoch: ProducerEpoch,
@@ -144,20 +144,25 @@ impl TransactionMetadata {
         now: Timestamp,
     ) -> TransactionMetadata {
         let partitions = BTreeSet::new();
-        let changed = self.changed(TransactionState::Empty, now);
-        TransactionMetadata { producer, last_epoch, timeout_ms, partitions, started: -1, ..changed }
+        let changed = self.transition_to(TransactionState::Empty, now);
+        TransactionMetadata { producer, last_epoch, timeout_ms, partitions, started_at: -1, ..changed }
     }
 
     /// Returns the state after adding partitions, which starts a transaction if none is open.
-    pub(super) fn joined(&self, added: &BTreeSet<TopicPartition>, version: i16, now: Timestamp) -> TransactionMetadata {
-        let started = if self.state == TransactionState::Ongoing { self.started } else { now };
+    pub(super) fn after_add_partitions(
+        &self,
+        added: &BTreeSet<TopicPartition>,
+        version: i16,
+        now: Timestamp,
+    ) -> TransactionMetadata {
+        let started_at = if self.state == TransactionState::Ongoing { self.started_at } else { now };
         let partitions = self.partitions.union(added).cloned().collect();
-        TransactionMetadata { partitions, started, version, ..self.changed(TransactionState::Ongoing, now) }
+        TransactionMetadata { partitions, started_at, version, ..self.transition_to(TransactionState::Ongoing, now) }
     }
 
     /// Returns the `PrepareCommit` or `PrepareAbort` state. `next_id` is the replacement producer ID, if the current
     /// one has exhausted its epochs.
-    pub(super) fn decided(
+    pub(super) fn after_prepare(
         &self,
         outcome: TransactionOutcome,
         next_id: Option<ProducerId>,
@@ -165,12 +170,12 @@ impl TransactionMetadata {
     ) -> TransactionMetadata {
         let TransactionOutcome { committed, version, by_coordinator } = outcome;
         let state = if committed { TransactionState::PrepareCommit } else { TransactionState::PrepareAbort };
-        let mut next = self.changed(state, now);
+        let mut next = self.transition_to(state, now);
         next.version = version;
 
         if self.state != TransactionState::Ongoing {
             // This is an abort without any partitions, so no start time has been set.
-            next.started = now;
+            next.started_at = now;
         }
         if version >= RAISES_EPOCH || by_coordinator {
             next.producer.epoch = self.producer.epoch.saturating_add(1);
@@ -182,13 +187,17 @@ impl TransactionMetadata {
     }
 
     /// Returns the state after the last marker is written.
-    pub(super) fn completed(&self, now: Timestamp) -> TransactionMetadata {
+    pub(super) fn after_completion(&self, now: Timestamp) -> TransactionMetadata {
         let state = if self.state == TransactionState::PrepareCommit {
             TransactionState::CompleteCommit
         } else {
             TransactionState::CompleteAbort
         };
-        TransactionMetadata { producer: self.next_producer(), partitions: BTreeSet::new(), ..self.changed(state, now) }
+        TransactionMetadata {
+            producer: self.next_producer(),
+            partitions: BTreeSet::new(),
+            ..self.transition_to(state, now)
+        }
     }
 
     /// Returns the producer ID and epoch for the next transaction.
@@ -203,7 +212,7 @@ impl TransactionMetadata {
 
     /// Returns when the open transaction times out, or `None` if none is open.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        (self.state == TransactionState::Ongoing).then(|| self.started.saturating_add(i64::from(self.timeout_ms)))
+        (self.state == TransactionState::Ongoing).then(|| self.started_at.saturating_add(i64::from(self.timeout_ms)))
     }
 }
 

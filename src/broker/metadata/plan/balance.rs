@@ -5,7 +5,7 @@
 //! periodically moves leadership to preferred leaders that are in sync and available. It limits the number of
 //! partitions per round, because clients must discover each new leader.
 
-use super::failover::{each, first_ready};
+use super::failover::{change_partitions, first_ready};
 use crate::image::{MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
@@ -16,7 +16,7 @@ pub fn prefer_leaders(image: &MetadataImage, max_partitions: usize) -> Vec<Metad
         first_ready(image, &[*first], &partition.isr)
     };
     let is_affected = |partition: &PartitionImage| preferred(partition).is_some();
-    let change = each(image, is_affected, |record, partition| {
+    let change = change_partitions(image, is_affected, |record, partition| {
         if let Some(leader) = preferred(partition) {
             record.leader = leader;
         }

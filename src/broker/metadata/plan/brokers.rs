@@ -195,15 +195,15 @@ fn restart_changes(
             return Vec::new();
         }
         let leads = |partition: &PartitionImage| partition.leader == id;
-        return failover::each(image, leads, |change, _| change.leader = id).collect();
+        return failover::change_partitions(image, leads, |change, _| change.leader = id).collect();
     }
 
     let has_lost_dir = previous.log_dirs.iter().any(|dir| !registration.log_dirs.contains(dir));
     let is_emptied = registration.has_lost_logs || has_lost_dir;
     if was_clean && !is_emptied {
-        failover::leave(image, id).collect()
+        failover::leave_isrs(image, id).collect()
     } else {
-        failover::lose(image, id, is_emptied).collect()
+        failover::leave_isrs_after_data_loss(image, id, is_emptied).collect()
     }
 }
 
@@ -233,7 +233,7 @@ pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataRecordsRe
         return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
 
-    let mut records: Vec<_> = failover::lose(image, id, true).collect();
+    let mut records: Vec<_> = failover::leave_isrs_after_data_loss(image, id, true).collect();
     let name = id.to_string();
     let keys = image.configs(ResourceType::Broker, &name).into_iter().flat_map(|configs| configs.keys());
     records.extend(keys.map(|key| config_record(ResourceType::Broker, &name, key, None)));

@@ -72,15 +72,15 @@ pub(super) struct PartitionChangeBuilder<'a> {
     /// A broker to treat as available, although the image still shows it as fenced.
     pub(super) returning_broker: Option<NodeId>,
     /// Whether the departing broker may have lost records.
-    pub(super) lost: bool,
+    pub(super) may_have_lost_records: bool,
     /// Whether the departing broker has lost its disk or entire logs.
-    pub(super) emptied: bool,
+    pub(super) has_lost_logs: bool,
     /// The replica with the longest log, elected if no replica is known to have every record.
-    pub(super) longest: Option<NodeId>,
+    pub(super) longest_log_replica: Option<NodeId>,
     /// Whether any available replica may become the leader.
-    pub(super) unclean: bool,
+    pub(super) allows_unclean_election: bool,
     /// Whether the leader has recovered its log.
-    pub(super) recovered: bool,
+    pub(super) has_leader_recovered: bool,
     /// The eligible replicas outside the ISR.
     eligible: Vec<NodeId>,
 }
@@ -104,11 +104,11 @@ impl<'a> PartitionChangeBuilder<'a> {
             removing: previous.removing.clone(),
             departing_broker: None,
             returning_broker: None,
-            lost: false,
-            emptied: false,
-            longest: None,
-            unclean: false,
-            recovered: false,
+            may_have_lost_records: false,
+            has_lost_logs: false,
+            longest_log_replica: None,
+            allows_unclean_election: false,
+            has_leader_recovered: false,
             eligible: previous.eligible.clone(),
         })
     }
@@ -141,12 +141,12 @@ impl<'a> PartitionChangeBuilder<'a> {
         if leader != previous.leader && (may_lack_records || self.eligible.contains(&leader)) {
             self.isr = vec![leader];
             self.eligible.retain(|node| !may_lack_records && *node != leader);
-            if may_lack_records && !previous.recovering {
+            if may_lack_records && !previous.is_leader_recovering {
                 record.leader_recovery_state = RECOVERING;
             }
         }
 
-        if self.recovered && previous.recovering && record.leader_recovery_state != RECOVERING {
+        if self.has_leader_recovered && previous.is_leader_recovering && record.leader_recovery_state != RECOVERING {
             record.leader_recovery_state = 0;
         }
     }
@@ -159,7 +159,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
 
         // Without the feature, only the last in-sync replica has every record, so it stays in the ISR.
-        let emptied_broker = self.departing_broker.filter(|_| self.emptied && self.replicas.len() > 1);
+        let emptied_broker = self.departing_broker.filter(|_| self.has_lost_logs && self.replicas.len() > 1);
         if elr_enabled || !self.isr.is_empty() || emptied_broker.is_some() {
             record.isr = if_changed(&self.isr, &previous.isr);
         }
@@ -224,7 +224,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
-        let lost = self.departing_broker.filter(|_| self.lost);
+        let lost = self.departing_broker.filter(|_| self.may_have_lost_records);
         let mut eligible: Vec<NodeId> = self.previous.isr.iter().chain(&self.previous.eligible).copied().collect();
         eligible.retain(|node| self.replicas.contains(node) && !self.isr.contains(node) && Some(*node) != lost);
         eligible.sort_unstable();
@@ -248,12 +248,16 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
 
         let is_unknown = self.isr.is_empty() && self.eligible.is_empty();
-        let last_leaders =
-            self.previous.last_known_eligible.iter().filter(|_| elr_enabled && is_unknown && self.unclean);
+        let last_leaders = self
+            .previous
+            .last_known_eligible
+            .iter()
+            .filter(|_| elr_enabled && is_unknown && self.allows_unclean_election);
         // A sole replica can be elected without comparing logs.
-        let any_replica = self.replicas.iter().filter(|_| self.unclean || is_unknown && self.replicas.len() == 1);
+        let any_replica =
+            self.replicas.iter().filter(|_| self.allows_unclean_election || is_unknown && self.replicas.len() == 1);
 
-        let mut candidates = self.longest.iter().chain(last_leaders).chain(any_replica);
+        let mut candidates = self.longest_log_replica.iter().chain(last_leaders).chain(any_replica);
         match candidates.find(|node| self.replicas.contains(node) && is_available(node)) {
             Some(leader) => (*leader, true),
             None => (NO_LEADER, false),

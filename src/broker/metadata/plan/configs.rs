@@ -77,7 +77,7 @@ pub fn alter_configs(
     changes: Vec<(String, AlterConfigOp)>,
 ) -> MetadataRecordsResult {
     let (kind, name) = resource;
-    let wanted = altered(image, broker, kind, name, &changes)?;
+    let wanted = apply_changes(image, broker, kind, name, &changes)?;
     replace_configs(image, broker, kind, name, wanted)
 }
 
@@ -85,7 +85,7 @@ pub fn alter_configs(
 ///
 /// # Errors
 /// The topic does not exist, a key is altered twice, or an operation is invalid for its key.
-pub fn altered(
+pub fn apply_changes(
     image: &MetadataImage,
     broker: &Arc<ConfigValues>,
     kind: ResourceType,
@@ -94,17 +94,17 @@ pub fn altered(
 ) -> Result<ResourceConfigMap, ApiError> {
     let current = match kind {
         ResourceType::Topic => {
-            existing(image, name)?;
+            existing_topic(image, name)?;
             topic_values(image, broker, name).0
         }
-        ResourceType::Broker => broker.with_stored(broker_source(name), explicit(image, kind, name)).0,
+        ResourceType::Broker => broker.with_stored(broker_source(name), explicit_configs(image, kind, name)).0,
         // A group need not exist yet.
         ResourceType::Group => group_values(image, broker, name),
         ResourceType::ClientMetrics => client_metrics_values(image, broker, name),
     };
 
     let owner = owner(kind, name);
-    let mut wanted = explicit(image, kind, name);
+    let mut wanted = explicit_configs(image, kind, name);
     let mut altered = HashSet::with_capacity(changes.len());
     for (key, change) in changes {
         if !altered.insert(key) {
@@ -125,10 +125,10 @@ pub fn replace_configs(
     wanted: ResourceConfigMap,
 ) -> MetadataRecordsResult {
     if kind == ResourceType::Topic {
-        existing(image, name)?;
+        existing_topic(image, name)?;
     }
 
-    let current = explicit(image, kind, name);
+    let current = explicit_configs(image, kind, name);
     check(broker, kind, name, &current, &wanted)?;
     if kind == ResourceType::Topic {
         check_topic_change(image, broker, name, &current, &wanted)?;
@@ -223,13 +223,13 @@ pub(super) fn config_record(kind: ResourceType, name: &str, key: &str, value: Op
     })
 }
 
-fn existing<'a>(image: &'a MetadataImage, name: &str) -> Result<&'a TopicImage, ApiError> {
+fn existing_topic<'a>(image: &'a MetadataImage, name: &str) -> Result<&'a TopicImage, ApiError> {
     let missing =
         || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("The topic '{name}' does not exist."));
     image.topic(name).ok_or_else(missing)
 }
 
-fn explicit(image: &MetadataImage, kind: ResourceType, name: &str) -> ResourceConfigMap {
+fn explicit_configs(image: &MetadataImage, kind: ResourceType, name: &str) -> ResourceConfigMap {
     image.configs(kind, name).cloned().unwrap_or_default()
 }
 

@@ -27,7 +27,7 @@ pub struct DelegationTokenConfig {
     /// `delegation.token.max.lifetime.ms`
     pub max_lifetime: i64,
     /// `delegation.token.expiry.time.ms`
-    pub period: i64,
+    pub expiry_time_ms: i64,
 }
 
 /// A request for a token.
@@ -78,10 +78,17 @@ pub fn create_token(
     now: Timestamp,
 ) -> (DelegationToken, Vec<MetadataRecord>) {
     let NewDelegationToken { owner, requester, renewers, max_lifetime } = new_token;
-    let max = now.saturating_add(capped(rules.max_lifetime, max_lifetime));
-    let expires = max.min(now.saturating_add(rules.period));
-    let token =
-        DelegationToken { id: Uuid::random().to_string(), owner, requester, renewers, issued: now, expires, max };
+    let max_expires_at = now.saturating_add(cap_duration(rules.max_lifetime, max_lifetime));
+    let expires_at = max_expires_at.min(now.saturating_add(rules.expiry_time_ms));
+    let token = DelegationToken {
+        id: Uuid::random().to_string(),
+        owner,
+        requester,
+        renewers,
+        issued_at: now,
+        expires_at,
+        max_expires_at,
+    };
     let record = MetadataRecord::DelegationToken(token.record());
     (token, vec![record])
 }
@@ -103,7 +110,7 @@ pub fn renew_token(
     let token = find(image, rules, hmac)?;
     check_valid(token, now)?;
     check_client(token, client)?;
-    Ok(set_expiry(token, now.saturating_add(capped(rules.period, period))))
+    Ok(set_expiry(token, now.saturating_add(cap_duration(rules.expiry_time_ms, period))))
 }
 
 /// Sets a token to expire after `period` milliseconds, or deletes it immediately if `period` is negative. Returns the
@@ -134,7 +141,7 @@ pub fn remove_expired_tokens(image: &MetadataImage, now: Timestamp) -> Vec<Metad
 }
 
 /// Returns `requested` capped at `limit`, or `limit` if `requested` is not positive.
-fn capped(limit: i64, requested: i64) -> i64 {
+fn cap_duration(limit: i64, requested: i64) -> i64 {
     if requested > 0 { limit.min(requested) } else { limit }
 }
 
@@ -168,9 +175,9 @@ fn check_client(token: &DelegationToken, client: &Principal) -> Result<(), ApiEr
 
 /// Sets a token's expiry to `at`, capped at its maximum lifetime.
 fn set_expiry(token: &DelegationToken, at: Timestamp) -> (Timestamp, Vec<MetadataRecord>) {
-    let expires = at.min(token.max);
-    let changed = DelegationToken { expires, ..token.clone() };
-    (expires, vec![MetadataRecord::DelegationToken(changed.record())])
+    let expires_at = at.min(token.max_expires_at);
+    let changed = DelegationToken { expires_at, ..token.clone() };
+    (expires_at, vec![MetadataRecord::DelegationToken(changed.record())])
 }
 
 fn removal(token: &DelegationToken) -> MetadataRecord {

@@ -42,11 +42,11 @@ pub struct AlterIsr {
     pub isr: Vec<(NodeId, i64)>,
 }
 
-/// Fences a broker, and gives up its leaderships and ISR memberships as [`leave`] does.
+/// Fences a broker, and gives up its leaderships and ISR memberships as [`leave_isrs`] does.
 pub fn fence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, 1)];
-    records.extend(leave(image, id));
+    records.extend(leave_isrs(image, id));
     records
 }
 
@@ -62,7 +62,7 @@ pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> 
 
 /// Removes a broker from its ISRs and moves its leaderships to other replicas. Without ELR, the last in-sync replica
 /// stays in the ISR. Also used for a controlled shutdown.
-pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
+pub fn leave_isrs(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
     each_change(image, is_affected, move |change| {
         change.departing_broker = Some(id);
@@ -70,18 +70,22 @@ pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = Metadata
     })
 }
 
-/// Like [`leave`], for a broker that restarted after an unclean shutdown. It may have lost records, so it also stops
+/// Like [`leave_isrs`], for a broker that restarted after an unclean shutdown. It may have lost records, so it also stops
 /// being an eligible leader replica. If it has lost its disk (`emptied`), it no longer counts as the last leader
 /// either.
-pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Iterator<Item = MetadataRecord> {
+pub(super) fn leave_isrs_after_data_loss(
+    image: &MetadataImage,
+    id: NodeId,
+    emptied: bool,
+) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |partition: &PartitionImage| {
         let is_last = emptied && partition.last_known_eligible.contains(&id);
         partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
     };
     each_change(image, is_affected, move |change| {
         change.departing_broker = Some(id);
-        change.lost = true;
-        change.emptied = emptied;
+        change.may_have_lost_records = true;
+        change.has_lost_logs = emptied;
         change.isr.retain(|node| *node != id);
     })
 }
@@ -100,7 +104,7 @@ pub fn elect_unclean(
     let changes = partitions.filter_map(|(topic, index)| {
         let mut change =
             PartitionChangeBuilder::new(image, topic, index).filter(|_| topic.partitions[index].leader == NO_LEADER)?;
-        change.unclean = true;
+        change.allows_unclean_election = true;
         change.finish()
     });
     changes.take(max_partitions).map(MetadataRecord::PartitionChange).collect()
@@ -130,7 +134,7 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
     let mut change = PartitionChangeBuilder::new(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
     // An ISR request implies that the leader has finished recovering its log.
-    change.recovered = true;
+    change.has_leader_recovered = true;
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
 }
 
@@ -248,8 +252,8 @@ pub fn elect_leader(
         ElectionType::Unclean => {
             // Records held only by the other replicas are lost.
             let changed = PartitionChangeBuilder::new(image, topic, index).and_then(|mut change| {
-                change.unclean = true;
-                change.longest = ends.longest(image, topic, index);
+                change.allows_unclean_election = true;
+                change.longest_log_replica = ends.longest(image, topic, index);
                 change.finish()
             });
             let record = changed.filter(|record| record.leader >= 0);
@@ -285,7 +289,7 @@ fn each_change(
 }
 
 /// Runs `change` on an empty change record for each affected partition, and returns the records that change something.
-pub(super) fn each(
+pub(super) fn change_partitions(
     image: &MetadataImage,
     is_affected: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeRecord, &PartitionImage),

@@ -84,7 +84,7 @@ const AUTOMATIC: [(&str, i16); 3] =
 /// Returns a feature's effective level, including automatic features that all brokers support but that are not
 /// finalized yet.
 pub fn served_level(image: &MetadataImage, name: &str) -> i16 {
-    match unset(image).find(|(unset, _)| *unset == name) {
+    match unset_features(image).find(|(unset, _)| *unset == name) {
         Some((_, level)) if supported_by_all(image, name, level) => level,
         _ => level_of(image, name),
     }
@@ -100,8 +100,10 @@ fn supports(broker: &BrokerImage, name: &str, level: i16) -> bool {
 }
 
 /// Returns the automatic features whose level has never been set.
-fn unset(image: &MetadataImage) -> impl Iterator<Item = (&'static str, i16)> {
-    AUTOMATIC.into_iter().filter(|(name, _)| !image.features().contains_key(*name) && !image.disabled.contains(*name))
+fn unset_features(image: &MetadataImage) -> impl Iterator<Item = (&'static str, i16)> {
+    AUTOMATIC
+        .into_iter()
+        .filter(|(name, _)| !image.features().contains_key(*name) && !image.disabled_features.contains(*name))
 }
 
 /// Returns the records that finalize the automatic features that all brokers support, including the one now
@@ -110,7 +112,7 @@ pub(super) fn finalize(image: &MetadataImage, registration: &NewBrokerRegistrati
     // Do not finalize features in an older Apache Kafka data directory, which that Kafka version must still be able to
     // read.
     let is_ours = level_of(image, METADATA_VERSION_FEATURE) == METADATA_VERSION;
-    let supported = unset(image).filter(|(name, level)| {
+    let supported = unset_features(image).filter(|(name, level)| {
         let mut own = registration.features.iter().filter(|known| *known.name == **name);
         is_ours
             && own.any(|known| (known.min_supported_version..=known.max_supported_version).contains(level))
@@ -193,7 +195,7 @@ pub fn update_features(
             ApiError::new(ErrorCode::INVALID_UPDATE_VERSION, message)
         })?;
 
-        if level_of(image, name) != *level || unset(image).any(|(unset, _)| unset == name) {
+        if level_of(image, name) != *level || unset_features(image).any(|(unset, _)| unset == name) {
             records.push(level_record(name, *level));
         }
         if name == ELIGIBLE_FEATURE && *level > 0 {
@@ -270,8 +272,10 @@ fn unify_min_isr(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Itera
     let min = min_in_sync_replicas.to_string();
 
     let cluster_wide = (!has_minimum("")).then(|| config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some(&min)));
-    let mut overridden: Vec<&str> =
-        image.configured(ResourceType::Broker).filter(|name| !name.is_empty() && has_minimum(name)).collect();
+    let mut overridden: Vec<&str> = image
+        .resources_with_configs(ResourceType::Broker)
+        .filter(|name| !name.is_empty() && has_minimum(name))
+        .collect();
     overridden.sort_unstable();
     cluster_wide
         .into_iter()

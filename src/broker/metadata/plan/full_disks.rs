@@ -19,7 +19,7 @@ use crate::topic_name::is_internal;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskFullReplicas {
     /// The brokers with a full disk. Never empty.
-    pub full: Vec<NodeId>,
+    pub full_brokers: Vec<NodeId>,
     /// Whether at least `min.insync.replicas` other replicas are in sync.
     pub has_enough: bool,
 }
@@ -31,19 +31,19 @@ pub fn shortage(image: &MetadataImage, topic: &str, index: i32) -> Option<DiskFu
 
 fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -> Option<DiskFullReplicas> {
     let is_full = |id: &NodeId| image.broker(*id).is_some_and(|broker| broker.is_full && !broker.fenced);
-    let full: Vec<NodeId> = partition.replicas.iter().copied().filter(is_full).collect();
-    if full.is_empty() || is_internal(topic) {
+    let full_brokers: Vec<NodeId> = partition.replicas.iter().copied().filter(is_full).collect();
+    if full_brokers.is_empty() || is_internal(topic) {
         return None;
     }
 
     let needed = min_in_sync(image, topic).min(partition.replicas.len()).max(1);
-    let healthy_count = partition.isr.iter().filter(|id| !full.contains(id)).count();
-    Some(DiskFullReplicas { full, has_enough: healthy_count >= needed })
+    let healthy_count = partition.isr.iter().filter(|id| !full_brokers.contains(id)).count();
+    Some(DiskFullReplicas { full_brokers, has_enough: healthy_count >= needed })
 }
 
 /// Returns the records for a broker's disk-full report. The first call updates the broker's state, and the next one
 /// moves its partitions. A cluster's only broker is never marked full, because no other broker can take over.
-pub fn report_room(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<MetadataRecord> {
+pub fn report_disk_state(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id) else { return Vec::new() };
     let is_full = is_full && image.brokers().nth(1).is_some();
     if broker.is_full != is_full {
@@ -63,15 +63,15 @@ pub fn report_room(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<Meta
 
 fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {
     let partition = &topic.partitions[index];
-    let DiskFullReplicas { full, has_enough } = shortage_of(image, &topic.name, partition)?;
+    let DiskFullReplicas { full_brokers, has_enough } = shortage_of(image, &topic.name, partition)?;
     if has_enough {
         let mut change = PartitionChangeBuilder::new(image, topic, index)?;
-        change.isr.retain(|id| !full.contains(id));
+        change.isr.retain(|id| !full_brokers.contains(id));
         return change.finish();
     }
 
     let leader =
-        first_ready(image, &partition.replicas, &partition.isr).filter(|_| full.contains(&partition.leader))?;
+        first_ready(image, &partition.replicas, &partition.isr).filter(|_| full_brokers.contains(&partition.leader))?;
     Some(PartitionChangeRecord { leader, ..change_of(topic, index) })
 }
 
@@ -84,10 +84,10 @@ mod tests {
     /// Sends two heartbeats with this disk state, and returns the resulting leader and ISR.
     fn report(image: &mut MetadataImage, id: NodeId, is_full: bool) -> (NodeId, Vec<NodeId>) {
         for _ in 0..2 {
-            let records = report_room(image, id, is_full);
+            let records = report_disk_state(image, id, is_full);
             apply(image, records);
         }
-        assert!(report_room(image, id, is_full).is_empty());
+        assert!(report_disk_state(image, id, is_full).is_empty());
         let partition = image.partition("t", 0).unwrap();
         (partition.leader, partition.isr.clone())
     }
@@ -97,10 +97,10 @@ mod tests {
         let mut image = cluster(&[&[1, 2, 3]]);
         image.set_config(ResourceType::Topic, "t", "min.insync.replicas", Some("2")).unwrap();
         assert_eq!(report(&mut image, 1, true), (2, vec![2, 3]));
-        assert_eq!(shortage(&image, "t", 0), Some(DiskFullReplicas { full: vec![1], has_enough: true }));
+        assert_eq!(shortage(&image, "t", 0), Some(DiskFullReplicas { full_brokers: vec![1], has_enough: true }));
         assert_eq!(report(&mut image, 2, true), (3, vec![2, 3]));
         assert_eq!(report(&mut image, 3, true), (3, vec![2, 3]));
-        assert_eq!(shortage(&image, "t", 0), Some(DiskFullReplicas { full: vec![1, 2, 3], has_enough: false }));
+        assert_eq!(shortage(&image, "t", 0), Some(DiskFullReplicas { full_brokers: vec![1, 2, 3], has_enough: false }));
         let mut restored = MetadataImage::default();
         apply(&mut restored, image.records());
         assert_eq!(shortage(&restored, "t", 0), shortage(&image, "t", 0));

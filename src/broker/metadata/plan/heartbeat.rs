@@ -100,7 +100,7 @@ pub fn register_session(image: &MetadataImage, id: NodeId, session_timeout_ms: i
     }))
 }
 
-/// Starts a controlled shutdown: marks the broker as shutting down, and hands over its partitions (`failover::leave`).
+/// Starts a controlled shutdown: marks the broker as shutting down, and hands over its partitions (`failover::leave_isrs`).
 fn begin_shutdown(image: &MetadataImage, broker: &BrokerImage) -> Vec<MetadataRecord> {
     let change = BrokerRegistrationChangeRecord {
         broker_id: broker.id,
@@ -109,7 +109,7 @@ fn begin_shutdown(image: &MetadataImage, broker: &BrokerImage) -> Vec<MetadataRe
         ..Default::default()
     };
     let mut records = vec![MetadataRecord::BrokerRegistrationChange(change)];
-    records.extend(failover::leave(image, broker.id));
+    records.extend(failover::leave_isrs(image, broker.id));
     records
 }
 

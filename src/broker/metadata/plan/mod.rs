@@ -26,20 +26,20 @@ pub use acls::{check_acl, create_acls, delete_acls};
 pub use balance::prefer_leaders;
 pub use brokers::{NewBrokerRegistration, allocate_producer_ids, elect_leaders, register_broker, unregister_broker};
 pub use configs::{
-    alter_configs, altered, broker_values, client_metrics_values, group_values, replace_configs, topic_values,
+    alter_configs, apply_changes, broker_values, client_metrics_values, group_values, replace_configs, topic_values,
 };
 pub use delegation_tokens::{
     DelegationTokenConfig, NewDelegationToken, check_renewers, create_token, expire_token, may_use_tokens,
     remove_expired_tokens, renew_token,
 };
 pub use failover::{
-    AlterIsr, ElectionType, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave, unfence_broker,
+    AlterIsr, ElectionType, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave_isrs, unfence_broker,
 };
 pub use features::{
     FEATURES, FeatureUpdate, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE, UpgradeType, bootstrap, served_level,
     supported_by_all, supported_features, update_features,
 };
-pub use full_disks::{DiskFullReplicas, report_room, shortage};
+pub use full_disks::{DiskFullReplicas, report_disk_state, shortage};
 pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat, register_session};
 pub use reassign::{ReassignmentTarget, reassign};
 pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, elect_last_leader, leaderless};

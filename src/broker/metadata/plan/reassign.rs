@@ -54,7 +54,7 @@ pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> Metadata
             if !request.may_change_factor {
                 check_factor(&name, partition, target)?;
             }
-            begin(&mut change, partition, target);
+            begin_reassignment(&mut change, partition, target);
         }
         None => revert(&mut change, partition, &name)?,
     }
@@ -62,7 +62,7 @@ pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> Metadata
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
 }
 
-fn begin(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, target: &[NodeId]) {
+fn begin_reassignment(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, target: &[NodeId]) {
     let mut removing: Vec<NodeId> = partition.replicas.iter().copied().filter(|node| !target.contains(node)).collect();
     removing.sort_unstable();
     let mut adding: Vec<NodeId> = target.iter().copied().filter(|node| !partition.replicas.contains(node)).collect();

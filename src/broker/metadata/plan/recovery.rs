@@ -219,7 +219,7 @@ pub fn elect_last_leader(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecor
 
 fn elect(image: &MetadataImage, topic: &TopicImage, index: usize, leader: NodeId) -> Option<MetadataRecord> {
     let mut change = PartitionChangeBuilder::new(image, topic, index)?;
-    change.longest = Some(leader);
+    change.longest_log_replica = Some(leader);
     change.finish().map(MetadataRecord::PartitionChange)
 }
 
@@ -281,7 +281,7 @@ mod tests {
             let mut ends = ReportedReplicaLogEnds::default();
             let leaders = [3, 1, 2].map(|id| report(&mut image, &mut ends, id, reported[id as usize - 1], MAX_WAIT));
             assert_eq!(leaders, [NO_LEADER, NO_LEADER, leader], "{reported:?}");
-            assert!(image.partition("t", 0).unwrap().recovering);
+            assert!(image.partition("t", 0).unwrap().is_leader_recovering);
         }
     }
 

@@ -33,7 +33,7 @@ pub struct NewScramCredential {
     /// The salt.
     pub salt: Vec<u8>,
     /// The salted password.
-    pub salted: Vec<u8>,
+    pub salted_password: Vec<u8>,
     /// The number of iterations.
     pub iterations: i32,
 }
@@ -80,7 +80,7 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
         .ok_or_else(|| ApiError::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism"))?;
 
     let name = Str::from(user.as_str());
-    let Some(NewScramCredential { salt, salted, iterations }) = new else {
+    let Some(NewScramCredential { salt, salted_password, iterations }) = new else {
         return match image.scram(hash, &user) {
             Some(_) => Ok(MetadataRecord::RemoveUserScram(RemoveUserScramCredentialRecord { name, mechanism })),
             None => {
@@ -95,11 +95,11 @@ fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<Metada
     if iterations > MAX_ITERATIONS {
         return Err(unacceptable("Too many iterations"));
     }
-    if salt.is_empty() || salted.is_empty() {
+    if salt.is_empty() || salted_password.is_empty() {
         return Err(unacceptable("The salt and the salted password must not be empty"));
     }
 
-    let credential = StoredScramCredential::of_salted(hash, &salted, salt, count);
+    let credential = StoredScramCredential::of_salted(hash, &salted_password, salt, count);
     Ok(credential_record(&user, mechanism, &credential))
 }
 
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     fn set(user: &str, mechanism: i8, iterations: i32) -> ScramCredentialChange {
-        let new = Some(NewScramCredential { salt: vec![1], salted: vec![2; 32], iterations });
+        let new = Some(NewScramCredential { salt: vec![1], salted_password: vec![2; 32], iterations });
         ScramCredentialChange { user: user.to_owned(), mechanism, new }
     }
 

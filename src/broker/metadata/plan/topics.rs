@@ -149,7 +149,7 @@ pub fn create_partitions(
             check_assignments(image, assignments, factor)?;
             assignments.to_vec()
         }
-        None => spread(image, added, factor.unwrap_or(1))?,
+        None => assign_round_robin(image, added, factor.unwrap_or(1))?,
     };
 
     (current..).zip(assignments).map(|(index, replicas)| partition(image, topic.id, index, replicas)).collect()
@@ -236,7 +236,7 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
     })?;
 
     check_partition_limit(partitions)?;
-    spread(image, partitions, factor)
+    assign_round_robin(image, partitions, factor)
 }
 
 /// Assigns replicas across the registered brokers. The round-robin starts at the cluster's partition count, so that
@@ -244,7 +244,7 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
 ///
 /// Inactive brokers get replicas only if there are too few active brokers, and never the first replica, which is the
 /// leader. Cordoned brokers get none.
-fn spread(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, ApiError> {
+fn assign_round_robin(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, ApiError> {
     let in_state = |is_active: bool| -> Vec<(NodeId, Option<&str>)> {
         let brokers = image.brokers().filter(|broker| broker.is_active() == is_active && !image.is_cordoned(broker.id));
         brokers.map(|broker| (broker.id, broker.rack.as_deref())).collect()

@@ -95,7 +95,7 @@ impl Simulation {
         }
         // Brokers before 3.6 accept a late batch after its transaction has ended, which leaves a hanging transaction.
         // No client can prevent that, so the simulation drops such batches.
-        if self.is_late && transactional_id.is_some() && !self.release.verifies {
+        if self.is_late && transactional_id.is_some() && !self.release.verifies_transactions {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 

@@ -41,11 +41,11 @@ impl std::ops::AddAssign for RunStats {
 /// A group's progress in one partition.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The committed offset. `by` is the member that committed it, or `None` for a transactional commit.
+    /// The committed offset. `committed_by` is the member that committed it, or `None` for a transactional commit.
     committed: Offset,
-    by: Option<String>,
+    committed_by: Option<String>,
     /// The offset up to which some member has read.
-    read: Offset,
+    read_to: Offset,
     /// When a member last read the partition.
     read_at: Duration,
 }
@@ -77,13 +77,13 @@ impl Simulation {
 
                 // A commit that timed out on the client may arrive after that client's next commit.
                 let is_late_commit =
-                    member.is_some_and(|member| !member.is_empty() && progress.by.as_deref() == Some(member));
+                    member.is_some_and(|member| !member.is_empty() && progress.committed_by.as_deref() == Some(member));
                 assert!(
                     offset > before || is_late_commit,
                     "the offset of {group} in {name} went back from {before} to {offset}, by {member:?}"
                 );
                 progress.committed = offset;
-                progress.by = member.map(str::to_owned);
+                progress.committed_by = member.map(str::to_owned);
                 self.narrate(|| format!("{group} has committed {offset} in {name}"));
             }
         }
@@ -100,7 +100,7 @@ impl Simulation {
         let at = self.cluster.brokers.iter().position(|broker| broker.id() == name).unwrap();
         let now = self.now();
         let partition = self.cluster.brokers[at].partition()?;
-        if self.nodes[self.places[at].node].stalls_until > now {
+        if self.nodes[self.placements[at].node].stalls_until > now {
             return None;
         }
 
@@ -118,11 +118,11 @@ impl Simulation {
 
         let progress = self.progress.entry((group, name.clone())).or_default();
         assert!(
-            offset <= progress.read,
+            offset <= progress.read_to,
             "{group} continues at {offset} in {name}, and has read up to {}",
-            progress.read
+            progress.read_to
         );
-        progress.read = progress.read.max(next);
+        progress.read_to = progress.read_to.max(next);
         progress.read_at = now;
         Some((found.records.into_iter().map(|(_, value)| value).collect(), next))
     }
@@ -158,7 +158,7 @@ impl Simulation {
     /// transaction, and InitProducerId then fences all earlier epochs.)
     pub(super) fn check_fence(&self, id: usize, error: &ClientError) {
         let may_be_fenced =
-            self.producers.get(&id).is_none_or(|producer| producer.may_be_fenced(&self.strays, self.now()));
+            self.producers.get(&id).is_none_or(|producer| producer.may_be_fenced(&self.abandoned_requests, self.now()));
         assert!(may_be_fenced, "producer {id} cannot go on, and has done nothing wrong: {error}");
     }
 
@@ -245,7 +245,7 @@ impl Simulation {
 
             match sent.delivery.result() {
                 Some(Ok(delivered)) => {
-                    self.seen.acknowledged += 1;
+                    self.stats.acknowledged += 1;
                     let is_there = delivered.offset.map_or(!offsets.is_empty(), |offset| offsets.contains(&offset));
                     assert!(
                         is_there,
@@ -253,7 +253,7 @@ impl Simulation {
                         sent.value, delivered.offset
                     );
                 }
-                Some(Err(_)) => self.seen.failed += 1,
+                Some(Err(_)) => self.stats.failed += 1,
                 None => assert!(!self.producers.contains_key(&sent.client), "{} has no result", sent.value),
             }
         }
@@ -263,7 +263,7 @@ impl Simulation {
         self.check_transactions(orders.iter().chain(&invoices).collect());
 
         let orders: BTreeSet<String> = orders.into_iter().collect();
-        let missing: Vec<_> = orders.difference(&self.programs.read).collect();
+        let missing: Vec<_> = orders.difference(&self.programs.received_orders).collect();
         assert!(missing.is_empty(), "no reader got {missing:?}");
 
         if self.release.knows_members {
@@ -275,7 +275,7 @@ impl Simulation {
             let missing: Vec<_> = orders.difference(&billed).collect();
             assert!(missing.is_empty(), "no invoice was written for {missing:?}");
         }
-        self.seen.invoices += invoices.len();
+        self.stats.invoices += invoices.len();
     }
 
     /// Checks atomicity: either all records of a transaction are visible or none are, consistent with its outcome.
@@ -297,8 +297,8 @@ impl Simulation {
                 Outcome::Unknown => visible_count == sent || visible_count == 0,
             };
             assert!(is_atomic, "{visible_count} of {sent} records of transaction {number} are visible: {outcome:?}");
-            self.seen.committed += usize::from(*outcome == Outcome::Committed);
-            self.seen.aborted += usize::from(*outcome == Outcome::NotCommitted);
+            self.stats.committed += usize::from(*outcome == Outcome::Committed);
+            self.stats.aborted += usize::from(*outcome == Outcome::NotCommitted);
         }
     }
 }

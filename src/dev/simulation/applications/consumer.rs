@@ -39,9 +39,9 @@ type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
 /// The position in an assigned partition.
 #[derive(Debug, Default)]
 struct Position {
-    next: Option<Offset>,
+    next_offset: Option<Offset>,
     /// The id of the committed offset lookup in progress.
-    lookup: Option<u64>,
+    lookup_id: Option<u64>,
     not_before: Duration,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Consumer {
     member: Box<dyn GroupMembership>,
     settings: GroupMemberConfig,
     /// A generation counter for scheduled wake-ups. Only the latest wake-up takes effect.
-    wakes: u64,
+    wake_generation: u64,
     coordinator: Option<usize>,
     positions: BTreeMap<TopicPartition, Position>,
     revoked: Vec<TopicPartition>,
@@ -70,7 +70,7 @@ pub(super) struct Consumer {
     auto_commit: Option<Duration>,
     next_commit: Duration,
     /// Commits that are queued behind the commit in progress, or `None` if no commit is in progress.
-    turn: Option<VecDeque<Event>>,
+    queued_commits: Option<VecDeque<Event>>,
     /// Whether `close` was called. `is_leaving` is set once the consumer has started to leave its group.
     is_closing: bool,
     is_leaving: bool,
@@ -80,8 +80,8 @@ pub(super) struct Consumer {
 struct Commit {
     committer: ConsumerGroupMetadata,
     offsets: Offsets,
-    began: Duration,
-    within: Duration,
+    started_at: Duration,
+    timeout: Duration,
     failures: u32,
     then: Then,
 }
@@ -105,7 +105,7 @@ impl Consumer {
             group,
             member,
             settings,
-            wakes: 0,
+            wake_generation: 0,
             coordinator: None,
             positions: BTreeMap::new(),
             revoked: Vec::new(),
@@ -113,7 +113,7 @@ impl Consumer {
             commits_last: false,
             auto_commit,
             next_commit: now + auto_commit.unwrap_or_default(),
-            turn: None,
+            queued_commits: None,
             is_closing: false,
             is_leaving: false,
         }
@@ -121,7 +121,7 @@ impl Consumer {
 
     /// Returns the known positions as offsets to commit.
     pub(super) fn positions(&self) -> Offsets {
-        let known = self.positions.iter().filter_map(|(name, position)| Some((name, position.next?)));
+        let known = self.positions.iter().filter_map(|(name, position)| Some((name, position.next_offset?)));
         known.map(|(name, next)| (name.clone(), CommittedOffset::new(next))).collect()
     }
 }
@@ -137,8 +137,8 @@ impl Simulation {
         let Some(consumer) = self.consumers.get_mut(&id) else { return GroupMemberEffects::default() };
         let mut step = event(&mut *consumer.member, now);
 
-        consumer.wakes += 1;
-        let wakes = consumer.wakes;
+        consumer.wake_generation += 1;
+        let wakes = consumer.wake_generation;
         if let Some(at) = step.wake_at {
             assert!(at > now, "member {id} would wake at once, for ever");
             self.at(at, move |simulation| simulation.wake(id, wakes));
@@ -152,7 +152,7 @@ impl Simulation {
     }
 
     fn wake(&mut self, id: usize, wakes: u64) {
-        if self.consumers.get(&id).is_some_and(|consumer| consumer.wakes == wakes) {
+        if self.consumers.get(&id).is_some_and(|consumer| consumer.wake_generation == wakes) {
             self.drive(id, |member, now| member.wake(now));
         }
     }
@@ -168,7 +168,7 @@ impl Simulation {
 
         let latency = self.latency();
         self.at(self.now() + latency, move |simulation| {
-            let node = simulation.places[simulation.cluster.group_coordinator()].node;
+            let node = simulation.placements[simulation.cluster.group_coordinator()].node;
             let found = if simulation.nodes[node].is_up {
                 Ok(node)
             } else {
@@ -287,14 +287,14 @@ impl Simulation {
             consumer.positions.remove(&name);
         }
 
-        let view = self.view.clone();
+        let view = self.metadata.clone();
         let topics = BTreeSet::from([ORDERS.to_owned()]);
         let step = self.drive(id, |member, now| member.poll(Some(&topics), &view, now));
         if let Some(error) = step.error {
             return Err(error);
         }
 
-        let wrong = self.wrong;
+        let wrong = self.injected_bug;
         let Some(consumer) = self.consumers.get_mut(&id) else { return Ok(Vec::new()) };
         for event in &step.events {
             match event {
@@ -330,12 +330,13 @@ impl Simulation {
         };
 
         let group = consumer.group;
-        let is_unknown =
-            |position: &Position| position.next.is_none() && position.lookup.is_none() && position.not_before <= now;
+        let is_unknown = |position: &Position| {
+            position.next_offset.is_none() && position.lookup_id.is_none() && position.not_before <= now
+        };
         let unknown: Vec<_> =
             consumer.positions.iter().filter(|entry| is_unknown(entry.1)).map(|(name, _)| name.clone()).collect();
         let known: Vec<_> =
-            consumer.positions.iter().filter_map(|(name, state)| Some((name.clone(), state.next?))).collect();
+            consumer.positions.iter().filter_map(|(name, state)| Some((name.clone(), state.next_offset?))).collect();
 
         if !unknown.is_empty() {
             self.look_up(id, unknown);
@@ -345,7 +346,7 @@ impl Simulation {
         for (name, offset) in known {
             let Some((values, next)) = self.read(group, &name, offset) else { continue };
             if let Some(position) = self.consumers.get_mut(&id).and_then(|consumer| consumer.positions.get_mut(&name)) {
-                position.next = Some(next);
+                position.next_offset = Some(next);
             }
             if !values.is_empty() {
                 records.push((name, values));
@@ -359,7 +360,7 @@ impl Simulation {
         self.next_lookup += 1;
         let number = self.next_lookup;
         let consumer = self.consumers.get_mut(&id).unwrap();
-        names.iter().for_each(|name| consumer.positions.get_mut(name).unwrap().lookup = Some(number));
+        names.iter().for_each(|name| consumer.positions.get_mut(name).unwrap().lookup_id = Some(number));
 
         self.with_coordinator(id, move |simulation, found| {
             let answered = move |simulation: &mut Simulation, committed: Result<Offsets>| {
@@ -369,11 +370,13 @@ impl Simulation {
                 }
                 let Some(consumer) = simulation.consumers.get_mut(&id) else { return };
                 for (name, position) in &mut consumer.positions {
-                    if position.lookup.take_if(|lookup| *lookup == number).is_none() {
+                    if position.lookup_id.take_if(|lookup| *lookup == number).is_none() {
                         continue;
                     }
                     match &committed {
-                        Ok(committed) => position.next = Some(committed.get(name).map_or(0, |found| found.offset)),
+                        Ok(committed) => {
+                            position.next_offset = Some(committed.get(name).map_or(0, |found| found.offset))
+                        }
                         Err(_) => position.not_before = now + consumer.settings.retry.first,
                     }
                 }
@@ -403,11 +406,11 @@ impl Simulation {
         let committer = self.committer(id);
         let offsets = self.consumers[&id].positions();
         // If a commit is in progress, the next one will include these offsets.
-        if offsets.is_empty() || self.consumers[&id].turn.is_some() || self.removal(id).is_some() {
+        if offsets.is_empty() || self.consumers[&id].queued_commits.is_some() || self.removal(id).is_some() {
             return;
         }
 
-        self.consumers.get_mut(&id).unwrap().turn = Some(VecDeque::new());
+        self.consumers.get_mut(&id).unwrap().queued_commits = Some(VecDeque::new());
         self.commit_once(id, committer.clone(), offsets.clone(), move |simulation, result| {
             if let Err(error) = result {
                 simulation.commit_refused(id, &committer, &offsets, error);
@@ -419,7 +422,7 @@ impl Simulation {
     /// Returns the group identity to use in commits.
     pub(super) fn committer(&self, id: usize) -> ConsumerGroupMetadata {
         let consumer = &self.consumers[&id];
-        match self.wrong {
+        match self.injected_bug {
             InjectedBug::ForgetsWhoItWas if consumer.member.removal().is_some() => {
                 ConsumerGroupMetadata::anyone(consumer.group)
             }
@@ -429,7 +432,7 @@ impl Simulation {
 
     /// Returns the error that prevents a member from committing, if the group has removed it.
     fn removal(&self, id: usize) -> Option<ClientError> {
-        self.consumers[&id].member.removal().filter(|_| self.wrong != InjectedBug::ForgetsWhoItWas)
+        self.consumers[&id].member.removal().filter(|_| self.injected_bug != InjectedBug::ForgetsWhoItWas)
     }
 
     /// Commits `offsets`, or the current positions if `offsets` is `None`.
@@ -437,7 +440,7 @@ impl Simulation {
         &mut self,
         id: usize,
         offsets: Option<Offsets>,
-        within: Duration,
+        timeout: Duration,
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {
         let committer = self.committer(id);
@@ -447,15 +450,15 @@ impl Simulation {
                 return then(simulation, Err(ClientError::Closed("consumer")));
             };
             let offsets = offsets.unwrap_or_else(|| consumer.positions());
-            let began = simulation.now();
+            let started_at = simulation.now();
             let then: Then = Box::new(move |simulation, result| {
                 then(simulation, result);
                 simulation.next_turn(id);
             });
-            simulation.try_commit(id, Commit { committer, offsets, began, within, failures: 0, then });
+            simulation.try_commit(id, Commit { committer, offsets, started_at, timeout, failures: 0, then });
         };
 
-        match &mut self.consumers.get_mut(&id).unwrap().turn {
+        match &mut self.consumers.get_mut(&id).unwrap().queued_commits {
             Some(waiting) => waiting.push_back(Box::new(begin)),
             turn => {
                 *turn = Some(VecDeque::new());
@@ -466,9 +469,9 @@ impl Simulation {
 
     fn next_turn(&mut self, id: usize) {
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
-        match consumer.turn.as_mut().and_then(VecDeque::pop_front) {
+        match consumer.queued_commits.as_mut().and_then(VecDeque::pop_front) {
             Some(next) => next(self),
-            None => consumer.turn = None,
+            None => consumer.queued_commits = None,
         }
     }
 
@@ -496,20 +499,20 @@ impl Simulation {
         let Some(consumer) = self.consumers.get(&id) else { return (commit.then)(self, Err(error)) };
 
         let retry = consumer.settings.retry;
-        let waited = self.now() - commit.began;
+        let waited = self.now() - commit.started_at;
         commit.failures += 1;
         let backoff = retry.spread(commit.failures, 0.5);
-        if error.retriable() && waited + backoff < commit.within {
+        if error.retriable() && waited + backoff < commit.timeout {
             return self.at(self.now() + backoff, move |simulation| simulation.try_commit(id, commit));
         }
 
         match self.commit_refused(id, &commit.committer, &commit.offsets, error.clone()) {
             CommitErrorAction::Refused(error) => (commit.then)(self, Err(error)),
-            CommitErrorAction::Repeat(current) if waited < commit.within => {
+            CommitErrorAction::Repeat(current) if waited < commit.timeout => {
                 commit.committer = current;
                 self.at(self.now(), move |simulation| simulation.try_commit(id, commit));
             }
-            CommitErrorAction::RepeatLater if waited < commit.within.min(COMMIT_REBALANCE_TIMEOUT) => {
+            CommitErrorAction::RepeatLater if waited < commit.timeout.min(COMMIT_REBALANCE_TIMEOUT) => {
                 self.at(self.now() + retry.first, move |simulation| simulation.try_commit(id, commit));
             }
             CommitErrorAction::Repeat(_) | CommitErrorAction::RepeatLater => (commit.then)(self, Err(error)),
@@ -571,7 +574,7 @@ impl Simulation {
             };
             consumer.is_leaving = true;
             consumer.positions.clear();
-            if simulation.wrong == InjectedBug::LeavesSilently && simulation.is_joining(id) {
+            if simulation.injected_bug == InjectedBug::LeavesSilently && simulation.is_joining(id) {
                 return simulation.end_consumer(id);
             }
             simulation.drive(id, |member, now| member.leave("the consumer was closed", now));
@@ -617,6 +620,6 @@ impl Simulation {
         let Some(consumer) = self.consumers.remove(&id) else { return };
         self.narrate(|| format!("consumer {id} has ended"));
         self.hang_up(id);
-        consumer.turn.into_iter().flatten().for_each(|commit| self.at(self.now(), commit));
+        consumer.queued_commits.into_iter().flatten().for_each(|commit| self.at(self.now(), commit));
     }
 }

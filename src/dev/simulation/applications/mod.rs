@@ -118,10 +118,10 @@ struct Simulation {
     assignor: Option<&'static str>,
     nodes: [Node; NODES],
     /// The placement of each partition, in the same order as `cluster.brokers`.
-    places: Vec<Location>,
+    placements: Vec<Location>,
     network: Network,
     /// The current metadata.
-    view: Arc<MetadataSnapshot>,
+    metadata: Arc<MetadataSnapshot>,
     events: BTreeMap<(Duration, u64), Event>,
     next_event: u64,
     next_member: u128,
@@ -130,23 +130,23 @@ struct Simulation {
     /// Whether the client has already abandoned the request that is being handled.
     is_late: bool,
     /// By transactional id, when the transaction coordinator last handled an abandoned request.
-    strays: BTreeMap<String, Duration>,
+    abandoned_requests: BTreeMap<String, Duration>,
     /// Whether fault injection is off.
     is_calm: bool,
     consumers: BTreeMap<usize, Consumer>,
     producers: BTreeMap<usize, Producer>,
     programs: Programs,
     progress: Groups,
-    seen: RunStats,
-    wrong: InjectedBug,
+    stats: RunStats,
+    injected_bug: InjectedBug,
     is_narrated: bool,
 }
 
 impl Simulation {
-    fn new(seed: u64, wrong: InjectedBug, is_narrated: bool) -> Simulation {
+    fn new(seed: u64, injected_bug: InjectedBug, is_narrated: bool) -> Simulation {
         let release = RELEASES[(seed % RELEASES.len() as u64) as usize];
         let data = PARTITIONS.map(|(topic, partition)| Broker::replicated(topic, partition));
-        let mut cluster = Cluster::new(seed, data.into(), release.level);
+        let mut cluster = Cluster::new(seed, data.into(), release.transaction_version);
 
         let assignor = match cluster.one_of(if release.has_consumer_groups { 4 } else { 2 }) {
             0 => Some("range"),
@@ -159,23 +159,23 @@ impl Simulation {
             release,
             assignor,
             nodes: [Node { is_up: true, stalls_until: Duration::ZERO }; NODES],
-            places: places.collect(),
+            placements: places.collect(),
             network: Network::default(),
-            view: Arc::default(),
+            metadata: Arc::default(),
             events: BTreeMap::new(),
             next_event: 0,
             next_member: 0,
             next_lookup: 0,
             has_marker_event: false,
             is_late: false,
-            strays: BTreeMap::new(),
+            abandoned_requests: BTreeMap::new(),
             is_calm: true,
             consumers: BTreeMap::new(),
             producers: BTreeMap::new(),
             programs: Programs::default(),
             progress: Groups::new(),
-            seen: RunStats::default(),
-            wrong,
+            stats: RunStats::default(),
+            injected_bug,
             is_narrated,
             cluster,
         };
@@ -240,7 +240,7 @@ impl Simulation {
 
     /// Returns whether a broker leads a partition.
     fn leads(&self, node: usize, partition: usize) -> bool {
-        self.places[partition].node == node && self.cluster.brokers[partition].partition().is_some()
+        self.placements[partition].node == node && self.cluster.brokers[partition].partition().is_some()
     }
 
     /// Publishes the current leaders.
@@ -249,7 +249,7 @@ impl Simulation {
         for (index, (topic, _)) in PARTITIONS.iter().enumerate() {
             let is_led = self.cluster.brokers[index].partition().is_some();
             topics.entry(topic).or_default().push(CachedPartitionMetadata {
-                leader: is_led.then_some(self.places[index].node as NodeId),
+                leader: is_led.then_some(self.placements[index].node as NodeId),
                 leader_epoch: self.cluster.brokers[index].epoch(),
                 replicas: Vec::new(),
                 isr: Vec::new(),
@@ -263,7 +263,7 @@ impl Simulation {
         });
         let broker =
             |id: usize| CachedBrokerMetadata { id: id as NodeId, host: format!("broker{id}"), port: 9092, rack: None };
-        self.view = Arc::new(MetadataSnapshot {
+        self.metadata = Arc::new(MetadataSnapshot {
             brokers: (0..NODES).map(|id| (id as NodeId, broker(id))).collect(),
             topics: topics.collect(),
             ..MetadataSnapshot::default()
@@ -272,10 +272,10 @@ impl Simulation {
 
     /// Schedules a fetch by the partition's follower.
     fn replicate_later(&mut self, partition: usize) {
-        if !std::mem::replace(&mut self.places[partition].is_followed, true) {
+        if !std::mem::replace(&mut self.placements[partition].is_followed, true) {
             let latency = self.latency();
             self.at(self.now() + latency, move |simulation| {
-                simulation.places[partition].is_followed = false;
+                simulation.placements[partition].is_followed = false;
                 let now = simulation.now();
                 simulation.cluster.brokers[partition].replicate(now);
             });
@@ -296,7 +296,7 @@ impl Simulation {
     }
 
     /// Injects a random fault and schedules the next one, until the chaos phase ends.
-    fn disturb(&mut self) {
+    fn inject_fault(&mut self) {
         if self.is_calm {
             return;
         }
@@ -311,7 +311,7 @@ impl Simulation {
                 self.nodes[node].stalls_until = now + Duration::from_millis(ms);
             }
             4..6 => {
-                let partition = self.cluster.one_of(self.places.len());
+                let partition = self.cluster.one_of(self.placements.len());
                 self.cluster.kill(partition);
                 self.elect(partition, true);
             }
@@ -320,7 +320,7 @@ impl Simulation {
         }
 
         let next = self.cluster.one_of(2_500);
-        self.after(next, Simulation::disturb);
+        self.after(next, Simulation::inject_fault);
     }
 
     /// Kills a broker and schedules its restart. Until then, other brokers may take over its partitions.
@@ -334,7 +334,7 @@ impl Simulation {
         self.disconnect(node);
 
         for partition in
-            (0..self.places.len()).filter(|partition| self.places[*partition].node == node).collect::<Vec<_>>()
+            (0..self.placements.len()).filter(|partition| self.placements[*partition].node == node).collect::<Vec<_>>()
         {
             if self.cluster.brokers[partition].partition().is_some() {
                 self.cluster.kill(partition);
@@ -356,21 +356,21 @@ impl Simulation {
             return;
         }
 
-        let last = self.places[partition].node;
+        let last = self.placements[partition].node;
         if moves || !self.nodes[last].is_up {
             let others: Vec<usize> = (0..NODES).filter(|node| *node != last && self.nodes[*node].is_up).collect();
             if others.is_empty() {
                 return self.after(500, move |simulation| simulation.elect(partition, moves));
             }
-            self.places[partition].node = others[self.cluster.one_of(others.len())];
+            self.placements[partition].node = others[self.cluster.one_of(others.len())];
             self.cluster.brokers[partition].fail_over();
         }
 
         self.cluster.start(partition);
         let loading = if self.is_calm { 0 } else { self.cluster.one_of(1_500) };
-        self.places[partition].loads_until = self.now() + Duration::from_millis(loading as u64);
+        self.placements[partition].loads_until = self.now() + Duration::from_millis(loading as u64);
 
-        let node = self.places[partition].node;
+        let node = self.placements[partition].node;
         self.narrate(|| format!("broker {node} leads partition {partition}"));
         self.publish();
         self.replicate_later(partition);
@@ -383,7 +383,7 @@ impl Simulation {
         for node in 0..NODES {
             self.nodes[node] = Node { is_up: true, stalls_until: self.now() };
         }
-        (0..self.places.len()).for_each(|partition| self.elect(partition, false));
+        (0..self.placements.len()).for_each(|partition| self.elect(partition, false));
     }
 }
 
@@ -393,11 +393,11 @@ fn run(seed: u64, wrong: InjectedBug, is_narrated: bool) -> RunStats {
         let mut simulation = Simulation::new(seed, wrong, is_narrated);
         simulation.start_programs();
         simulation.is_calm = false;
-        simulation.disturb();
+        simulation.inject_fault();
         simulation.pass(CHAOS);
         simulation.heal();
         simulation.settle();
-        simulation.seen
+        simulation.stats
     });
     result.unwrap_or_else(|panic| {
         if wrong == InjectedBug::None {
@@ -443,7 +443,7 @@ fn invalid_records_fail_individually_and_preserve_guarantees() {
         assert!(rejected > 0);
 
         simulation.is_calm = false;
-        simulation.disturb();
+        simulation.inject_fault();
         simulation.pass(CHAOS);
         simulation.heal();
         simulation.settle();

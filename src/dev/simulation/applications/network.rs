@@ -65,8 +65,8 @@ pub(super) struct Network {
     connections: BTreeMap<u64, Connection>,
     open: BTreeMap<ConnectionKey, u64>,
     /// The connections that have a pending response.
-    held: BTreeSet<u64>,
-    next: u64,
+    awaiting_response: BTreeSet<u64>,
+    next_id: u64,
 }
 
 /// Returns a frame without its size field.
@@ -113,8 +113,8 @@ impl Simulation {
             return self.at(now + latency, move |simulation| then(simulation, Err(error)));
         }
 
-        self.network.next += 1;
-        let number = self.network.next;
+        self.network.next_id += 1;
+        let number = self.network.next_id;
         let id = *self.network.open.entry(key).or_insert(number);
         let connection = self.network.connections.entry(id).or_insert_with(|| Connection {
             key,
@@ -184,7 +184,7 @@ impl Simulation {
 
         if connection.is_cut {
             self.network.connections.remove(&id);
-            self.network.held.remove(&id);
+            self.network.awaiting_response.remove(&id);
         }
 
         let closed = ClientError::disconnected(&format!("broker {}", key.node).into(), "closed");
@@ -230,7 +230,7 @@ impl Simulation {
             let response = self.handle(node, frame);
             if let Some(connection) = self.network.connections.get_mut(&id) {
                 connection.response = Some(response);
-                self.network.held.insert(id);
+                self.network.awaiting_response.insert(id);
                 self.respond(id);
             }
         }
@@ -247,7 +247,7 @@ impl Simulation {
 
         let latency = self.latency();
         let now = self.now();
-        self.network.held.remove(&id);
+        self.network.awaiting_response.remove(&id);
         let connection = self.network.connections.get_mut(&id).unwrap();
         connection.answered_until = connection.answered_until.max(now + latency);
         let arrival = connection.answered_until;
@@ -264,7 +264,7 @@ impl Simulation {
 
     /// Sends the responses that have become ready.
     pub(super) fn respond_all(&mut self) {
-        for id in self.network.held.clone() {
+        for id in self.network.awaiting_response.clone() {
             self.respond(id);
         }
     }

@@ -30,27 +30,27 @@ type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
 pub(super) struct Producer {
     accumulator: Arc<RecordAccumulator>,
     machine: ProducerStateMachine,
-    view: Arc<MetadataSnapshot>,
+    metadata: Arc<MetadataSnapshot>,
     max_in_flight: usize,
     /// The number of in-flight produce requests, by broker.
     in_flight: BTreeMap<i32, usize>,
     /// A generation counter for scheduled turns. Only the latest scheduled turn takes effect.
-    turns: u64,
+    turn_generation: u64,
     is_refreshing: bool,
     /// The cached transaction coordinator and group coordinator, in that order.
     coordinators: [Option<usize>; 2],
     /// Application calls that are waiting for their results.
     calls: Vec<(oneshot::Receiver<Result<()>>, Then)>,
     /// A commit or abort that is waiting for the outstanding records to complete.
-    ending: Option<(bool, Then)>,
+    pending_end: Option<(bool, Then)>,
     transactional_id: String,
     since: Duration,
     /// Whether an InitProducerId request got no response.
     has_lost_epoch: bool,
     /// When the open transaction began.
-    began: Option<Duration>,
+    transaction_started_at: Option<Duration>,
     /// The duration of this producer's longest transaction so far.
-    longest: Duration,
+    longest_transaction: Duration,
 }
 
 impl Producer {
@@ -68,7 +68,7 @@ impl Producer {
 
     /// Returns the duration of the longest transaction, including the open one.
     fn longest_transaction(&self, now: Duration) -> Duration {
-        self.began.map_or(Duration::ZERO, |began| now - began).max(self.longest)
+        self.transaction_started_at.map_or(Duration::ZERO, |began| now - began).max(self.longest_transaction)
     }
 }
 
@@ -78,24 +78,24 @@ impl Simulation {
         let max_in_flight = config.max_in_flight;
         let transactional_id = config.transactional.as_ref().map(|(id, _)| id.clone()).unwrap_or_default();
         let mut machine = ProducerStateMachine::new(accumulator.clone(), config, id as u64);
-        machine.forgets_failures = self.wrong == InjectedBug::ForgetsFailedRecords;
+        machine.forgets_failures = self.injected_bug == InjectedBug::ForgetsFailedRecords;
 
         let producer = Producer {
             accumulator,
             machine,
-            view: self.view.clone(),
+            metadata: self.metadata.clone(),
             max_in_flight,
             in_flight: BTreeMap::new(),
-            turns: 0,
+            turn_generation: 0,
             is_refreshing: false,
             coordinators: [None; 2],
             calls: Vec::new(),
-            ending: None,
+            pending_end: None,
             transactional_id,
             since: self.now(),
             has_lost_epoch: false,
-            began: None,
-            longest: Duration::ZERO,
+            transaction_started_at: None,
+            longest_transaction: Duration::ZERO,
         };
         self.producers.insert(id, producer);
     }
@@ -106,7 +106,7 @@ impl Simulation {
         self.narrate(|| format!("producer {id} has ended"));
         self.hang_up(id);
         let calls = producer.calls.into_iter().map(|(_, then)| then);
-        for then in calls.chain(producer.ending.map(|(_, then)| then)) {
+        for then in calls.chain(producer.pending_end.map(|(_, then)| then)) {
             self.at(self.now(), move |simulation| then(simulation, Err(ClientError::Closed("producer"))));
         }
     }
@@ -136,18 +136,18 @@ impl Simulation {
         let now = self.now();
         let Some(producer) = self.producers.get_mut(&id) else { return };
         if producer.accumulator.incomplete().is_empty()
-            && let Some((committed, then)) = producer.ending.take()
+            && let Some((committed, then)) = producer.pending_end.take()
         {
             let result = producer.transactions().call(|transaction| transaction.end(committed, now));
             producer.calls.push((result, then));
         }
 
-        let Producer { machine, view, in_flight, max_in_flight, .. } = producer;
+        let Producer { machine, metadata, in_flight, max_in_flight, .. } = producer;
         machine.turn(now, |_, _| None);
         let mut outgoing = Vec::new();
         loop {
             let may_send = |node| in_flight.get(&node).is_none_or(|count| *count < *max_in_flight);
-            let requests = machine.requests(now, view, may_send);
+            let requests = machine.requests(now, metadata, may_send);
             if requests.is_empty() {
                 break;
             }
@@ -170,10 +170,10 @@ impl Simulation {
 
         let Some(producer) = self.producers.get_mut(&id) else { return };
         producer.calls = calls;
-        producer.turns += 1;
-        let turns = producer.turns;
+        producer.turn_generation += 1;
+        let turns = producer.turn_generation;
         // A transaction can end when its last record is done.
-        let can_end = producer.ending.is_some() && producer.accumulator.incomplete().is_empty();
+        let can_end = producer.pending_end.is_some() && producer.accumulator.incomplete().is_empty();
         if let Some(at) = wake_at.into_iter().chain(can_end.then_some(now)).min() {
             self.at(at.max(now), move |simulation| simulation.turn_again(id, turns));
         }
@@ -200,7 +200,7 @@ impl Simulation {
     }
 
     fn turn_again(&mut self, id: usize, turns: u64) {
-        if self.producers.get(&id).is_some_and(|producer| producer.turns == turns) {
+        if self.producers.get(&id).is_some_and(|producer| producer.turn_generation == turns) {
             self.turn(id);
         }
     }
@@ -211,10 +211,10 @@ impl Simulation {
         if !std::mem::replace(&mut producer.is_refreshing, true) {
             let latency = self.latency();
             self.at(self.now() + latency + Duration::from_millis(100), move |simulation| {
-                let view = simulation.view.clone();
+                let view = simulation.metadata.clone();
                 if let Some(producer) = simulation.producers.get_mut(&id) {
                     producer.is_refreshing = false;
-                    producer.view = view;
+                    producer.metadata = view;
                     simulation.turn(id);
                 }
             });
@@ -229,7 +229,7 @@ impl Simulation {
         let connection = ConnectionKey { client: id, node: node as usize, purpose: Purpose::Main };
         self.call(connection, &request, most, REQUEST_TIMEOUT, move |simulation, answer| {
             let now = simulation.now();
-            let wrong = simulation.wrong;
+            let wrong = simulation.injected_bug;
             let Some(producer) = simulation.producers.get_mut(&id) else { return };
 
             let answer = answer.map_err(|error| match wrong {
@@ -259,7 +259,7 @@ impl Simulation {
         let known = self.producers[&id].coordinators[slot];
         let latency = self.latency();
         let now = self.now();
-        let current = self.places[partition].node;
+        let current = self.placements[partition].node;
 
         let Some(node) = known else {
             // Look up the coordinator first.
@@ -301,7 +301,7 @@ impl Simulation {
 
     fn call_answered(&mut self, id: usize, slot: usize, answer: Result<TxnResponse>) {
         let now = self.now();
-        let wrong = self.wrong;
+        let wrong = self.injected_bug;
         let Some(producer) = self.producers.get_mut(&id) else { return };
         let code = answer.as_ref().map_or(ErrorCode::NOT_COORDINATOR, TxnResponse::error);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
@@ -341,8 +341,8 @@ impl Simulation {
         self.transact(id, call, move |simulation, begun| {
             let now = simulation.now();
             if let Some(producer) = simulation.producers.get_mut(&id) {
-                producer.longest = producer.longest_transaction(now);
-                producer.began = begun.is_ok().then_some(now);
+                producer.longest_transaction = producer.longest_transaction(now);
+                producer.transaction_started_at = begun.is_ok().then_some(now);
             }
             then(simulation, begun);
         });
@@ -383,12 +383,12 @@ impl Simulation {
         let then: Then = Box::new(move |simulation, ended| {
             let now = simulation.now();
             if let Some(producer) = simulation.producers.get_mut(&id) {
-                producer.longest = producer.longest_transaction(now);
-                producer.began = producer.began.filter(|_| ended.is_err());
+                producer.longest_transaction = producer.longest_transaction(now);
+                producer.transaction_started_at = producer.transaction_started_at.filter(|_| ended.is_err());
             }
             then(simulation, ended);
         });
-        producer.ending = Some((committed, then));
+        producer.pending_end = Some((committed, then));
         self.turn(id);
     }
 

@@ -64,12 +64,12 @@ pub(super) enum Outcome {
 #[derive(Default)]
 pub(super) struct Programs {
     /// The number of clients so far.
-    clients: usize,
+    client_count: usize,
     pub(super) sent: Vec<Sent>,
     /// The outcome of each transaction, indexed by transaction number.
     pub(super) transactions: Vec<Outcome>,
     /// The orders that the readers received.
-    pub(super) read: BTreeSet<String>,
+    pub(super) received_orders: BTreeSet<String>,
     /// The workers that have been started, as (consumer id, producer id).
     workers: Vec<(usize, usize)>,
     /// Whether the applications have stopped producing orders.
@@ -80,8 +80,8 @@ pub(super) struct Programs {
 
 impl Simulation {
     fn new_client(&mut self) -> usize {
-        self.programs.clients += 1;
-        self.programs.clients
+        self.programs.client_count += 1;
+        self.programs.client_count
     }
 
     pub(super) fn start_programs(&mut self) {
@@ -323,7 +323,7 @@ impl Simulation {
         let polled = self.poll(id).unwrap_or_else(|error| panic!("a poll of reader {id} failed: {error}"));
         self.narrate_events(id, &polled.events);
         let is_revoked = polled.events.iter().any(|event| matches!(event, RebalanceEvent::Revoked(_)));
-        self.programs.read.extend(polled.records.iter().flat_map(|(_, values)| values.iter().cloned()));
+        self.programs.received_orders.extend(polled.records.iter().flat_map(|(_, values)| values.iter().cloned()));
         let ms = self.work_time();
 
         if commits && (is_revoked || self.cluster.chance(10)) {
@@ -360,7 +360,7 @@ impl Simulation {
 
     fn start_worker(&mut self) {
         let consumer = self.new_consumer("workers", None);
-        let transactional_id = format!("worker-{}", self.programs.clients);
+        let transactional_id = format!("worker-{}", self.programs.client_count);
         let producer = self.new_producer(Some(&transactional_id));
         self.narrate(|| format!("worker {consumer} starts with producer {producer}"));
         self.programs.workers.push((consumer, producer));
@@ -508,7 +508,7 @@ impl Simulation {
         }
 
         let polled = self.poll(id).unwrap_or_else(|error| panic!("a poll of consumer {id} failed: {error}"));
-        self.programs.read.extend(polled.records.iter().flat_map(|(_, values)| values.iter().cloned()));
+        self.programs.received_orders.extend(polled.records.iter().flat_map(|(_, values)| values.iter().cloned()));
         let ms = self.cluster.one_of(200);
         self.after(ms, move |simulation| simulation.poll_then_close(id, polls - 1));
     }

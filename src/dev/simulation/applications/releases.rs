@@ -7,11 +7,11 @@ use strandline_protocol::ApiKey;
 pub(super) struct Release {
     pub(super) name: &'static str,
     /// The highest supported version of each API for which it differs from the current release.
-    highest: &'static [(ApiKey, i16)],
+    max_versions: &'static [(ApiKey, i16)],
     /// `transaction.version`
-    pub(super) level: i16,
+    pub(super) transaction_version: i16,
     /// Whether leaders ask the coordinator whether a partition is in a transaction.
-    pub(super) verifies: bool,
+    pub(super) verifies_transactions: bool,
     /// Whether transactional offset commits can carry a group member's identity.
     pub(super) knows_members: bool,
     /// Whether there are consumer groups (KIP-848).
@@ -22,7 +22,7 @@ pub(super) struct Release {
 pub(super) const RELEASES: [Release; 5] = [
     Release {
         name: "2.0",
-        highest: &[
+        max_versions: &[
             (ApiKey::Produce, 6),
             (ApiKey::OffsetCommit, 4),
             (ApiKey::OffsetFetch, 4),
@@ -37,14 +37,14 @@ pub(super) const RELEASES: [Release; 5] = [
             (ApiKey::EndTxn, 1),
             (ApiKey::TxnOffsetCommit, 1),
         ],
-        level: 0,
-        verifies: false,
+        transaction_version: 0,
+        verifies_transactions: false,
         knows_members: false,
         has_consumer_groups: false,
     },
     Release {
         name: "2.8",
-        highest: &[
+        max_versions: &[
             (ApiKey::Produce, 9),
             (ApiKey::OffsetCommit, 8),
             (ApiKey::OffsetFetch, 7),
@@ -57,14 +57,14 @@ pub(super) const RELEASES: [Release; 5] = [
             (ApiKey::EndTxn, 3),
             (ApiKey::TxnOffsetCommit, 3),
         ],
-        level: 0,
-        verifies: false,
+        transaction_version: 0,
+        verifies_transactions: false,
         knows_members: true,
         has_consumer_groups: false,
     },
     Release {
         name: "3.5",
-        highest: &[
+        max_versions: &[
             (ApiKey::Produce, 9),
             (ApiKey::OffsetCommit, 8),
             (ApiKey::OffsetFetch, 8),
@@ -75,17 +75,24 @@ pub(super) const RELEASES: [Release; 5] = [
             (ApiKey::EndTxn, 3),
             (ApiKey::TxnOffsetCommit, 3),
         ],
-        level: 0,
-        verifies: false,
+        transaction_version: 0,
+        verifies_transactions: false,
         knows_members: true,
         has_consumer_groups: false,
     },
-    Release { name: "4.4", highest: &[], level: 2, verifies: true, knows_members: true, has_consumer_groups: true },
+    Release {
+        name: "4.4",
+        max_versions: &[],
+        transaction_version: 2,
+        verifies_transactions: true,
+        knows_members: true,
+        has_consumer_groups: true,
+    },
     Release {
         name: "4.4 with transaction.version 0",
-        highest: &[],
-        level: 0,
-        verifies: true,
+        max_versions: &[],
+        transaction_version: 0,
+        verifies_transactions: true,
         knows_members: true,
         has_consumer_groups: true,
     },
@@ -94,7 +101,7 @@ pub(super) const RELEASES: [Release; 5] = [
 impl Release {
     /// Returns the negotiated version of an API, for a client that supports up to `max_version`.
     pub(super) fn version(&self, key: ApiKey, max_version: i16) -> i16 {
-        let known = self.highest.iter().find(|(api, _)| *api == key);
+        let known = self.max_versions.iter().find(|(api, _)| *api == key);
         known.map_or(key.spec().served.max, |(_, highest)| *highest).min(max_version)
     }
 }

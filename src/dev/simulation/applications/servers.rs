@@ -144,7 +144,7 @@ impl Simulation {
         if !self.leads(node, partition) {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
-        if self.places[partition].loads_until > self.now() {
+        if self.placements[partition].loads_until > self.now() {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         Ok(())
@@ -163,7 +163,7 @@ impl Simulation {
     /// producer.
     fn note_stray(&mut self, transactional_id: &str) {
         if self.is_late {
-            self.strays.insert(transactional_id.to_owned(), self.now());
+            self.abandoned_requests.insert(transactional_id.to_owned(), self.now());
         }
     }
 
@@ -362,7 +362,7 @@ impl Simulation {
     }
 
     fn features(&mut self) -> Later<ApiVersionsResponse> {
-        let level = self.release.level;
+        let level = self.release.transaction_version;
         let feature =
             FinalizedFeatureKey { name: "transaction.version".into(), max_version_level: level, min_version_level: 1 };
         let finalized_features = if level > 0 { vec![feature] } else { Vec::new() };
@@ -476,7 +476,7 @@ impl Simulation {
         at: usize,
         batch: FirstTxnBatch,
     ) -> Result<TxnVerificationGuard, ErrorCode> {
-        if joining != TxnVerificationMode::Added && !self.release.verifies {
+        if joining != TxnVerificationMode::Added && !self.release.verifies_transactions {
             return Ok(TxnVerificationGuard::Unchecked);
         }
 
@@ -494,7 +494,7 @@ impl Simulation {
             version: if joining == TxnVerificationMode::Added { 2 } else { 0 },
         };
 
-        let coordinator = self.places[self.cluster.transaction_coordinator()].node;
+        let coordinator = self.placements[self.cluster.transaction_coordinator()].node;
         let is_cut_off = !self.is_calm && self.cluster.chance(1) || !self.nodes[coordinator].is_up;
         let code = if is_cut_off {
             ErrorCode::NETWORK_EXCEPTION

@@ -56,9 +56,9 @@ pub(super) struct Wires {
     pub(super) paused: PausedNodes,
     listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<Incoming>>>,
     addressing: Mutex<Addressing>,
-    cut: Mutex<BTreeSet<Link>>,
+    cut_links: Mutex<BTreeSet<Link>>,
     /// The links on which replication is slow.
-    slow: Mutex<BTreeSet<Link>>,
+    slow_links: Mutex<BTreeSet<Link>>,
     choose: Mutex<Box<dyn FnMut(usize) -> usize + Send>>,
 }
 
@@ -69,8 +69,8 @@ impl Wires {
             paused: PausedNodes::default(),
             listeners: Mutex::default(),
             addressing: Mutex::default(),
-            cut: Mutex::default(),
-            slow: Mutex::default(),
+            cut_links: Mutex::default(),
+            slow_links: Mutex::default(),
             choose,
         })
     }
@@ -82,12 +82,12 @@ impl Wires {
 
     /// Cuts these links, and repairs all others.
     pub(super) fn cut(&self, links: BTreeSet<Link>) {
-        *self.cut.lock().unwrap() = links;
+        *self.cut_links.lock().unwrap() = links;
     }
 
     /// Delays the traffic of the client ports on these links by [`SLOW_LINK_DELAY`], and restores all other links.
     pub(super) fn slow_down(&self, links: BTreeSet<Link>) {
-        *self.slow.lock().unwrap() = links;
+        *self.slow_links.lock().unwrap() = links;
     }
 
     pub(super) fn addressing(&self) -> MutexGuard<'_, Addressing> {
@@ -116,9 +116,9 @@ impl Wires {
     /// Waits until a packet has crossed a link. `pause` is the initial retransmission timeout, in milliseconds.
     async fn cross(&self, link: Link, endpoints: Endpoints, mut pause: usize) {
         let (client, server) = endpoints;
-        let is_slow = server.port() < controller_port(0) && self.slow.lock().unwrap().contains(&link);
+        let is_slow = server.port() < controller_port(0) && self.slow_links.lock().unwrap().contains(&link);
         pass(if is_slow { SLOW_LINK_DELAY } else { self.one_of(4) }).await;
-        while self.cut.lock().unwrap().contains(&link) || self.addressing().drops(client, server) {
+        while self.cut_links.lock().unwrap().contains(&link) || self.addressing().drops(client, server) {
             pass(pause).await;
             pause = LONGEST_PAUSE.min(2 * pause);
         }

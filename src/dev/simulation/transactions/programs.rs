@@ -45,13 +45,13 @@ pub(super) struct Written {
 pub(super) struct Program {
     producer: Option<ProducerIdAndEpoch>,
     /// The number of the open transaction.
-    open: Option<usize>,
+    open_transaction: Option<usize>,
     /// Whether a step has failed, so that the transaction must be aborted.
     has_failed: bool,
     /// The partition of a batch that got no response. The batch must be resent before the commit.
-    unanswered: Option<usize>,
+    unanswered_partition: Option<usize>,
     /// Set while an EndTxn is unresolved: `true` for a commit, and `false` for an abort.
-    ending: Option<bool>,
+    pending_end: Option<bool>,
 }
 
 /// A batch that is delivered late.
@@ -79,18 +79,19 @@ impl Simulation {
             return;
         }
 
-        let Program { producer, open, has_failed, unanswered, ending } = self.programs[program];
-        match (producer, open, ending) {
+        let Program { producer, open_transaction, has_failed, unanswered_partition, pending_end } =
+            self.programs[program];
+        match (producer, open_transaction, pending_end) {
             (None, ..) => self.init(program),
             (Some(producer), Some(number), Some(committed)) => self.end(program, producer, number, committed),
             (Some(_), None, _) => {
-                self.programs[program].open = Some(self.written.len());
+                self.programs[program].open_transaction = Some(self.written.len());
                 let outcome = Outcome::NotCommitted;
                 self.written.push(Written { program, records: [0; 2], has_offset: false, outcome });
             }
             (Some(producer), Some(number), None) => {
                 let is_empty = self.written[number].records == [0; 2] && !self.written[number].has_offset;
-                let done = match (unanswered, self.cluster.one_of(10)) {
+                let done = match (unanswered_partition, self.cluster.one_of(10)) {
                     _ if has_failed => return self.end(program, producer, number, false),
                     (Some(partition), _) => self.write(program, producer, number, partition),
                     (None, 0..3) if !is_empty => {
@@ -191,11 +192,11 @@ impl Simulation {
 
         self.append(broker, batch, guard)?;
         if self.cluster.chance(5) {
-            self.programs[program].unanswered = Some(partition);
+            self.programs[program].unanswered_partition = Some(partition);
             return Err(ErrorCode::NETWORK_EXCEPTION);
         }
 
-        self.programs[program].unanswered = None;
+        self.programs[program].unanswered_partition = None;
         self.written[number].records[partition] += 1;
         Ok(())
     }
@@ -247,7 +248,7 @@ impl Simulation {
     }
 
     fn end(&mut self, program: usize, producer: ProducerIdAndEpoch, number: usize, committed: bool) {
-        let was_sent = self.programs[program].ending.replace(committed).is_some();
+        let was_sent = self.programs[program].pending_end.replace(committed).is_some();
         if committed && !was_sent {
             self.written[number].outcome = Outcome::Unknown;
         }

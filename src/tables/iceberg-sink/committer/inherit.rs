@@ -113,7 +113,7 @@ fn origin_table_dir(store: &Store, origin_dir: &RemotePartitionDir, suffix: &str
 
 /// Finds the most recent ancestor topic whose table has read or inherited any rows, and returns it with that table.
 async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(TopicOrigin, RemotePartitionDir, Table)>> {
-    for origin in std::iter::successors(Some(origin), TopicOrigin::skipped) {
+    for origin in std::iter::successors(Some(origin), TopicOrigin::skip_to_earlier_origin) {
         let Some(origin_dir) = RemotePartitionDir::from_topic_prefix(&origin.folder, 0) else { break };
         let table = Table::open_if_exists(origin_table_dir(store, &origin_dir, "")).await?;
         if let Some(table) = table.filter(|table| !table.metadata.offsets().is_empty()) {

@@ -155,7 +155,7 @@ fn remote_parts(
     let states: Vec<_> = runtime.block_on(reads.try_collect()).map_err(io::Error::other)?;
 
     for (RemoteOffsetRange { name, offsets }, state) in gaps.iter().zip(states) {
-        let Some((_, state)) = state.filter(|(_, state)| state.reach() >= offsets.end) else { continue };
+        let Some((_, state)) = state.filter(|(_, state)| state.covered_end() >= offsets.end) else { continue };
         let offsets = state.log_start.clamp(offsets.start, offsets.end)..offsets.end;
         let states = BTreeMap::from([(name.partition, state)]);
         let store = ObjectStoreSource::new(files.clone(), runtime.clone(), &name.topic, name.topic_id, states);

@@ -29,7 +29,7 @@ impl KerberosAcceptor {
     /// Reads the `Krb5LoginModule` options in the listener's JAAS config.
     pub(crate) fn from_config(keys: &SecurityConfigReader<'_>) -> Result<KerberosAcceptor, SecurityConfigError> {
         let name = keys.name_of(key::SASL_JAAS_CONFIG);
-        let module = keys.own(key::SASL_JAAS_CONFIG).flatten().map(|text| jaas::parse(&text)).transpose();
+        let module = keys.prefixed_value(key::SASL_JAAS_CONFIG).flatten().map(|text| jaas::parse(&text)).transpose();
         let module = module.map_err(|problem| SecurityConfigError(format!("{name}: {problem}")))?;
 
         let path = keytab_of(module.as_ref()).ok_or_else(|| {

@@ -228,7 +228,8 @@ impl ClusterSnapshotRecovery<'_> {
             partitions.insert(id.partition);
 
             let key = SharePartitionKey { group_id: group.to_owned(), topic_id, partition: id.partition };
-            let update = ShareUpdate { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
+            let update =
+                ShareUpdate { leader_epoch: -1, start_offset: *start, completed_count: 0, batches: Vec::new() };
             let snapshot = ShareSnapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
             let coordinator_key = key.text();
             let value = ShareStateRecordValue::Snapshot(snapshot);
@@ -309,7 +310,7 @@ pub fn expiring_groups(
     for index in 0..recovery.count(&OFFSETS) {
         let partition = TopicPartition::new(OFFSETS.name, index);
         let shard = recovery.replay_partition::<GroupCoordinatorShard>(&partition, Offset::MAX, values)?;
-        groups.extend(shard.into_iter().flat_map(|shard| shard.expiring(now)));
+        groups.extend(shard.into_iter().flat_map(|shard| shard.groups_with_expired_offsets(now)));
     }
 
     groups.sort_unstable();

@@ -52,7 +52,7 @@ pub struct ClassicJoinRequest {
     /// The client's reason for joining, for logging only.
     pub reason: Option<String>,
     /// A random UUID for a new member's ID. The caller supplies it so that the state machine stays deterministic.
-    pub fresh_id: Uuid,
+    pub new_member_id: Uuid,
     /// Whether the client supports MEMBER_ID_REQUIRED (version 4 and up).
     pub requires_known_member_id: bool,
     /// Whether the client supports `skip_assignment` (version 9 and up).
@@ -155,7 +155,7 @@ fn join_new(
     request: ClassicJoinRequest,
 ) {
     let name = request.group_instance_id.as_deref().unwrap_or(&request.client_id);
-    let member_id = member_id(name, request.fresh_id);
+    let member_id = member_id(name, request.new_member_id);
 
     let predecessor =
         request.group_instance_id.as_ref().and_then(|instance| group.static_members.get(instance)).cloned();
@@ -381,7 +381,7 @@ fn replace_static(
         }
         ClassicGroupState::Stable => super::rebalance::prepare_or_complete(group, cx),
         // The leader may be computing an assignment for the old member ID.
-        ClassicGroupState::CompletingRebalance => super::rebalance::prepare(group, cx),
+        ClassicGroupState::CompletingRebalance => super::rebalance::prepare_rebalance(group, cx),
         ClassicGroupState::PreparingRebalance | ClassicGroupState::Empty | ClassicGroupState::Dead => {
             super::rebalance::complete_if_all_joined(group, cx)
         }
@@ -389,7 +389,7 @@ fn replace_static(
 }
 
 /// Handles the result of the write that replaces a static member. If the write failed, restores the predecessor.
-pub(crate) fn replaced(
+pub(crate) fn handle_replacement_written(
     group: Option<&mut ClassicGroup>,
     cx: &mut ClassicGroupContext<'_>,
     token: TypedPendingRequestId<JoinGroupReply>,

@@ -5,7 +5,7 @@ use strandline_protocol::ErrorCode;
 
 use super::ClassicGroupContext;
 use super::group::{ClassicGroup, ClassicGroupState};
-use super::rebalance::{complete_if_all_joined, prepare, remove_member};
+use super::rebalance::{complete_if_all_joined, prepare_rebalance, remove_member};
 use crate::machine::TypedPendingRequestId;
 
 /// A LeaveGroup request.
@@ -86,7 +86,7 @@ pub(crate) fn leave(
     cx.reply(token, LeaveGroupReply { error: ErrorCode::NONE, members });
     if has_any_left {
         match group.state {
-            ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => prepare(group, cx),
+            ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => prepare_rebalance(group, cx),
             ClassicGroupState::PreparingRebalance => complete_if_all_joined(group, cx),
             ClassicGroupState::Empty | ClassicGroupState::Dead => {}
         }

@@ -50,17 +50,17 @@ pub(crate) struct ClassicGroupContext<'a> {
     pub(crate) config: &'a GroupCoordinatorConfig,
     pub(crate) timers: &'a mut CoordinatorTimers,
     pub(crate) writes: &'a mut PendingGroupWrites,
-    pub(crate) step: &'a mut GroupCoordinatorResult,
+    pub(crate) result: &'a mut GroupCoordinatorResult,
     pub(crate) now: Timestamp,
 }
 
 impl ClassicGroupContext<'_> {
     fn reply<T: Into<Reply>>(&mut self, token: TypedPendingRequestId<T>, reply: T) {
-        self.step.reply(token, reply);
+        self.result.reply(token, reply);
     }
 
     fn write(&mut self, records: Vec<GroupRecord>, after: GroupPostWriteActions) {
-        self.writes.begin(self.step, records, after);
+        self.writes.begin_write(self.result, records, after);
     }
 
     /// Restarts a member's session timeout.

@@ -14,11 +14,11 @@ use crate::result::GroupPostWriteActions;
 
 /// Starts a rebalance if there is none. Otherwise ends the join phase if all members have joined.
 pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
-    if group.can_rebalance() { prepare(group, cx) } else { complete_if_all_joined(group, cx) }
+    if group.can_rebalance() { prepare_rebalance(group, cx) } else { complete_if_all_joined(group, cx) }
 }
 
 /// Starts a rebalance.
-pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
+pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.state == ClassicGroupState::CompletingRebalance {
         // Fail the waiting SyncGroup requests, because this generation will not get an assignment.
         propagate_assignment(group, cx, &BTreeMap::new(), ErrorCode::REBALANCE_IN_PROGRESS);
@@ -31,7 +31,7 @@ pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>
     if is_first {
         begin_initial_wait(group, cx);
     } else if group.has_all_joined() {
-        complete(group, cx);
+        complete_join(group, cx);
     } else {
         await_joins(group, cx);
     }
@@ -45,7 +45,7 @@ fn await_joins(group: &ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
 /// delay.
 pub(super) fn complete_if_all_joined(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.state == ClassicGroupState::PreparingRebalance && group.initial_wait.is_none() && group.has_all_joined() {
-        complete(group, cx);
+        complete_join(group, cx);
     }
 }
 
@@ -67,11 +67,11 @@ pub(crate) fn on_join_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
         return;
     }
 
-    complete(group, cx);
+    complete_join(group, cx);
 }
 
 /// Ends the join phase. Dynamic members that did not join are removed, and the others form the next generation.
-fn complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
+fn complete_join(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     cx.timers.cancel(&join_key(group));
 
     let absent_ids: Vec<String> = group
@@ -134,7 +134,7 @@ pub(crate) fn on_sync_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
         group.remove(&member_id);
         cx.forget_session(group, &member_id);
     }
-    prepare(group, cx);
+    prepare_rebalance(group, cx);
 }
 
 /// Handles the expiry of a member's session, or of a pending member ID that was never used.
@@ -149,8 +149,8 @@ pub(crate) fn on_session_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroup
 
     remove_member(group, cx, member_id);
     match group.state {
-        ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => prepare(group, cx),
-        ClassicGroupState::PreparingRebalance if group.has_all_joined() => complete(group, cx),
+        ClassicGroupState::Stable | ClassicGroupState::CompletingRebalance => prepare_rebalance(group, cx),
+        ClassicGroupState::PreparingRebalance if group.has_all_joined() => complete_join(group, cx),
         _ => {}
     }
 }
@@ -179,10 +179,10 @@ pub(crate) fn fail_waiting_requests(group: &mut ClassicGroup, cx: &mut ClassicGr
     for member in group.members.values_mut() {
         if let Some(token) = member.awaiting_join.take() {
             let reply = JoinGroupReply::error(&member.member_id, error);
-            cx.step.reply(token, reply);
+            cx.result.reply(token, reply);
         }
         if let Some(token) = member.awaiting_sync.take() {
-            cx.step.reply(token, SyncGroupReply::error(error));
+            cx.result.reply(token, SyncGroupReply::error(error));
         }
     }
 }

@@ -115,7 +115,7 @@ pub(crate) fn sync(
         ClassicGroupState::Stable => {
             forget_pending_sync(group, cx, &request.member_id);
             let assignment = group.members.get(&request.member_id).map(|member| member.assignment.clone());
-            cx.reply(token, assigned(group, assignment.unwrap_or_default()));
+            cx.reply(token, assignment_reply(group, assignment.unwrap_or_default()));
         }
         ClassicGroupState::PreparingRebalance | ClassicGroupState::Empty | ClassicGroupState::Dead => {
             cx.reply(token, SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
@@ -130,7 +130,7 @@ fn forget_pending_sync(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_
     }
 }
 
-fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncGroupReply {
+fn assignment_reply(group: &ClassicGroup, assignment: Bytes) -> SyncGroupReply {
     SyncGroupReply {
         error: ErrorCode::NONE,
         protocol_type: group.protocol_type.clone(),
@@ -140,7 +140,7 @@ fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncGroupReply {
 }
 
 /// Handles the result of writing an assignment. Does nothing if another rebalance has started since the write.
-pub(crate) fn written(
+pub(crate) fn handle_assignment_written(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
     generation_id: i32,
@@ -159,7 +159,7 @@ pub(crate) fn written(
         }
         Err(error) => {
             propagate_assignment(group, cx, &BTreeMap::new(), write_error(error));
-            super::rebalance::prepare(group, cx);
+            super::rebalance::prepare_rebalance(group, cx);
         }
     }
 }
@@ -175,7 +175,7 @@ pub(super) fn propagate_assignment(
     for member_id in ids {
         let assignment = assignments.get(&member_id).cloned().unwrap_or_default();
         let reply = match error {
-            ErrorCode::NONE => assigned(group, assignment.clone()),
+            ErrorCode::NONE => assignment_reply(group, assignment.clone()),
             error => SyncGroupReply::error(error),
         };
 

@@ -32,7 +32,7 @@ pub struct ConsumerAssignorMember {
     /// The IDs of the subscribed topics.
     pub topics: BTreeSet<Uuid>,
     /// The member's previous target assignment.
-    pub owned: PartitionsByTopic,
+    pub previous_assignment: PartitionsByTopic,
 }
 
 impl ServerSideAssignor {
@@ -102,29 +102,29 @@ fn range(
 /// An assignment under construction, with each member's partition count.
 struct MembersByPartitionCount<'a> {
     assigned: BTreeMap<&'a str, PartitionsByTopic>,
-    loads: BTreeMap<&'a str, usize>,
+    partition_counts: BTreeMap<&'a str, usize>,
 }
 
 impl<'a> MembersByPartitionCount<'a> {
     fn load(&self, member: &str) -> usize {
-        self.loads.get(member).copied().unwrap_or(0)
+        self.partition_counts.get(member).copied().unwrap_or(0)
     }
 
-    fn give(&mut self, member: &'a str, topic: Uuid, partition: i32) {
+    fn add_partition(&mut self, member: &'a str, topic: Uuid, partition: i32) {
         self.assigned.entry(member).or_default().entry(topic).or_default().insert(partition);
-        *self.loads.entry(member).or_default() += 1;
+        *self.partition_counts.entry(member).or_default() += 1;
     }
 
     /// Removes one partition of `topic` from a member's assignment.
-    fn take(&mut self, member: &'a str, topic: Uuid) -> Option<i32> {
+    fn take_partition(&mut self, member: &'a str, topic: Uuid) -> Option<i32> {
         let topics = self.assigned.get_mut(member)?;
         let partition = topics.get_mut(&topic)?.pop_last()?;
         topics.retain(|_, partitions| !partitions.is_empty());
-        *self.loads.entry(member).or_default() -= 1;
+        *self.partition_counts.entry(member).or_default() -= 1;
         Some(partition)
     }
 
-    fn owns(&self, member: &str, topic: Uuid) -> bool {
+    fn owns_partition_of(&self, member: &str, topic: Uuid) -> bool {
         self.assigned.get(member).is_some_and(|topics| topics.contains_key(&topic))
     }
 }
@@ -135,17 +135,18 @@ fn uniform(
 ) -> BTreeMap<String, PartitionsByTopic> {
     let mut loads = MembersByPartitionCount {
         assigned: members.keys().map(|id| (id.as_str(), PartitionsByTopic::new())).collect(),
-        loads: members.keys().map(|id| (id.as_str(), 0)).collect(),
+        partition_counts: members.keys().map(|id| (id.as_str(), 0)).collect(),
     };
 
     let mut unassigned: BTreeMap<Uuid, BTreeSet<i32>> =
         topics.iter().map(|(id, count)| (*id, (0..*count).collect())).collect();
     for (id, member) in members {
-        for (topic, partitions) in member.owned.iter().filter(|(topic, _)| member.topics.contains(topic)) {
+        for (topic, partitions) in member.previous_assignment.iter().filter(|(topic, _)| member.topics.contains(topic))
+        {
             for partition in partitions {
                 // Two members cannot keep the same partition.
                 if unassigned.get_mut(topic).is_some_and(|unassigned| unassigned.remove(partition)) {
-                    loads.give(id, *topic, *partition);
+                    loads.add_partition(id, *topic, *partition);
                 }
             }
         }
@@ -165,7 +166,7 @@ fn uniform(
     for (topic, subscribers) in &order {
         for partition in unassigned.remove(topic).unwrap_or_default() {
             if let Some(member) = subscribers.iter().copied().min_by_key(|id| loads.load(id)) {
-                loads.give(member, *topic, partition);
+                loads.add_partition(member, *topic, partition);
             }
         }
     }
@@ -189,15 +190,15 @@ fn balance_topic<'a>(loads: &mut MembersByPartitionCount<'a>, topic: Uuid, subsc
     let mut has_moved = false;
     loop {
         let least_loaded = subscribers.iter().copied().min_by_key(|id| loads.load(id));
-        let owners = subscribers.iter().copied().filter(|id| loads.owns(id, topic));
+        let owners = subscribers.iter().copied().filter(|id| loads.owns_partition_of(id, topic));
         let most_loaded = owners.max_by_key(|id| loads.load(id));
         let (Some(least_loaded), Some(most_loaded)) = (least_loaded, most_loaded) else { break };
         if loads.load(most_loaded) <= loads.load(least_loaded) + 1 {
             break;
         }
 
-        let Some(partition) = loads.take(most_loaded, topic) else { break };
-        loads.give(least_loaded, topic, partition);
+        let Some(partition) = loads.take_partition(most_loaded, topic) else { break };
+        loads.add_partition(least_loaded, topic, partition);
         has_moved = true;
     }
     has_moved
@@ -240,7 +241,7 @@ mod tests {
         let topics = BTreeMap::from([(A, 6)]);
         let before = ServerSideAssignor::Uniform.assign(&members, &topics);
         for (id, owned) in &before {
-            members.get_mut(id).unwrap().owned = owned.clone();
+            members.get_mut(id).unwrap().previous_assignment = owned.clone();
         }
         members.insert("c".to_owned(), member(&[A]));
         let after = ServerSideAssignor::Uniform.assign(&members, &topics);

@@ -19,7 +19,7 @@ use strandline_protocol::{DecodeError, ErrorCode, Str};
 
 use super::group::{ConsumerGroup, ConsumerGroupChange, ConsumerGroupMember};
 use super::heartbeat::{
-    ConsumerGroupConfig, ConsumerHeartbeat, TopicMetadataSnapshot, advance, by_topic, check_size, take_over,
+    ConsumerGroupConfig, ConsumerHeartbeat, TopicMetadataSnapshot, by_topic, check_size, reconcile_member, take_over,
 };
 use super::reconcile::{self, OwnedPartitions};
 use super::records::{ClassicProtocolMetadata, MemberReconciliationState};
@@ -50,7 +50,7 @@ pub fn as_heartbeat(request: &ClassicJoinRequest, image: &MetadataImage) -> Resu
     Ok(ConsumerHeartbeat {
         group_id: request.group_id.clone(),
         member_id: match &*request.member_id {
-            "" => join::member_id(name, request.fresh_id),
+            "" => join::member_id(name, request.new_member_id),
             id => id.to_owned(),
         },
         epoch: 0,
@@ -58,9 +58,9 @@ pub fn as_heartbeat(request: &ClassicJoinRequest, image: &MetadataImage) -> Resu
         rack_id: subscription.rack_id.map(String::from),
         rebalance_timeout_ms: join::rebalance_timeout(request.rebalance_timeout_ms, request.session_timeout_ms),
         topics: Some(subscription.topics.into_iter().map(String::from).collect()),
-        expression: Some(String::new()),
+        topic_regex: Some(String::new()),
         assignor: None,
-        owned: Some(by_id(&subscription.owned_partitions, image)),
+        owned_partitions: Some(by_id(&subscription.owned_partitions, image)),
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
         classic: Some(ClassicProtocolMetadata {
@@ -109,7 +109,7 @@ pub fn join(
         },
     };
 
-    let current = advance(change, heartbeat, &previous, view, config, now);
+    let current = reconcile_member(change, heartbeat, &previous, view, config, now);
     Ok(JoinGroupReply {
         error: ErrorCode::NONE,
         generation_id: current.epoch,

@@ -49,11 +49,11 @@ pub struct ConsumerGroup {
     /// The members by id.
     pub members: BTreeMap<String, Arc<ConsumerGroupMember>>,
     /// The target assignment by member.
-    pub target: BTreeMap<String, Arc<PartitionsByTopic>>,
+    pub target_assignment: BTreeMap<String, Arc<PartitionsByTopic>>,
     /// The subscribed regular expressions, with the topics that match.
-    pub expressions: BTreeMap<String, Arc<ResolvedTopicRegex>>,
+    pub resolved_regexes: BTreeMap<String, Arc<ResolvedTopicRegex>>,
     /// The member that holds each partition, either assigned or pending revocation.
-    holders: BTreeMap<(Uuid, i32), String>,
+    partition_owners: BTreeMap<(Uuid, i32), String>,
     /// The subscribed topics as of the last heartbeat. Not persisted in the log.
     pub topics: Arc<BTreeMap<String, SubscribedTopic>>,
     /// When the epoch last changed on this broker.
@@ -82,16 +82,16 @@ impl ConsumerGroup {
                 self.members.remove(id);
             }
             ConsumerGroupRecord::TargetMember(id, Some(partitions)) => {
-                self.target.insert(id.clone(), Arc::new(partitions.clone()));
+                self.target_assignment.insert(id.clone(), Arc::new(partitions.clone()));
             }
             ConsumerGroupRecord::TargetMember(id, None) => {
-                self.target.remove(id);
+                self.target_assignment.remove(id);
             }
             ConsumerGroupRecord::Current(id, value) => {
                 self.release(id);
                 if let Some(current) = value {
                     for partition in current.assigned.keys().chain(current.revoked.keys()) {
-                        self.holders.insert(*partition, id.clone());
+                        self.partition_owners.insert(*partition, id.clone());
                     }
                     Arc::make_mut(self.members.entry(id.clone()).or_default()).current = current.clone();
                 } else if let Some(member) = self.members.get_mut(id) {
@@ -99,10 +99,10 @@ impl ConsumerGroup {
                 }
             }
             ConsumerGroupRecord::Expression(expression, Some(matches)) => {
-                self.expressions.insert(expression.clone(), Arc::new(matches.clone()));
+                self.resolved_regexes.insert(expression.clone(), Arc::new(matches.clone()));
             }
             ConsumerGroupRecord::Expression(expression, None) => {
-                self.expressions.remove(expression);
+                self.resolved_regexes.remove(expression);
             }
         }
     }
@@ -112,15 +112,15 @@ impl ConsumerGroup {
         let Some(member) = self.members.get(id) else { return };
         for partition in member.current.assigned.keys().chain(member.current.revoked.keys()) {
             // Another member may already hold the partition.
-            if self.holders.get(partition).is_some_and(|holder| holder == id) {
-                self.holders.remove(partition);
+            if self.partition_owners.get(partition).is_some_and(|holder| holder == id) {
+                self.partition_owners.remove(partition);
             }
         }
     }
 
     /// Returns the member that holds a partition.
-    pub fn holder(&self, partition: (Uuid, i32)) -> Option<&str> {
-        self.holders.get(&partition).map(String::as_str)
+    pub fn partition_owner(&self, partition: (Uuid, i32)) -> Option<&str> {
+        self.partition_owners.get(&partition).map(String::as_str)
     }
 
     /// Returns the member ID and the state of the static member with this `group.instance.id`.
@@ -149,26 +149,26 @@ impl ConsumerGroup {
     }
 
     /// Returns the topics that a member subscribes to, by name or by a regular expression.
-    pub fn subscribed<'a>(&'a self, subscription: &'a ConsumerMemberMetadata) -> impl Iterator<Item = &'a str> {
-        let matches = subscription.expression.as_ref().and_then(|expression| self.expressions.get(expression));
+    pub fn subscribed_topics<'a>(&'a self, subscription: &'a ConsumerMemberMetadata) -> impl Iterator<Item = &'a str> {
+        let matches = subscription.topic_regex.as_ref().and_then(|expression| self.resolved_regexes.get(expression));
         let matches = matches.into_iter().flat_map(|matches| &matches.topics);
         subscription.topics.iter().chain(matches).map(String::as_str)
     }
 
     /// Returns the topics that any member subscribes to.
-    pub fn all_subscribed(&self) -> BTreeSet<&str> {
-        self.members.values().flat_map(|member| self.subscribed(&member.subscription)).collect()
+    pub fn all_subscribed_topics(&self) -> BTreeSet<&str> {
+        self.members.values().flat_map(|member| self.subscribed_topics(&member.subscription)).collect()
     }
 
     /// Returns the records that delete the group. Apache Kafka requires this order.
     pub fn tombstones(&self) -> Vec<ConsumerGroupRecord> {
         let mut records = Vec::new();
         records.extend(self.members.keys().map(|id| ConsumerGroupRecord::Current(id.clone(), None)));
-        records.extend(self.target.keys().map(|id| ConsumerGroupRecord::TargetMember(id.clone(), None)));
+        records.extend(self.target_assignment.keys().map(|id| ConsumerGroupRecord::TargetMember(id.clone(), None)));
         records.push(ConsumerGroupRecord::Target(None));
         records.extend(self.members.keys().map(|id| ConsumerGroupRecord::Member(id.clone(), None)));
         records.extend(
-            self.expressions.keys().map(|expression| ConsumerGroupRecord::Expression(expression.clone(), None)),
+            self.resolved_regexes.keys().map(|expression| ConsumerGroupRecord::Expression(expression.clone(), None)),
         );
         records.push(ConsumerGroupRecord::Group(None));
         records
@@ -212,9 +212,9 @@ impl ConsumerGroupChange {
     /// Deletes the regular expressions that no member uses any more.
     pub fn delete_unused_expressions(&mut self) {
         let is_used = |expression: &String| {
-            self.group.members.values().any(|member| member.subscription.expression.as_ref() == Some(expression))
+            self.group.members.values().any(|member| member.subscription.topic_regex.as_ref() == Some(expression))
         };
-        let unused: Vec<String> = self.group.expressions.keys().filter(|known| !is_used(known)).cloned().collect();
+        let unused: Vec<String> = self.group.resolved_regexes.keys().filter(|known| !is_used(known)).cloned().collect();
         for expression in unused {
             self.write(ConsumerGroupRecord::Expression(expression, None));
         }

@@ -70,9 +70,9 @@ impl ConsumerGroupConfig {
             |direction: &str| ["bidirectional", direction].iter().any(|name| policy.eq_ignore_ascii_case(name));
 
         ConsumerGroupConfig {
-            session_timeout_ms: within(values.get(key::GROUP_CONSUMER_SESSION_TIMEOUT_MS), session),
-            heartbeat_interval_ms: within(values.get(key::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS), heartbeat),
-            assignment_interval_ms: within(values.get(key::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS), assignment),
+            session_timeout_ms: clamp_to_limits(values.get(key::GROUP_CONSUMER_SESSION_TIMEOUT_MS), session),
+            heartbeat_interval_ms: clamp_to_limits(values.get(key::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS), heartbeat),
+            assignment_interval_ms: clamp_to_limits(values.get(key::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS), assignment),
             max_size: usize::try_from(values.get(key::GROUP_CONSUMER_MAX_SIZE)).unwrap_or(usize::MAX),
             assignors: values
                 .get(key::GROUP_CONSUMER_ASSIGNORS)
@@ -86,11 +86,11 @@ impl ConsumerGroupConfig {
     }
 
     /// Returns the configuration with a group's own overrides applied, clamping values to their limits.
-    pub fn with(&self, overrides: &ResourceConfigMap) -> ConsumerGroupConfig {
+    pub fn with_overrides(&self, overrides: &ResourceConfigMap) -> ConsumerGroupConfig {
         let [session, heartbeat, assignment] = self.limits;
         let value = |key: Key<IntMs>, limits: (i64, i64), broker_default: i64| {
             let set = overrides.get(key.name()).and_then(|text| text.trim().parse().ok());
-            set.map_or(broker_default, |value| within(value, limits))
+            set.map_or(broker_default, |value| clamp_to_limits(value, limits))
         };
 
         ConsumerGroupConfig {
@@ -106,7 +106,7 @@ impl ConsumerGroupConfig {
     }
 }
 
-fn within(value: i64, limits: (i64, i64)) -> i64 {
+fn clamp_to_limits(value: i64, limits: (i64, i64)) -> i64 {
     let (min, max) = limits;
     value.min(max).max(min)
 }
@@ -129,11 +129,11 @@ pub struct ConsumerHeartbeat {
     /// The subscribed topics.
     pub topics: Option<BTreeSet<String>>,
     /// The subscribed regular expression. An empty string clears it.
-    pub expression: Option<String>,
+    pub topic_regex: Option<String>,
     /// The member's preferred assignor.
     pub assignor: Option<String>,
     /// The partitions that the member currently owns.
-    pub owned: Option<OwnedPartitions>,
+    pub owned_partitions: Option<OwnedPartitions>,
     /// The client's `client.id`.
     pub client_id: String,
     /// The client's address.
@@ -192,7 +192,7 @@ pub struct TopicMetadataSnapshot {
     /// The topics by name. `None` if the topic does not exist.
     topics: BTreeMap<String, Option<SubscribedTopic>>,
     /// The matching topic names for each regular expression that was resolved.
-    matches: BTreeMap<String, BTreeSet<String>>,
+    regex_matches: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl TopicMetadataSnapshot {
@@ -209,12 +209,12 @@ impl TopicMetadataSnapshot {
         let mut matches = BTreeMap::new();
 
         let is_fresh = |expression: &&String| {
-            let matches = group.expressions.get(*expression);
-            matches.is_some_and(|matches| now - matches.since < EXPRESSION_AGE_MS)
+            let matches = group.resolved_regexes.get(*expression);
+            matches.is_some_and(|matches| now - matches.resolved_at < EXPRESSION_AGE_MS)
         };
 
-        let requested = request.expression.as_ref().filter(|expression| !expression.is_empty());
-        let expressions: BTreeSet<&String> = group.expressions.keys().chain(requested).collect();
+        let requested = request.topic_regex.as_ref().filter(|expression| !expression.is_empty());
+        let expressions: BTreeSet<&String> = group.resolved_regexes.keys().chain(requested).collect();
         for expression in expressions.into_iter().filter(|expression| !is_fresh(expression)) {
             // The whole name must match.
             let pattern = regex::Regex::new(&format!("^(?:{expression})$")).map_err(|error| {
@@ -230,26 +230,26 @@ impl TopicMetadataSnapshot {
         Ok(TopicMetadataSnapshot::with_matches(image, group, request, matches))
     }
 
-    /// Resolves the subscribed topics, including the new `matches` of regular expressions. Any other expression keeps
+    /// Resolves the subscribed topics, including the new `regex_matches` of regular expressions. Any other expression keeps
     /// the matches that the group has cached.
     pub fn with_matches(
         image: &MetadataImage,
         group: &ConsumerGroup,
         request: &ConsumerHeartbeat,
-        matches: BTreeMap<String, BTreeSet<String>>,
+        regex_matches: BTreeMap<String, BTreeSet<String>>,
     ) -> TopicMetadataSnapshot {
         let mut topics = BTreeMap::new();
         let requested = request.topics.iter().flatten();
-        let matched = matches.values().flatten();
+        let matched = regex_matches.values().flatten();
 
-        for name in group.all_subscribed().into_iter().chain(requested.chain(matched).map(String::as_str)) {
+        for name in group.all_subscribed_topics().into_iter().chain(requested.chain(matched).map(String::as_str)) {
             let topic = image.topic(name).map(|topic| SubscribedTopic {
                 id: topic.id,
                 partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
             });
             topics.insert(name.to_owned(), topic);
         }
-        TopicMetadataSnapshot { topics, matches }
+        TopicMetadataSnapshot { topics, regex_matches }
     }
 }
 
@@ -269,18 +269,18 @@ pub fn heartbeat(
     }
 
     let previous = find(change, request, config)?;
-    let current = advance(change, request, &previous, view, config, now);
+    let current = reconcile_member(change, request, &previous, view, config, now);
 
     let is_complete = request.rebalance_timeout_ms != -1
-        && (request.topics.is_some() || request.expression.is_some())
-        && request.owned.is_some();
+        && (request.topics.is_some() || request.topic_regex.is_some())
+        && request.owned_partitions.is_some();
     let has_changed = !current.assigned.keys().eq(previous.current.assigned.keys());
     let assignment = (request.epoch == 0 || is_complete || has_changed).then(|| by_topic(&current));
     Ok(ConsumerHeartbeatReply { epoch: current.epoch, interval_ms: interval(&change.group, config, now), assignment })
 }
 
 /// Applies the changes that a member reports, and returns its next assignment.
-pub(super) fn advance(
+pub(super) fn reconcile_member(
     change: &mut ConsumerGroupChange,
     request: &ConsumerHeartbeat,
     previous: &ConsumerGroupMember,
@@ -301,7 +301,7 @@ pub(super) fn advance(
 
     let id = &request.member_id;
     let member = change.group.members.get(id).cloned().unwrap_or_default();
-    let current = reconcile::next(&change.group, id, &member, request.owned.as_ref());
+    let current = reconcile::next(&change.group, id, &member, request.owned_partitions.as_ref());
     if current != member.current {
         change.write(ConsumerGroupRecord::Current(id.clone(), Some(current.clone())));
     }
@@ -315,9 +315,9 @@ pub(super) fn advance(
 fn only_changes_subscription(request: &ConsumerHeartbeat, before: &ConsumerGroupMember) -> bool {
     let old = &before.subscription;
     let has_other_topics = request.topics.as_ref().is_some_and(|topics| *topics != old.topics);
-    let old_expression = old.expression.as_deref().unwrap_or_default();
-    let has_other_expression = request.expression.as_ref().is_some_and(|expression| expression != old_expression);
-    let has_report = request.owned.is_some() || request.classic.is_some();
+    let old_expression = old.topic_regex.as_deref().unwrap_or_default();
+    let has_other_expression = request.topic_regex.as_ref().is_some_and(|expression| expression != old_expression);
+    let has_report = request.owned_partitions.is_some() || request.classic.is_some();
     request.epoch > 0 && !has_report && (has_other_topics || has_other_expression)
 }
 
@@ -359,10 +359,10 @@ pub(crate) fn check(request: &ConsumerHeartbeat, config: &ConsumerGroupConfig) -
         if request.rebalance_timeout_ms == -1 {
             return invalid("RebalanceTimeoutMs must be provided in first request.");
         }
-        if request.owned.as_ref().is_none_or(|owned| !owned.is_empty()) {
+        if request.owned_partitions.as_ref().is_none_or(|owned| !owned.is_empty()) {
             return invalid("TopicPartitions must be empty when (re-)joining.");
         }
-        if request.topics.is_none() && request.expression.is_none() {
+        if request.topics.is_none() && request.topic_regex.is_none() {
             return invalid("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.");
         }
     }
@@ -440,7 +440,7 @@ fn find(
     let epoch = member.current.epoch;
     let is_assigned = |partition: &(Uuid, i32)| member.current.assigned.contains_key(partition);
     let has_lost_response = request.epoch == member.current.previous_epoch
-        && request.owned.as_ref().is_some_and(|owned| owned.iter().all(is_assigned));
+        && request.owned_partitions.as_ref().is_some_and(|owned| owned.iter().all(is_assigned));
     if is_joining || request.epoch == epoch || has_lost_response {
         return Ok(ConsumerGroupMember::clone(member));
     }
@@ -460,7 +460,8 @@ pub(super) fn take_over(
     member: ConsumerGroupMember,
     successor: &str,
 ) -> ConsumerGroupMember {
-    let target = change.group.target.get(holder).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
+    let target =
+        change.group.target_assignment.get(holder).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
     change.delete(holder);
     let current = ConsumerMemberAssignment { epoch: 0, previous_epoch: 0, ..member.current };
     change.write(ConsumerGroupRecord::Member(successor.to_owned(), Some(member.subscription.clone())));
@@ -478,16 +479,16 @@ fn subscribe(
     now: Timestamp,
 ) -> bool {
     let old = &previous.subscription;
-    let preferred = target::preferred(&change.group);
+    let preferred = target::preferred_assignor(&change.group);
     let new = ConsumerMemberMetadata {
         instance_id: request.instance_id.clone().or_else(|| old.instance_id.clone()),
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
         client_id: request.client_id.clone(),
         client_host: request.client_host.clone(),
         topics: request.topics.clone().unwrap_or_else(|| old.topics.clone()),
-        expression: match &request.expression {
+        topic_regex: match &request.topic_regex {
             Some(expression) => Some(expression.clone()).filter(|expression| !expression.is_empty()),
-            None => old.expression.clone(),
+            None => old.topic_regex.clone(),
         },
         rebalance_timeout_ms: match request.rebalance_timeout_ms {
             -1 => old.rebalance_timeout_ms,
@@ -498,35 +499,35 @@ fn subscribe(
     };
 
     let is_new = !change.group.members.contains_key(&request.member_id);
-    let mut affects_assignment = is_new || new.topics != old.topics || new.expression != old.expression;
+    let mut affects_assignment = is_new || new.topics != old.topics || new.topic_regex != old.topic_regex;
     if is_new || new != *old {
         change.write(ConsumerGroupRecord::Member(request.member_id.clone(), Some(new)));
         change.delete_unused_expressions();
     }
 
-    for (expression, topics) in &view.matches {
-        let is_used = |member: &Arc<ConsumerGroupMember>| member.subscription.expression.as_ref() == Some(expression);
+    for (expression, topics) in &view.regex_matches {
+        let is_used = |member: &Arc<ConsumerGroupMember>| member.subscription.topic_regex.as_ref() == Some(expression);
         if !change.group.members.values().any(is_used) {
             continue;
         }
 
-        let matches = ResolvedTopicRegex { topics: topics.clone(), since: now };
-        let known = change.group.expressions.get(expression).map(|known| &known.topics);
+        let matches = ResolvedTopicRegex { topics: topics.clone(), resolved_at: now };
+        let known = change.group.resolved_regexes.get(expression).map(|known| &known.topics);
         if known == Some(topics) {
             // Only the timestamp changed, so update the cache without writing a record.
-            change.group.expressions.insert(expression.clone(), Arc::new(matches));
+            change.group.resolved_regexes.insert(expression.clone(), Arc::new(matches));
         } else {
             affects_assignment = true;
             change.write(ConsumerGroupRecord::Expression(expression.clone(), Some(matches)));
         }
     }
 
-    affects_assignment || preferred != target::preferred(&change.group)
+    affects_assignment || preferred != target::preferred_assignor(&change.group)
 }
 
 /// Updates the group's topic metadata, and bumps the group epoch if the metadata changed or `is_new_epoch` is set.
 fn refresh_topics(change: &mut ConsumerGroupChange, view: &TopicMetadataSnapshot, is_new_epoch: bool, now: Timestamp) {
-    let names = change.group.all_subscribed().into_iter();
+    let names = change.group.all_subscribed_topics().into_iter();
     let topics = names.filter_map(|name| Some((name.to_owned(), view.topics.get(name).copied()??)));
     change.group.topics = Arc::new(topics.collect());
     let hash = target::metadata_hash(&change.group.topics);

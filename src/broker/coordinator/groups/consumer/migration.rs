@@ -50,7 +50,7 @@ pub(crate) fn upgrade(
 
     let mut members = BTreeMap::new();
     for member in classic.members().values() {
-        let Some(converted_member) = converted(classic, member, image) else {
+        let Some(converted_member) = convert_member(classic, member, image) else {
             return reject("The assignor of a member adds data of its own to the assignment: stop them first.");
         };
         members.insert(member.member_id.clone(), converted_member);
@@ -83,7 +83,7 @@ pub(crate) fn upgrade(
 
 /// Converts a classic member to a consumer group member. Returns `None` if its metadata cannot be decoded, or its
 /// assignment contains user data.
-fn converted(
+fn convert_member(
     group: &ClassicGroup,
     member: &member::ClassicGroupMember,
     image: &MetadataImage,
@@ -113,7 +113,7 @@ fn converted(
             client_id: member.client_id.clone(),
             client_host: member.client_host.clone(),
             topics: subscription.topics.into_iter().map(String::from).collect(),
-            expression: None,
+            topic_regex: None,
             rebalance_timeout_ms: member.rebalance_timeout_ms,
             assignor: None,
             classic: Some(ClassicProtocolMetadata {

@@ -76,7 +76,7 @@ impl GroupOperations for ConsumerGroup {
     }
 
     fn subscribes_to(&self, topic: &str) -> bool {
-        self.members.values().any(|member| self.subscribed(&member.subscription).any(|name| name == topic))
+        self.members.values().any(|member| self.subscribed_topics(&member.subscription).any(|name| name == topic))
     }
 
     fn expiry(&self) -> OffsetExpirationCondition {

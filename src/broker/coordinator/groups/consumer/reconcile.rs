@@ -44,7 +44,11 @@ pub fn next(
 }
 
 fn topics_of(group: &ConsumerGroup, member: &ConsumerGroupMember) -> BTreeSet<Uuid> {
-    group.subscribed(&member.subscription).filter_map(|name| group.topics.get(name)).map(|topic| topic.id).collect()
+    group
+        .subscribed_topics(&member.subscription)
+        .filter_map(|name| group.topics.get(name))
+        .map(|topic| topic.id)
+        .collect()
 }
 
 fn has_only_subscribed(group: &ConsumerGroup, member: &ConsumerGroupMember) -> bool {
@@ -61,7 +65,7 @@ fn towards_target(
     let current = &member.current;
     let topics = topics_of(group, member);
     let target: BTreeSet<(Uuid, i32)> = group
-        .target
+        .target_assignment
         .get(member_id)
         .into_iter()
         .flat_map(|target| target.iter())
@@ -88,7 +92,7 @@ fn towards_target(
 
     let mut state = MemberReconciliationState::Stable;
     for partition in target {
-        match group.holder(partition) {
+        match group.partition_owner(partition) {
             Some(holder) if holder != member_id => state = MemberReconciliationState::Unreleased,
             _ => {
                 assigned.entry(partition).or_insert(group.assignment_epoch);

@@ -141,7 +141,7 @@ pub struct ConsumerMemberMetadata {
     /// The subscribed topics.
     pub topics: BTreeSet<String>,
     /// The subscribed regular expression.
-    pub expression: Option<String>,
+    pub topic_regex: Option<String>,
     /// How long the member may take to revoke partitions.
     pub rebalance_timeout_ms: i32,
     /// The member's preferred assignor.
@@ -194,7 +194,7 @@ pub struct ResolvedTopicRegex {
     /// The matching topic names.
     pub topics: BTreeSet<String>,
     /// When the expression was resolved.
-    pub since: Timestamp,
+    pub resolved_at: Timestamp,
 }
 
 /// The numbering used to store a member's reconciliation state.
@@ -274,7 +274,7 @@ pub(crate) fn encode(
             let value = value.as_ref().map(|value| ExpressionValue {
                 topics: value.topics.iter().map(|topic| Str::from(topic.as_str())).collect(),
                 version: 0,
-                timestamp: value.since,
+                timestamp: value.resolved_at,
             });
             (EXPRESSION, part(expression)?, bytes_of(value)?)
         }
@@ -322,7 +322,7 @@ pub(crate) fn decode(
         _ => {
             let matches = value_of::<ExpressionValue>(value)?.map(|value| ResolvedTopicRegex {
                 topics: value.topics.into_iter().map(String::from).collect(),
-                since: value.timestamp,
+                resolved_at: value.timestamp,
             });
             ConsumerGroupRecord::Expression(id, matches)
         }
@@ -347,7 +347,7 @@ fn member_value(value: &ConsumerMemberMetadata) -> MemberValue {
         client_id: value.client_id.as_str().into(),
         client_host: value.client_host.as_str().into(),
         subscribed_topic_names: value.topics.iter().map(|topic| Str::from(topic.as_str())).collect(),
-        subscribed_topic_regex: text(&value.expression),
+        subscribed_topic_regex: text(&value.topic_regex),
         rebalance_timeout_ms: value.rebalance_timeout_ms,
         server_assignor: text(&value.assignor),
         classic_member_metadata,
@@ -369,7 +369,7 @@ fn subscription(value: MemberValue) -> ConsumerMemberMetadata {
         client_id: value.client_id.into(),
         client_host: value.client_host.into(),
         topics: value.subscribed_topic_names.into_iter().map(String::from).collect(),
-        expression: value.subscribed_topic_regex.map(String::from),
+        topic_regex: value.subscribed_topic_regex.map(String::from),
         rebalance_timeout_ms: value.rebalance_timeout_ms,
         assignor: value.server_assignor.map(String::from),
         classic,

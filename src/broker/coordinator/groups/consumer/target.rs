@@ -48,7 +48,7 @@ pub fn due_at(group: &ConsumerGroup, interval_ms: i64) -> Option<Timestamp> {
 }
 
 /// Returns the assignor that most members prefer, or `None` if no member has a preference.
-pub fn preferred(group: &ConsumerGroup) -> Option<ServerSideAssignor> {
+pub fn preferred_assignor(group: &ConsumerGroup) -> Option<ServerSideAssignor> {
     let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
     for name in group.members.values().filter_map(|member| member.subscription.assignor.as_deref()) {
         *votes.entry(name).or_default() += 1;
@@ -59,7 +59,7 @@ pub fn preferred(group: &ConsumerGroup) -> Option<ServerSideAssignor> {
 
 /// Returns the members' preferred assignor if the broker allows it, and otherwise the broker's first assignor.
 pub fn assignor(group: &ConsumerGroup, known: &[ServerSideAssignor]) -> ServerSideAssignor {
-    let preferred = preferred(group).filter(|assignor| known.contains(assignor));
+    let preferred = preferred_assignor(group).filter(|assignor| known.contains(assignor));
     preferred.or_else(|| known.first().copied()).unwrap_or(ServerSideAssignor::Uniform)
 }
 
@@ -68,18 +68,22 @@ pub fn assign(change: &mut ConsumerGroupChange, assignors: &[ServerSideAssignor]
     let group = &change.group;
     let mut members = BTreeMap::new();
     for (id, member) in &group.members {
-        let topics = group.subscribed(&member.subscription).filter_map(|name| group.topics.get(name));
+        let topics = group.subscribed_topics(&member.subscription).filter_map(|name| group.topics.get(name));
         let subscriber = ConsumerAssignorMember {
             instance_id: member.subscription.instance_id.clone(),
             topics: topics.map(|topic| topic.id).collect(),
-            owned: group.target.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default(),
+            previous_assignment: group
+                .target_assignment
+                .get(id)
+                .map(|target| PartitionsByTopic::clone(target))
+                .unwrap_or_default(),
         };
         members.insert(id.clone(), subscriber);
     }
     let topics = group.topics.values().map(|topic| (topic.id, topic.partitions)).collect();
 
     for (id, partitions) in assignor(group, assignors).assign(&members, &topics) {
-        if change.group.target.get(&id).is_none_or(|target| **target != partitions) {
+        if change.group.target_assignment.get(&id).is_none_or(|target| **target != partitions) {
             change.write(ConsumerGroupRecord::TargetMember(id, Some(partitions)));
         }
     }

@@ -23,7 +23,7 @@ pub struct ShareAssignorMember {
     /// The IDs of the subscribed topics.
     pub topics: BTreeSet<Uuid>,
     /// The member's previous target assignment.
-    pub owned: PartitionsByTopic,
+    pub previous_assignment: PartitionsByTopic,
 }
 
 /// Assigns the given partitions to the members that subscribe to their topics.
@@ -46,9 +46,9 @@ fn assign_up_to(
     let first = topics.next();
     let has_uniform_subscriptions = topics.all(|topics| Some(topics) == first);
     let pools: Vec<Vec<(Uuid, i32)>> = if has_uniform_subscriptions {
-        vec![flat(partitions.iter())]
+        vec![flatten_partitions(partitions.iter())]
     } else {
-        partitions.iter().map(|topic| flat([topic].into_iter())).collect()
+        partitions.iter().map(|topic| flatten_partitions([topic].into_iter())).collect()
     };
 
     for mut pool in pools {
@@ -64,7 +64,7 @@ fn assign_up_to(
     assigned
 }
 
-fn flat<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i32>)>) -> Vec<(Uuid, i32)> {
+fn flatten_partitions<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i32>)>) -> Vec<(Uuid, i32)> {
     topics.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition))).collect()
 }
 
@@ -89,7 +89,7 @@ fn assign_pool<'a>(
     // extra.
     let mut extra_slots = with_one_more;
     for (held, (_, reader)) in held.iter_mut().zip(readers) {
-        for partition in flat(reader.owned.iter()) {
+        for partition in flatten_partitions(reader.previous_assignment.iter()) {
             let Some(count) = member_counts.get_mut(&partition).filter(|count| **count < members_per_partition) else {
                 continue;
             };
@@ -141,11 +141,14 @@ mod tests {
 
     const TOPIC: Uuid = Uuid([1; 16]);
 
-    fn readers(count: usize, owned: &BTreeMap<String, PartitionsByTopic>) -> BTreeMap<String, ShareAssignorMember> {
+    fn readers(
+        count: usize,
+        previous_assignment: &BTreeMap<String, PartitionsByTopic>,
+    ) -> BTreeMap<String, ShareAssignorMember> {
         let reader = |index: usize| {
             let id = format!("m{index:03}");
-            let owned = owned.get(&id).cloned().unwrap_or_default();
-            (id, ShareAssignorMember { topics: BTreeSet::from([TOPIC]), owned })
+            let previous_assignment = previous_assignment.get(&id).cloned().unwrap_or_default();
+            (id, ShareAssignorMember { topics: BTreeSet::from([TOPIC]), previous_assignment })
         };
         (0..count).map(reader).collect()
     }
@@ -181,11 +184,11 @@ mod tests {
         let before = assign_up_to(2, &members, &pool);
         assert!(before.values().all(|topics| !topics.contains_key(&other)));
         for (id, member) in &mut members {
-            member.owned = before[id].clone();
+            member.previous_assignment = before[id].clone();
         }
         members.insert(
             "m002".to_owned(),
-            ShareAssignorMember { topics: BTreeSet::from([other]), owned: PartitionsByTopic::new() },
+            ShareAssignorMember { topics: BTreeSet::from([other]), previous_assignment: PartitionsByTopic::new() },
         );
         let after = assign_up_to(2, &members, &pool);
         assert_eq!((&after["m000"], &after["m001"]), (&before["m000"], &before["m001"]));

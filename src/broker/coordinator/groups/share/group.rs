@@ -20,7 +20,7 @@ use crate::records::GroupRecord;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShareMember {
     /// The member's client details and subscription.
-    pub subscriber: ShareMemberMetadata,
+    pub metadata: ShareMemberMetadata,
     /// The member's current assignment.
     pub current: ShareMemberAssignment,
 }
@@ -41,9 +41,9 @@ pub struct ShareGroup {
     /// The members by id.
     pub members: BTreeMap<String, Arc<ShareMember>>,
     /// The target assignment by member.
-    pub target: BTreeMap<String, Arc<PartitionsByTopic>>,
+    pub target_assignment: BTreeMap<String, Arc<PartitionsByTopic>>,
     /// The partitions that have state in the share coordinator.
-    pub states: Arc<ShareStatePartitionMetadata>,
+    pub state_partitions: Arc<ShareStatePartitionMetadata>,
     /// The subscribed topics as of the last heartbeat. Not persisted in the log.
     pub topics: Arc<BTreeMap<String, SubscribedTopic>>,
     /// The last write to this group that had to wait for replication.
@@ -62,13 +62,13 @@ impl ShareGroup {
             ShareGroupRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
             ShareGroupRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
             ShareGroupRecord::Member(id, Some(subscriber)) => {
-                Arc::make_mut(self.members.entry(id.clone()).or_default()).subscriber = subscriber.clone();
+                Arc::make_mut(self.members.entry(id.clone()).or_default()).metadata = subscriber.clone();
             }
             ShareGroupRecord::Member(id, None) => drop(self.members.remove(id)),
             ShareGroupRecord::TargetMember(id, Some(partitions)) => {
-                self.target.insert(id.clone(), Arc::new(partitions.clone()));
+                self.target_assignment.insert(id.clone(), Arc::new(partitions.clone()));
             }
-            ShareGroupRecord::TargetMember(id, None) => drop(self.target.remove(id)),
+            ShareGroupRecord::TargetMember(id, None) => drop(self.target_assignment.remove(id)),
             ShareGroupRecord::Current(id, Some(current)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).current = current.clone();
             }
@@ -77,18 +77,18 @@ impl ShareGroup {
                     Arc::make_mut(member).current = ShareMemberAssignment::default();
                 }
             }
-            ShareGroupRecord::States(value) => self.states = Arc::new(value.clone().unwrap_or_default()),
+            ShareGroupRecord::States(value) => self.state_partitions = Arc::new(value.clone().unwrap_or_default()),
         }
     }
 
     /// Returns the topics that any member subscribes to.
-    pub fn subscribed(&self) -> BTreeSet<&str> {
-        self.members.values().flat_map(|member| &member.subscriber.topics).map(String::as_str).collect()
+    pub fn subscribed_topics(&self) -> BTreeSet<&str> {
+        self.members.values().flat_map(|member| &member.metadata.topics).map(String::as_str).collect()
     }
 
     /// Returns the ids of the topics that a member subscribes to.
     fn topics_of(&self, member: &ShareMember) -> BTreeSet<Uuid> {
-        let names = member.subscriber.topics.iter();
+        let names = member.metadata.topics.iter();
         names.filter_map(|name| self.topics.get(name)).map(|topic| topic.id).collect()
     }
 
@@ -96,16 +96,16 @@ impl ShareGroup {
     pub fn waits_for_states(&self, member_id: &str) -> bool {
         let Some(member) = self.members.get(member_id) else { return false };
         let topics = self.topics_of(member);
-        topics
-            .iter()
-            .any(|topic| self.states.initializing.contains_key(topic) || self.states.deleting.contains_key(topic))
+        topics.iter().any(|topic| {
+            self.state_partitions.initializing.contains_key(topic) || self.state_partitions.deleting.contains_key(topic)
+        })
     }
 
     /// Returns when the next target assignment is due, or `None` if the target is current or the group is empty.
     pub fn assignment_due_at(&self, interval_ms: i64) -> Option<Timestamp> {
         let is_behind = self.assignment_epoch < self.epoch && !self.members.is_empty();
         // Skip the interval for a member without partitions, because no other member has to revoke anything.
-        let has_none = |id: &String| self.target.get(id).is_none_or(|partitions| partitions.is_empty());
+        let has_none = |id: &String| self.target_assignment.get(id).is_none_or(|partitions| partitions.is_empty());
         let is_urgent = is_behind && self.members.keys().any(has_none);
         is_behind.then(|| if is_urgent { Timestamp::MIN } else { self.assigned_at.saturating_add(interval_ms) })
     }
@@ -146,7 +146,7 @@ impl GroupOperations for ShareGroup {
     }
 
     fn subscribes_to(&self, topic: &str) -> bool {
-        self.members.values().any(|member| member.subscriber.topics.contains(topic))
+        self.members.values().any(|member| member.metadata.topics.contains(topic))
     }
 
     fn expiry(&self) -> OffsetExpirationCondition {
@@ -165,7 +165,7 @@ impl GroupOperations for ShareGroup {
     fn tombstones(&self) -> Vec<GroupRecord> {
         let mut records = Vec::new();
         records.extend(self.members.keys().map(|id| ShareGroupRecord::Current(id.clone(), None)));
-        records.extend(self.target.keys().map(|id| ShareGroupRecord::TargetMember(id.clone(), None)));
+        records.extend(self.target_assignment.keys().map(|id| ShareGroupRecord::TargetMember(id.clone(), None)));
         records.push(ShareGroupRecord::Target(None));
         records.extend(self.members.keys().map(|id| ShareGroupRecord::Member(id.clone(), None)));
         records.push(ShareGroupRecord::States(None));
@@ -219,17 +219,18 @@ impl ShareGroupChange {
         }
 
         let reader = |(id, member): (&String, &Arc<ShareMember>)| {
-            let owned = self.group.target.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
-            (id.clone(), ShareAssignorMember { topics: self.group.topics_of(member), owned })
+            let previous_assignment =
+                self.group.target_assignment.get(id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
+            (id.clone(), ShareAssignorMember { topics: self.group.topics_of(member), previous_assignment })
         };
         let readers: BTreeMap<String, ShareAssignorMember> = self.group.members.iter().map(reader).collect();
 
-        let states = &self.group.states;
+        let states = &self.group.state_partitions;
         let with_state = states.initialized.iter().filter(|(topic, _)| !states.deleting.contains_key(topic));
         let partitions = with_state.map(|(topic, (_, partitions))| (*topic, partitions.clone())).collect();
 
         for (id, partitions) in assignor::assign(&readers, &partitions) {
-            if self.group.target.get(&id).is_none_or(|target| **target != partitions) {
+            if self.group.target_assignment.get(&id).is_none_or(|target| **target != partitions) {
                 self.write(ShareGroupRecord::TargetMember(id, Some(partitions)));
             }
         }
@@ -237,16 +238,20 @@ impl ShareGroupChange {
     }
 
     /// Moves one member to its target assignment. Other members are unaffected.
-    pub fn advance(&mut self, member_id: &str) {
+    pub fn reconcile_member(&mut self, member_id: &str) {
         let Some(member) = self.group.members.get(member_id) else { return };
         let epoch = self.group.assignment_epoch;
         let previous = &member.current;
 
-        let mut assigned =
-            self.group.target.get(member_id).map(|target| PartitionsByTopic::clone(target)).unwrap_or_default();
+        let mut assigned = self
+            .group
+            .target_assignment
+            .get(member_id)
+            .map(|target| PartitionsByTopic::clone(target))
+            .unwrap_or_default();
         if epoch != self.group.epoch {
             // The next target is delayed by the assignment interval, but unsubscribed topics are removed immediately.
-            let names = member.subscriber.topics.iter();
+            let names = member.metadata.topics.iter();
             let subscribed: Vec<_> =
                 names.filter_map(|name| self.group.topics.get(name)).map(|topic| topic.id).collect();
             assigned.retain(|topic, _| subscribed.contains(topic));

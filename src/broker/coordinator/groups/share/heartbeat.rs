@@ -32,7 +32,7 @@ const LEAVE_GROUP_EPOCH: i32 = -1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareGroupConfig {
     /// The session timeout, the heartbeat interval and the assignment interval.
-    pub times: GroupTimeouts,
+    pub timeouts: GroupTimeouts,
     /// group.share.max.size
     pub max_size: usize,
 }
@@ -41,12 +41,12 @@ impl ShareGroupConfig {
     /// Reads the settings from a broker's configuration.
     pub fn new(values: &ConfigValues) -> ShareGroupConfig {
         let max_size = usize::try_from(values.get(share::MAX_SIZE)).unwrap_or(usize::MAX);
-        ShareGroupConfig { times: GroupTimeouts::new(values, share::GROUP_TIMES), max_size }
+        ShareGroupConfig { timeouts: GroupTimeouts::new(values, share::GROUP_TIMES), max_size }
     }
 
     /// Returns the configuration with a group's own overrides applied.
-    pub fn with(&self, overrides: &ResourceConfigMap) -> ShareGroupConfig {
-        ShareGroupConfig { times: self.times.with(overrides), max_size: self.max_size }
+    pub fn with_overrides(&self, overrides: &ResourceConfigMap) -> ShareGroupConfig {
+        ShareGroupConfig { timeouts: self.timeouts.with_overrides(overrides), max_size: self.max_size }
     }
 }
 
@@ -89,7 +89,7 @@ pub struct ShareHeartbeatResult(pub Result<ShareHeartbeatReply, HeartbeatError>)
 pub type TopicPartitionCounts = BTreeMap<String, Option<SubscribedTopic>>;
 
 /// Looks up the IDs and partition counts of the named topics.
-pub fn sizes<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a str>) -> TopicPartitionCounts {
+pub fn look_up_topics<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a str>) -> TopicPartitionCounts {
     let topic = |name: &str| {
         let topic = image.topic(name)?;
         Some(SubscribedTopic { id: topic.id, partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX) })
@@ -112,7 +112,7 @@ pub fn heartbeat(
 
     let id = &request.member_id;
     let previous = change.group.members.get(id).cloned();
-    let interval_ms = config.times.heartbeat_ms;
+    let interval_ms = config.timeouts.heartbeat_ms;
     match &previous {
         None if request.epoch != 0 => {
             let reason = format!("Member {id} is not a member of group {}.", request.group_id);
@@ -124,7 +124,7 @@ pub fn heartbeat(
         }
         Some(_) if request.epoch == LEAVE_GROUP_EPOCH => {
             change.remove(id);
-            change.assign(config.times.assignment_ms, now);
+            change.assign(config.timeouts.assignment_ms, now);
             return Ok(ShareHeartbeatReply { epoch: LEAVE_GROUP_EPOCH, interval_ms, assignment: None });
         }
         Some(member) if ![0, member.current.epoch, member.current.previous_epoch].contains(&request.epoch) => {
@@ -139,7 +139,7 @@ pub fn heartbeat(
     }
 
     let previous = previous.map(|member| (*member).clone()).unwrap_or_default();
-    let old = &previous.subscriber;
+    let old = &previous.metadata;
     let new = ShareMemberMetadata {
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
         client_id: request.client_id.clone(),
@@ -154,8 +154,8 @@ pub fn heartbeat(
     }
 
     refresh_topics(change, sizes, affects_assignment);
-    change.assign(config.times.assignment_ms, now);
-    change.advance(id);
+    change.assign(config.timeouts.assignment_ms, now);
+    change.reconcile_member(id);
 
     let current = change.group.members.get(id).map(|member| member.current.clone()).unwrap_or_default();
     let sends_assignment =
@@ -170,14 +170,14 @@ pub fn heartbeat(
 /// Builds the delayed response for a member that was waiting for its share state to be initialized.
 pub fn late_reply(group: &ShareGroup, member_id: &str, config: &ShareGroupConfig) -> ShareHeartbeatReply {
     let current = group.members.get(member_id).map(|member| member.current.clone()).unwrap_or_default();
-    let interval_ms = config.times.heartbeat_ms;
+    let interval_ms = config.timeouts.heartbeat_ms;
     ShareHeartbeatReply { epoch: current.epoch, interval_ms, assignment: Some(current.assigned) }
 }
 
 /// Updates the group's topic metadata, and bumps the group epoch if the metadata changed or `affects_assignment` is
 /// set. Partitions without share state are marked for initialization.
 fn refresh_topics(change: &mut ShareGroupChange, sizes: &TopicPartitionCounts, affects_assignment: bool) {
-    let names = change.group.subscribed();
+    let names = change.group.subscribed_topics();
     // A subscription may have changed after the topics were looked up. The next heartbeat then repeats the lookup.
     if names.iter().all(|name| sizes.contains_key(*name)) {
         let topics = names.iter().filter_map(|name| Some(((*name).to_owned(), sizes.get(*name).copied()??)));

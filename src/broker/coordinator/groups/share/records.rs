@@ -190,8 +190,8 @@ pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, 
         }
         ShareGroupRecord::States(value) => {
             let value = value.as_ref().map(|value| StatesValue {
-                initializing_topics: named(&value.initializing),
-                initialized_topics: named(&value.initialized),
+                initializing_topics: to_wire_partitions(&value.initializing),
+                initialized_topics: to_wire_partitions(&value.initialized),
                 deleting_topics: value
                     .deleting
                     .iter()
@@ -249,8 +249,8 @@ pub(crate) fn decode(
         }
         _ => {
             let states = value_of::<StatesValue>(value)?.map(|value| ShareStatePartitionMetadata {
-                initializing: unnamed(value.initializing_topics),
-                initialized: unnamed(value.initialized_topics),
+                initializing: from_wire_partitions(value.initializing_topics),
+                initialized: from_wire_partitions(value.initialized_topics),
                 deleting: value
                     .deleting_topics
                     .into_iter()
@@ -276,7 +276,7 @@ fn partitions(topics: Vec<TopicPartitions>) -> PartitionsByTopic {
     topics.into_iter().map(|topic| (topic.topic_id, topic.partitions.into_iter().collect())).collect()
 }
 
-fn named(topics: &NamedTopicPartitions) -> Vec<NamedPartitions> {
+fn to_wire_partitions(topics: &NamedTopicPartitions) -> Vec<NamedPartitions> {
     let topic = |(topic_id, (name, partitions)): (&Uuid, &(String, BTreeSet<i32>))| NamedPartitions {
         topic_id: *topic_id,
         topic_name: name.as_str().into(),
@@ -285,7 +285,7 @@ fn named(topics: &NamedTopicPartitions) -> Vec<NamedPartitions> {
     topics.iter().map(topic).collect()
 }
 
-fn unnamed(topics: Vec<NamedPartitions>) -> NamedTopicPartitions {
+fn from_wire_partitions(topics: Vec<NamedPartitions>) -> NamedTopicPartitions {
     let topic = |topic: NamedPartitions| {
         (topic.topic_id, (String::from(topic.topic_name), topic.partitions.into_iter().collect()))
     };

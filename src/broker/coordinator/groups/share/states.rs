@@ -111,7 +111,7 @@ impl ShareStatePartitionMetadata {
 impl ShareGroupChange {
     /// Marks subscribed partitions that have no state for initialization.
     pub(super) fn create_missing_states(&mut self) {
-        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.state_partitions);
         for (name, topic) in self.group.topics.iter() {
             let has = |named: &NamedTopicPartitions, index: &i32| {
                 named.get(&topic.id).is_some_and(|(_, partitions)| partitions.contains(index))
@@ -130,8 +130,8 @@ impl ShareGroupChange {
     }
 
     /// Applies the result of a share coordinator RPC.
-    pub fn answered(&mut self, result: &ShareCoordinatorRpcResult) {
-        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
+    pub fn apply_rpc_result(&mut self, result: &ShareCoordinatorRpcResult) {
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.state_partitions);
         match result {
             ShareCoordinatorRpcResult::Created { partitions, .. } => {
                 for (topic, index) in partitions {
@@ -160,7 +160,7 @@ impl ShareGroupChange {
 
     /// Marks the state of these topics for deletion.
     pub fn delete_states(&mut self, topics: impl IntoIterator<Item = Uuid>) {
-        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.state_partitions);
         for topic in topics {
             let known = states.initialized.get(&topic).or(states.initializing.get(&topic));
             if let Some((name, _)) = known {
@@ -172,7 +172,7 @@ impl ShareGroupChange {
 
     /// Marks partitions to be reinitialized at a new start offset.
     pub fn move_states(&mut self, partitions: impl IntoIterator<Item = (Uuid, String, i32)>) {
-        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.state_partitions);
         for (topic, name, index) in partitions {
             let (_, initializing) = states.initializing.entry(topic).or_insert_with(|| (name, BTreeSet::new()));
             initializing.insert(index);
@@ -190,7 +190,7 @@ impl ShareGroupChange {
 
     /// Stops tracking deleted topics. The share coordinator deletes their state automatically.
     pub fn forget_topics(&mut self, is_gone: impl Fn(&Uuid) -> bool) {
-        let mut states = ShareStatePartitionMetadata::clone(&self.group.states);
+        let mut states = ShareStatePartitionMetadata::clone(&self.group.state_partitions);
         states.initializing.retain(|topic, _| !is_gone(topic));
         states.initialized.retain(|topic, _| !is_gone(topic));
         states.deleting.retain(|topic, _| !is_gone(topic));
@@ -198,7 +198,7 @@ impl ShareGroupChange {
     }
 
     fn set_states(&mut self, states: ShareStatePartitionMetadata) -> bool {
-        let has_changed = states != *self.group.states;
+        let has_changed = states != *self.group.state_partitions;
         if has_changed {
             self.write(ShareGroupRecord::States(Some(states)));
         }

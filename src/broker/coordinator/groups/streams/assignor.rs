@@ -18,12 +18,12 @@ use super::tasks::{StreamsTaskAssignment, StreamsTaskId};
 #[derive(Debug, Clone, Default)]
 pub struct StreamsAssignorMember {
     /// The ID of the member's process.
-    pub process: String,
+    pub process_id: String,
     /// The member's previous target assignment.
-    pub owned: StreamsTaskAssignment,
+    pub previous_assignment: StreamsTaskAssignment,
     /// The sum of the restored changelog offsets for each task with local state, including tasks that the member does
     /// not run.
-    pub restored: BTreeMap<StreamsTaskId, i64>,
+    pub restored_offsets: BTreeMap<StreamsTaskId, i64>,
 }
 
 /// Assigns the tasks of each subtopology to members. Only `stateful` subtopologies get standby tasks.
@@ -44,7 +44,7 @@ pub fn assign(
     }
     let mut builder = TaskAssignmentBuilder::new(members);
 
-    builder.share = StreamsTaskQuota::new(tasks.len(), members.len());
+    builder.quota = StreamsTaskQuota::new(tasks.len(), members.len());
     let unassigned = tasks.iter().filter(|task| !builder.assign_active_to_owner(task)).collect::<Vec<_>>();
     let mut unassigned: Vec<&StreamsTaskId> =
         unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, true)).collect();
@@ -56,8 +56,8 @@ pub fn assign(
     let stateful_tasks = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
     let stateful_tasks: Vec<&StreamsTaskId> = stateful_tasks.collect();
     // The standby quota includes the active tasks.
-    builder.share = StreamsTaskQuota::new(tasks.len() + stateful_tasks.len() * standbys, members.len());
-    builder.share.fill(builder.members.values().map(|member| member.count()));
+    builder.quota = StreamsTaskQuota::new(tasks.len() + stateful_tasks.len() * standbys, members.len());
+    builder.quota.fill(builder.members.values().map(|member| member.count()));
     for task in stateful_tasks {
         for _ in 0..standbys {
             if !builder.assign_standby_to_owner(task) && !builder.assign_by_local_state(task, false) {
@@ -73,33 +73,33 @@ pub fn assign(
 struct StreamsTaskQuota {
     tasks: usize,
     members: usize,
-    each: usize,
+    per_member: usize,
 }
 
 impl StreamsTaskQuota {
     fn new(tasks: usize, members: usize) -> StreamsTaskQuota {
-        StreamsTaskQuota { tasks, members, each: tasks.div_ceil(members.max(1)) }
+        StreamsTaskQuota { tasks, members, per_member: tasks.div_ceil(members.max(1)) }
     }
 
     /// Recomputes the quota for the other members if a member with `count` tasks has just reached it.
-    fn reached(&mut self, count: usize) {
-        if count == self.each && self.members > 0 {
+    fn update_if_reached(&mut self, count: usize) {
+        if count == self.per_member && self.members > 0 {
             self.tasks = self.tasks.saturating_sub(count);
             self.members -= 1;
-            self.each = self.tasks.div_ceil(self.members.max(1));
+            self.per_member = self.tasks.div_ceil(self.members.max(1));
         }
     }
 
     fn fill(&mut self, counts: impl Iterator<Item = usize>) {
         let mut counts: Vec<usize> = counts.collect();
         counts.sort_unstable_by(|one, other| other.cmp(one));
-        counts.into_iter().for_each(|count| self.reached(count));
+        counts.into_iter().for_each(|count| self.update_if_reached(count));
     }
 }
 
 #[derive(Debug)]
 struct StreamsMemberTasks<'a> {
-    process: &'a str,
+    process_id: &'a str,
     tasks: StreamsTaskAssignment,
 }
 
@@ -117,88 +117,95 @@ impl StreamsMemberTasks<'_> {
 struct TaskAssignmentBuilder<'a> {
     members: BTreeMap<&'a str, StreamsMemberTasks<'a>>,
     /// The previous owner of each active task.
-    owners: BTreeMap<&'a StreamsTaskId, &'a str>,
+    previous_owners: BTreeMap<&'a StreamsTaskId, &'a str>,
     /// The members that have local state for each task: previous standbys first, then by descending restored offset.
-    states: BTreeMap<&'a StreamsTaskId, Vec<(bool, i64, &'a str)>>,
-    share: StreamsTaskQuota,
+    local_states: BTreeMap<&'a StreamsTaskId, Vec<(bool, i64, &'a str)>>,
+    quota: StreamsTaskQuota,
 }
 
 impl<'a> TaskAssignmentBuilder<'a> {
     fn new(members: &'a BTreeMap<String, StreamsAssignorMember>) -> TaskAssignmentBuilder<'a> {
-        let mut owners = BTreeMap::new();
-        let mut states = BTreeMap::<&StreamsTaskId, Vec<(bool, i64, &str)>>::new();
+        let mut previous_owners = BTreeMap::new();
+        let mut local_states = BTreeMap::<&StreamsTaskId, Vec<(bool, i64, &str)>>::new();
         for (id, member) in members {
-            owners.extend(member.owned.active.iter().map(|task| (task, id.as_str())));
-            for task in member.owned.standby.iter() {
-                let offset = member.restored.get(task).copied().unwrap_or(0);
-                states.entry(task).or_default().push((true, offset, id));
+            previous_owners.extend(member.previous_assignment.active.iter().map(|task| (task, id.as_str())));
+            for task in member.previous_assignment.standby.iter() {
+                let offset = member.restored_offsets.get(task).copied().unwrap_or(0);
+                local_states.entry(task).or_default().push((true, offset, id));
             }
-            for (task, offset) in member.restored.iter().filter(|(task, _)| !member.owned.standby.contains(task)) {
-                states.entry(task).or_default().push((false, *offset, id));
+            for (task, offset) in
+                member.restored_offsets.iter().filter(|(task, _)| !member.previous_assignment.standby.contains(task))
+            {
+                local_states.entry(task).or_default().push((false, *offset, id));
             }
         }
 
-        for holders in states.values_mut() {
+        for holders in local_states.values_mut() {
             holders.sort_by_key(|(has_standby, offset, _)| Reverse((*has_standby, *offset)));
         }
 
         let members = members.iter().map(|(id, member)| {
             let tasks =
-                StreamsMemberTasks { process: member.process.as_str(), tasks: StreamsTaskAssignment::default() };
+                StreamsMemberTasks { process_id: member.process_id.as_str(), tasks: StreamsTaskAssignment::default() };
             (id.as_str(), tasks)
         });
-        TaskAssignmentBuilder { members: members.collect(), owners, states, share: StreamsTaskQuota::default() }
+        TaskAssignmentBuilder {
+            members: members.collect(),
+            previous_owners,
+            local_states,
+            quota: StreamsTaskQuota::default(),
+        }
     }
 
     /// Returns a process's load as a fraction: its number of tasks and its number of threads.
     fn load(&self, process: &str) -> (usize, usize) {
-        let threads = self.members.values().filter(|member| member.process == process);
+        let threads = self.members.values().filter(|member| member.process_id == process);
         threads.fold((0, 0), |(tasks, count), member| (tasks + member.count(), count + 1))
     }
 
     fn process_has(&self, process: &str, task: &StreamsTaskId) -> bool {
-        self.members.values().any(|member| member.process == process && member.has(task))
+        self.members.values().any(|member| member.process_id == process && member.has(task))
     }
 
-    fn give(&mut self, id: &str, task: &StreamsTaskId, is_active: bool) {
+    fn add_task(&mut self, id: &str, task: &StreamsTaskId, is_active: bool) {
         let Some(member) = self.members.get_mut(id) else { return };
         let tasks = if is_active { &mut member.tasks.active } else { &mut member.tasks.standby };
         tasks.insert(task.clone());
         let count = member.count();
-        self.share.reached(count);
+        self.quota.update_if_reached(count);
     }
 
     fn has_room(&self, id: &str) -> bool {
-        self.members.get(id).is_some_and(|member| member.count() < self.share.each)
+        self.members.get(id).is_some_and(|member| member.count() < self.quota.per_member)
     }
 
     /// Assigns an active task to its previous owner, if that member is below its quota. Returns whether it was
     /// assigned.
     fn assign_active_to_owner(&mut self, task: &StreamsTaskId) -> bool {
-        let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
-        owner.map(|owner| self.give(owner, task, true)).is_some()
+        let owner = self.previous_owners.get(task).copied().filter(|owner| self.has_room(owner));
+        owner.map(|owner| self.add_task(owner, task, true)).is_some()
     }
 
     /// Assigns a standby task to the previous owner of the active task, if possible. Returns whether it was assigned.
     fn assign_standby_to_owner(&mut self, task: &StreamsTaskId) -> bool {
-        let owner = self.owners.get(task).copied().filter(|owner| self.has_room(owner));
+        let owner = self.previous_owners.get(task).copied().filter(|owner| self.has_room(owner));
         let owner = owner.filter(|owner| {
-            let process = self.members.get(owner).map_or("", |member| member.process);
+            let process = self.members.get(owner).map_or("", |member| member.process_id);
             !self.process_has(process, task)
         });
-        owner.map(|owner| self.give(owner, task, false)).is_some()
+        owner.map(|owner| self.add_task(owner, task, false)).is_some()
     }
 
     /// Assigns a task to the least loaded member that has local state for it. Returns whether it was assigned.
     fn assign_by_local_state(&mut self, task: &StreamsTaskId, is_active: bool) -> bool {
         let mut best: Option<((usize, usize), usize, &str)> = None;
-        for (_, _, id) in self.states.get(task).into_iter().flatten() {
+        for (_, _, id) in self.local_states.get(task).into_iter().flatten() {
             let Some(member) = self.members.get(id) else { continue };
-            if !is_active && self.process_has(member.process, task) {
+            if !is_active && self.process_has(member.process_id, task) {
                 continue;
             }
 
-            let load = self.load(member.process);
+            let load = self.load(member.process_id);
             let count = member.count();
             let is_better =
                 best.is_none_or(|(best_load, best_count, _)| is_less(load, best_load) && count < best_count);
@@ -208,13 +215,13 @@ impl<'a> TaskAssignmentBuilder<'a> {
         }
 
         let Some(id) = best.map(|(.., id)| id).filter(|id| self.has_room(id)) else { return false };
-        self.give(id, task, is_active);
+        self.add_task(id, task, is_active);
         true
     }
 
     /// Assigns a task to the least loaded member. A standby task is skipped if every process already has that task.
     fn assign_to_least_loaded(&mut self, task: &StreamsTaskId, is_active: bool) {
-        let processes: BTreeSet<&str> = self.members.values().map(|member| member.process).collect();
+        let processes: BTreeSet<&str> = self.members.values().map(|member| member.process_id).collect();
         let mut least_loaded: Option<((usize, usize), &str)> = None;
         for process in processes.into_iter().filter(|process| is_active || !self.process_has(process, task)) {
             let load = self.load(process);
@@ -231,9 +238,9 @@ impl<'a> TaskAssignmentBuilder<'a> {
             );
         };
 
-        let threads = self.members.iter().filter(|(_, member)| member.process == process);
+        let threads = self.members.iter().filter(|(_, member)| member.process_id == process);
         if let Some(id) = threads.min_by_key(|(_, member)| member.count()).map(|(id, _)| *id) {
-            self.give(id, task, is_active);
+            self.add_task(id, task, is_active);
         }
     }
 }
@@ -257,8 +264,8 @@ mod tests {
     fn member(process: &str, active: &[i32]) -> StreamsAssignorMember {
         let active: StreamsTaskSet = active.iter().map(|partition| task(*partition)).collect();
         StreamsAssignorMember {
-            process: process.to_owned(),
-            owned: StreamsTaskAssignment { active, ..StreamsTaskAssignment::default() },
+            process_id: process.to_owned(),
+            previous_assignment: StreamsTaskAssignment { active, ..StreamsTaskAssignment::default() },
             ..StreamsAssignorMember::default()
         }
     }
@@ -291,7 +298,7 @@ mod tests {
     #[test]
     fn task_is_assigned_to_the_member_with_its_local_state() {
         let mut restarted = member("q", &[]);
-        restarted.restored = BTreeMap::from([(task(0), 500), (task(1), 500)]);
+        restarted.restored_offsets = BTreeMap::from([(task(0), 500), (task(1), 500)]);
         let all = members(&[("a", member("p", &[])), ("b", restarted)]);
         let assigned = run(&all, 4, 0);
         assert_eq!(assigned["b"].0, [0, 1]);

@@ -16,7 +16,7 @@ pub fn by_endpoint(group: &StreamsGroup, sizes: &TopicPartitionCounts) -> Vec<En
     let entry = |member: &super::group::StreamsMember| {
         let held = &member.current.assigned;
         Some(EndpointToPartitions {
-            user_endpoint: records::endpoint(member.thread.endpoint.as_ref()?),
+            user_endpoint: records::endpoint(member.metadata.endpoint.as_ref()?),
             active_partitions: partitions(group, sizes, held.active.keys()),
             standby_partitions: partitions(group, sizes, held.standby.iter().chain(held.warmup.iter())),
         })

@@ -22,7 +22,7 @@ use crate::records::GroupRecord;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamsMember {
     /// The member's client and process details.
-    pub thread: StreamsMemberMetadata,
+    pub metadata: StreamsMemberMetadata,
     /// The member's current assignment.
     pub current: StreamsMemberAssignment,
 }
@@ -33,7 +33,7 @@ pub struct TaskRestoreProgress {
     /// The offsets restored so far.
     pub offsets: BTreeMap<StreamsTaskId, i64>,
     /// The end offsets of the changelogs.
-    pub ends: BTreeMap<StreamsTaskId, i64>,
+    pub end_offsets: BTreeMap<StreamsTaskId, i64>,
 }
 
 /// A streams group.
@@ -50,11 +50,11 @@ pub struct StreamsGroup {
     /// The members by id.
     pub members: BTreeMap<String, Arc<StreamsMember>>,
     /// The target assignment by member.
-    pub target: BTreeMap<String, Arc<StreamsTaskAssignment>>,
+    pub target_assignment: BTreeMap<String, Arc<StreamsTaskAssignment>>,
     /// The topology. It is kept even after all members have left.
     pub topology: Option<Arc<Topology>>,
     /// The state that is not persisted in the log.
-    pub soft: StreamsGroupSoftState,
+    pub soft_state: StreamsGroupSoftState,
 }
 
 /// The in-memory part of a group's state. After a coordinator failover, it is rebuilt from the next heartbeats.
@@ -63,12 +63,12 @@ pub struct StreamsGroupSoftState {
     /// The topology's tasks, or the reason why it cannot run. `None` until the topic metadata is known.
     pub layout: Option<Arc<Result<ConfiguredTopology, TopologyStatus>>>,
     /// The restore progress that each member has reported.
-    pub restored: BTreeMap<String, Arc<TaskRestoreProgress>>,
+    pub restore_progress: BTreeMap<String, Arc<TaskRestoreProgress>>,
     /// Increases when a member's endpoint changes, a member with an endpoint gets different tasks, or a member is
     /// removed.
     pub endpoint_epoch: i32,
     /// The member that requested a shutdown of the whole application.
-    pub shutdown_by: Option<String>,
+    pub shutdown_requested_by: Option<String>,
     /// When the initial rebalance delay ends, and the first target assignment is computed.
     pub first_assignment_at: Option<Timestamp>,
     /// When the epoch last changed on this broker.
@@ -91,16 +91,16 @@ impl StreamsGroup {
             StreamsGroupRecord::Group(value) => self.epoch = value.clone().unwrap_or_default(),
             StreamsGroupRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
             StreamsGroupRecord::Member(id, Some(thread)) => {
-                Arc::make_mut(self.members.entry(id.clone()).or_default()).thread = thread.clone();
+                Arc::make_mut(self.members.entry(id.clone()).or_default()).metadata = thread.clone();
             }
             StreamsGroupRecord::Member(id, None) => {
                 self.members.remove(id);
-                self.soft.restored.remove(id);
+                self.soft_state.restore_progress.remove(id);
             }
             StreamsGroupRecord::TargetMember(id, Some(tasks)) => {
-                self.target.insert(id.clone(), Arc::new(tasks.clone()));
+                self.target_assignment.insert(id.clone(), Arc::new(tasks.clone()));
             }
-            StreamsGroupRecord::TargetMember(id, None) => drop(self.target.remove(id)),
+            StreamsGroupRecord::TargetMember(id, None) => drop(self.target_assignment.remove(id)),
             StreamsGroupRecord::Current(id, Some(current)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).current = current.clone();
             }
@@ -115,7 +115,7 @@ impl StreamsGroup {
 
     /// Returns the member ID and the state of the static member with this `group.instance.id`.
     pub fn static_member(&self, instance_id: &str) -> Option<(&String, &Arc<StreamsMember>)> {
-        self.members.iter().find(|(_, member)| member.thread.instance_id.as_deref() == Some(instance_id))
+        self.members.iter().find(|(_, member)| member.metadata.instance_id.as_deref() == Some(instance_id))
     }
 
     /// Returns whether a member has reached its target assignment, or is a static member that has left temporarily.
@@ -141,14 +141,14 @@ impl StreamsGroup {
 
     /// Returns the configured topology, if all its topics exist and have valid partition counts.
     pub fn layout(&self) -> Option<&ConfiguredTopology> {
-        let layout = self.soft.layout.as_deref()?.as_ref().ok()?;
-        layout.missing.is_empty().then_some(layout)
+        let layout = self.soft_state.layout.as_deref()?.as_ref().ok()?;
+        layout.missing_topics.is_empty().then_some(layout)
     }
 
     /// Returns when the next target assignment is due, or `None` if the target is current or the group is empty.
     pub fn assignment_due_at(&self, interval_ms: i64) -> Option<Timestamp> {
         let is_behind = self.assignment_epoch < self.epoch.number && !self.members.is_empty();
-        let due = self.soft.first_assignment_at.unwrap_or_else(|| self.assigned_at.saturating_add(interval_ms));
+        let due = self.soft_state.first_assignment_at.unwrap_or_else(|| self.assigned_at.saturating_add(interval_ms));
         is_behind.then_some(due)
     }
 
@@ -241,7 +241,7 @@ impl GroupOperations for StreamsGroup {
     fn tombstones(&self) -> Vec<GroupRecord> {
         let mut records = Vec::new();
         records.extend(self.members.keys().map(|id| StreamsGroupRecord::Current(id.clone(), None)));
-        records.extend(self.target.keys().map(|id| StreamsGroupRecord::TargetMember(id.clone(), None)));
+        records.extend(self.target_assignment.keys().map(|id| StreamsGroupRecord::TargetMember(id.clone(), None)));
         records.push(StreamsGroupRecord::Target(None));
         records.extend(self.members.keys().map(|id| StreamsGroupRecord::Member(id.clone(), None)));
         records.push(StreamsGroupRecord::Group(None));
@@ -277,7 +277,7 @@ impl StreamsGroupChange {
         epoch.number += 1;
         change(&mut epoch);
         self.write(StreamsGroupRecord::Group(Some(epoch)));
-        self.group.soft.changed_at = now;
+        self.group.soft_state.changed_at = now;
     }
 
     /// Deletes the records of a member.
@@ -291,10 +291,10 @@ impl StreamsGroupChange {
     pub fn remove(&mut self, member_id: &str, now: Timestamp) {
         self.delete(member_id);
         self.begin_epoch(now, |_| {});
-        self.group.soft.endpoint_epoch += 1;
+        self.group.soft_state.endpoint_epoch += 1;
         if self.group.members.is_empty() {
-            self.group.soft.first_assignment_at = None;
-            self.group.soft.shutdown_by = None;
+            self.group.soft_state.first_assignment_at = None;
+            self.group.soft_state.shutdown_requested_by = None;
             self.write(StreamsGroupRecord::Target(Some((self.group.epoch.number, 0))));
         }
     }
@@ -303,23 +303,37 @@ impl StreamsGroupChange {
     pub fn assign(&mut self, standbys: usize, now: Timestamp) {
         let mut members = BTreeMap::new();
         for (id, member) in &self.group.members {
-            let process = member.thread.process_id.clone();
-            let owned =
-                self.group.target.get(id).map(|target| StreamsTaskAssignment::clone(target)).unwrap_or_default();
-            let restored =
-                self.group.soft.restored.get(id).map(|restored| restored.offsets.clone()).unwrap_or_default();
-            members.insert(id.clone(), super::assignor::StreamsAssignorMember { process, owned, restored });
+            let process_id = member.metadata.process_id.clone();
+            let previous_assignment = self
+                .group
+                .target_assignment
+                .get(id)
+                .map(|target| StreamsTaskAssignment::clone(target))
+                .unwrap_or_default();
+            let restored_offsets = self
+                .group
+                .soft_state
+                .restore_progress
+                .get(id)
+                .map(|restored_offsets| restored_offsets.offsets.clone())
+                .unwrap_or_default();
+            members.insert(
+                id.clone(),
+                super::assignor::StreamsAssignorMember { process_id, previous_assignment, restored_offsets },
+            );
         }
 
         let empty_layout = ConfiguredTopology::default();
         let layout = self.group.layout().unwrap_or(&empty_layout);
-        for (id, tasks) in super::assignor::assign(&members, &layout.tasks, &layout.stateful, standbys) {
-            if self.group.target.get(&id).is_none_or(|target| **target != tasks) {
+        for (id, tasks) in
+            super::assignor::assign(&members, &layout.task_counts, &layout.stateful_subtopologies, standbys)
+        {
+            if self.group.target_assignment.get(&id).is_none_or(|target| **target != tasks) {
                 self.write(StreamsGroupRecord::TargetMember(id, Some(tasks)));
             }
         }
 
-        self.group.soft.first_assignment_at = None;
+        self.group.soft_state.first_assignment_at = None;
         self.write(StreamsGroupRecord::Target(Some((self.group.epoch.number, now))));
     }
 

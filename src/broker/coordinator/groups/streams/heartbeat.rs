@@ -43,12 +43,12 @@ const LEAVE_GROUP_EPOCH: i32 = -1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamsGroupConfig {
     /// The session timeout, the heartbeat interval and the assignment interval.
-    pub times: GroupTimeouts,
+    pub timeouts: GroupTimeouts,
     /// group.streams.max.size
     pub max_size: usize,
     /// The number of standby replicas per stateful task.
-    pub standbys: usize,
-    /// The upper limit for a group's override of `standbys`.
+    pub standby_replicas: usize,
+    /// The upper limit for a group's override of `standby_replicas`.
     max_standbys: usize,
     /// How long an empty group waits for more members.
     pub initial_delay_ms: i64,
@@ -64,9 +64,9 @@ impl StreamsGroupConfig {
     /// Reads the settings from a broker's configuration.
     pub fn new(values: &ConfigValues) -> StreamsGroupConfig {
         StreamsGroupConfig {
-            times: GroupTimeouts::new(values, key::GROUP_TIMES),
+            timeouts: GroupTimeouts::new(values, key::GROUP_TIMES),
             max_size: usize::try_from(values.get(key::MAX_SIZE)).unwrap_or(usize::MAX),
-            standbys: usize::try_from(values.get(key::NUM_STANDBY_REPLICAS)).unwrap_or(0),
+            standby_replicas: usize::try_from(values.get(key::NUM_STANDBY_REPLICAS)).unwrap_or(0),
             max_standbys: usize::try_from(values.get(key::MAX_STANDBY_REPLICAS)).unwrap_or(0),
             initial_delay_ms: values.get(key::INITIAL_REBALANCE_DELAY_MS),
             offset_interval_ms: values.get(key::TASK_OFFSET_INTERVAL_MS),
@@ -76,12 +76,12 @@ impl StreamsGroupConfig {
     }
 
     /// Returns the configuration with a group's own overrides applied.
-    pub fn with(&self, overrides: &ResourceConfigMap) -> StreamsGroupConfig {
+    pub fn with_overrides(&self, overrides: &ResourceConfigMap) -> StreamsGroupConfig {
         let number = |name: &str| overrides.get(name).and_then(|text| text.trim().parse::<i64>().ok());
         let standbys = number(key::GROUP_NUM_STANDBY_REPLICAS.name()).and_then(|count| usize::try_from(count).ok());
         StreamsGroupConfig {
-            times: self.times.with(overrides),
-            standbys: standbys.map_or(self.standbys, |count| count.min(self.max_standbys)),
+            timeouts: self.timeouts.with_overrides(overrides),
+            standby_replicas: standbys.map_or(self.standby_replicas, |count| count.min(self.max_standbys)),
             initial_delay_ms: number(key::GROUP_INITIAL_REBALANCE_DELAY_MS.name()).unwrap_or(self.initial_delay_ms),
             offset_interval_ms: number(key::GROUP_TASK_OFFSET_INTERVAL_MS.name()).unwrap_or(self.offset_interval_ms),
             recovery_lag: number(key::GROUP_ACCEPTABLE_RECOVERY_LAG.name()).unwrap_or(self.recovery_lag),
@@ -95,7 +95,7 @@ impl StreamsGroupConfig {
 
     /// Returns the configs that affect the assignment, in the form stored in the group's record.
     fn assignment_configs(&self) -> BTreeMap<String, String> {
-        let standbys = (key::GROUP_NUM_STANDBY_REPLICAS.name().to_owned(), self.standbys.to_string());
+        let standbys = (key::GROUP_NUM_STANDBY_REPLICAS.name().to_owned(), self.standby_replicas.to_string());
         let tags = (key::GROUP_RACK_AWARE_ASSIGNMENT_TAGS.name().to_owned(), self.tags.join(","));
         BTreeMap::from([standbys, tags])
     }
@@ -121,7 +121,7 @@ pub struct StreamsHeartbeat {
     /// The member's topology, which is sent only when joining.
     pub topology: Option<Topology>,
     /// The tasks that the member currently owns.
-    pub owned: Option<StreamsTaskAssignment>,
+    pub owned_tasks: Option<StreamsTaskAssignment>,
     /// The ID of the member's process.
     pub process_id: Option<String>,
     /// The host and port for interactive queries.
@@ -131,9 +131,9 @@ pub struct StreamsHeartbeat {
     /// The sum of the restored changelog offsets of each task.
     pub offsets: Option<BTreeMap<StreamsTaskId, i64>>,
     /// The sum of the changelog end offsets of each task.
-    pub ends: Option<BTreeMap<StreamsTaskId, i64>>,
+    pub end_offsets: Option<BTreeMap<StreamsTaskId, i64>>,
     /// Whether the member requests a shutdown of the whole application.
-    pub shuts_down: bool,
+    pub requests_shutdown: bool,
     /// Whether the request version supports the `MISSING_CLIENT_TAGS` status.
     pub knows_tags: bool,
     /// The client's `client.id`.
@@ -154,7 +154,7 @@ pub struct StreamsHeartbeatReply {
     /// The maximum changelog lag at which restored state counts as caught up.
     pub recovery_lag: i64,
     /// Statuses for the member, such as problems that prevent the topology from running.
-    pub conditions: Vec<TopologyStatus>,
+    pub statuses: Vec<TopologyStatus>,
     /// All tasks that the member may run, or `None` if they are unchanged.
     pub tasks: Option<StreamsTaskAssignment>,
     /// Increases when an endpoint or its tasks change.
@@ -162,7 +162,7 @@ pub struct StreamsHeartbeatReply {
     /// The partitions hosted at each endpoint, if the member's endpoint epoch is out of date.
     pub endpoints: Option<Vec<EndpointToPartitions>>,
     /// The internal topics that must be created for the topology.
-    pub missing: Vec<TopicInfo>,
+    pub missing_topics: Vec<TopicInfo>,
 }
 
 /// The result of a heartbeat.
@@ -195,11 +195,11 @@ pub fn heartbeat(
         conditions.extend(register_topology(change, topology)?);
     }
     affects_assignment |= lay_out(change, sizes)?;
-    check_tasks(&change.group, request.owned.as_ref())?;
-    report(change, request);
+    check_tasks(&change.group, request.owned_tasks.as_ref())?;
+    record_member_report(change, request);
 
     if was_empty && config.initial_delay_ms > 0 {
-        change.group.soft.first_assignment_at = Some(now.saturating_add(config.initial_delay_ms));
+        change.group.soft_state.first_assignment_at = Some(now.saturating_add(config.initial_delay_ms));
     }
 
     let configs = config.assignment_configs();
@@ -217,43 +217,45 @@ pub fn heartbeat(
         });
     }
 
-    match change.group.assignment_due_at(config.times.assignment_ms) {
+    match change.group.assignment_due_at(config.timeouts.assignment_ms) {
         // Report the delay only to members without tasks. The others keep running theirs.
-        Some(due) if due > now && previous.current.assigned.is_empty() => conditions.push(delayed(&change.group)),
+        Some(due) if due > now && previous.current.assigned.is_empty() => {
+            conditions.push(assignment_delayed_status(&change.group))
+        }
         Some(due) if due > now => {}
-        Some(_) => change.assign(config.standbys, now),
+        Some(_) => change.assign(config.standby_replicas, now),
         None => {}
     }
 
     let member = change.group.members.get(id).cloned().unwrap_or_default();
-    let current = reconcile::next(&change.group, id, &member, request.owned.as_ref());
+    let current = reconcile::next(&change.group, id, &member, request.owned_tasks.as_ref());
     if current != member.current {
         change.write(StreamsGroupRecord::Current(id.clone(), Some(current.clone())));
     }
 
     let has_changed = !current.assigned.has_same_tasks(&previous.current.assigned);
-    if member.thread.endpoint != previous.thread.endpoint || (has_changed && member.thread.endpoint.is_some()) {
-        change.group.soft.endpoint_epoch += 1;
+    if member.metadata.endpoint != previous.metadata.endpoint || (has_changed && member.metadata.endpoint.is_some()) {
+        change.group.soft_state.endpoint_epoch += 1;
     }
 
     let group = &change.group;
-    conditions.extend(statuses(group, &member.thread, request, config));
-    let sends_tasks = request.epoch == 0 || has_changed || request.owned.is_some();
-    let missing = match group.soft.layout.as_deref() {
-        Some(Ok(layout)) => layout.missing.clone(),
+    conditions.extend(statuses(group, &member.metadata, request, config));
+    let sends_tasks = request.epoch == 0 || has_changed || request.owned_tasks.is_some();
+    let missing_topics = match group.soft_state.layout.as_deref() {
+        Some(Ok(layout)) => layout.missing_topics.clone(),
         _ => Vec::new(),
     };
-    let endpoint_epoch = group.soft.endpoint_epoch;
+    let endpoint_epoch = group.soft_state.endpoint_epoch;
     Ok(StreamsHeartbeatReply {
         epoch: current.epoch,
         interval_ms: interval(group, config, now),
         offset_interval_ms: config.offset_interval_ms,
         recovery_lag: config.recovery_lag,
-        conditions,
+        statuses: conditions,
         tasks: sends_tasks.then(|| tasks_of(&current)),
         endpoint_epoch,
         endpoints: (endpoint_epoch != request.endpoint_epoch).then(|| by_endpoint(group, sizes)),
-        missing,
+        missing_topics,
     })
 }
 
@@ -265,15 +267,15 @@ fn tasks_of(current: &StreamsMemberAssignment) -> StreamsTaskAssignment {
 
 /// Returns the heartbeat interval for the response.
 fn interval(group: &StreamsGroup, config: &StreamsGroupConfig, now: Timestamp) -> i64 {
-    let normal = config.times.heartbeat_ms;
-    if matches!(group.soft.layout.as_deref(), Some(Err(_))) {
+    let normal = config.timeouts.heartbeat_ms;
+    if matches!(group.soft_state.layout.as_deref(), Some(Err(_))) {
         // A user must create or alter a topic first. Keep the normal interval, because clients give up after two
         // intervals.
         return normal;
     }
     let is_settled =
         group.epoch.number == group.assignment_epoch && group.members.values().all(|member| group.is_settled(member));
-    next_heartbeat_ms(group.members.len(), is_settled, now - group.soft.changed_at, normal)
+    next_heartbeat_ms(group.members.len(), is_settled, now - group.soft_state.changed_at, normal)
 }
 
 /// Validates the fields of a request.
@@ -298,7 +300,7 @@ fn check(request: &StreamsHeartbeat) -> Result<(), HeartbeatError> {
         if request.rebalance_timeout_ms == -1 {
             return invalid("RebalanceTimeoutMs must be provided in first request.");
         }
-        if request.owned.as_ref().is_none_or(|owned| *owned != StreamsTaskAssignment::default()) {
+        if request.owned_tasks.as_ref().is_none_or(|owned| *owned != StreamsTaskAssignment::default()) {
             return invalid("ActiveTasks, StandbyTasks and WarmupTasks must be empty when (re-)joining.");
         }
         let Some(topology) = &request.topology else {
@@ -371,7 +373,7 @@ fn find(
 
     let StreamsMemberAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
     let has_lost_response = request.epoch == *previous_epoch
-        && request.owned.as_ref().is_some_and(|owned| {
+        && request.owned_tasks.as_ref().is_some_and(|owned| {
             owned.active.iter().all(|task| assigned.active.contains_key(task))
                 && owned.standby.is_subset(&assigned.standby)
                 && owned.warmup.is_subset(&assigned.warmup)
@@ -390,21 +392,26 @@ fn find(
 
 /// Moves the records of a static member to its successor, which keeps the tasks.
 fn take_over(change: &mut StreamsGroupChange, holder: &str, member: StreamsMember, successor: &str) -> StreamsMember {
-    let target = change.group.target.get(holder).map(|target| StreamsTaskAssignment::clone(target)).unwrap_or_default();
-    let restored = change.group.soft.restored.get(holder).cloned();
+    let target = change
+        .group
+        .target_assignment
+        .get(holder)
+        .map(|target| StreamsTaskAssignment::clone(target))
+        .unwrap_or_default();
+    let restored = change.group.soft_state.restore_progress.get(holder).cloned();
     change.delete(holder);
 
     let current = StreamsMemberAssignment { epoch: 0, previous_epoch: 0, ..member.current };
-    change.write(StreamsGroupRecord::Member(successor.to_owned(), Some(member.thread.clone())));
+    change.write(StreamsGroupRecord::Member(successor.to_owned(), Some(member.metadata.clone())));
     change.write(StreamsGroupRecord::TargetMember(successor.to_owned(), Some(target)));
     change.write(StreamsGroupRecord::Current(successor.to_owned(), Some(current.clone())));
-    change.group.soft.restored.extend(restored.map(|restored| (successor.to_owned(), restored)));
-    StreamsMember { thread: member.thread, current }
+    change.group.soft_state.restore_progress.extend(restored.map(|restored| (successor.to_owned(), restored)));
+    StreamsMember { metadata: member.metadata, current }
 }
 
 /// Updates the member's metadata. Returns whether the group needs a new epoch.
 fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, previous: &StreamsMember) -> bool {
-    let old = &previous.thread;
+    let old = &previous.metadata;
     let new = StreamsMemberMetadata {
         instance_id: request.instance_id.clone().or_else(|| old.instance_id.clone()),
         rack_id: request.rack_id.clone().or_else(|| old.rack_id.clone()),
@@ -476,15 +483,15 @@ fn lay_out(change: &mut StreamsGroupChange, sizes: &TopicPartitionCounts) -> Res
 
     let layout = topology::lay_out(&topology, sizes)?;
     let tasks = |layout: &Result<topology::ConfiguredTopology, TopologyStatus>| {
-        layout.as_ref().ok().map(|layout| layout.tasks.clone())
+        layout.as_ref().ok().map(|layout| layout.task_counts.clone())
     };
-    let has_changed = change.group.soft.layout.as_deref().is_some_and(|known| tasks(known) != tasks(&layout));
-    change.group.soft.layout = Some(Arc::new(layout));
+    let has_changed = change.group.soft_state.layout.as_deref().is_some_and(|known| tasks(known) != tasks(&layout));
+    change.group.soft_state.layout = Some(Arc::new(layout));
     Ok(has_changed)
 }
 
 fn validated_topology(group: &StreamsGroup) -> i32 {
-    match (group.layout(), &group.topology, &group.soft.layout) {
+    match (group.layout(), &group.topology, &group.soft_state.layout) {
         (Some(_), Some(topology), _) => topology.epoch,
         // The topics are not known yet.
         (_, _, None) => group.epoch.validated_topology,
@@ -508,7 +515,7 @@ fn topics_hash(change: &StreamsGroupChange, sizes: &TopicPartitionCounts) -> i64
 fn check_tasks(group: &StreamsGroup, owned: Option<&StreamsTaskAssignment>) -> Result<(), HeartbeatError> {
     let (Some(layout), Some(owned)) = (group.layout(), owned) else { return Ok(()) };
     let exists = |task: &&StreamsTaskId| {
-        layout.tasks.get(&task.subtopology).is_some_and(|count| (0..*count).contains(&task.partition))
+        layout.task_counts.get(&task.subtopology).is_some_and(|count| (0..*count).contains(&task.partition))
     };
 
     let mut tasks = owned.active.iter().chain(owned.standby.iter()).chain(owned.warmup.iter());
@@ -522,27 +529,27 @@ fn check_tasks(group: &StreamsGroup, owned: Option<&StreamsTaskAssignment>) -> R
 }
 
 /// Stores a member's restore progress and any shutdown request.
-fn report(change: &mut StreamsGroupChange, request: &StreamsHeartbeat) {
+fn record_member_report(change: &mut StreamsGroupChange, request: &StreamsHeartbeat) {
     let id = &request.member_id;
-    let soft = &mut change.group.soft;
-    if request.offsets.is_some() || request.ends.is_some() {
-        let restored = Arc::make_mut(soft.restored.entry(id.clone()).or_default());
+    let soft = &mut change.group.soft_state;
+    if request.offsets.is_some() || request.end_offsets.is_some() {
+        let restored = Arc::make_mut(soft.restore_progress.entry(id.clone()).or_default());
         if let Some(offsets) = &request.offsets {
             restored.offsets.clone_from(offsets);
         }
-        if let Some(ends) = &request.ends {
-            restored.ends.clone_from(ends);
+        if let Some(ends) = &request.end_offsets {
+            restored.end_offsets.clone_from(ends);
         }
     }
 
-    if request.shuts_down {
-        soft.shutdown_by = Some(id.clone());
+    if request.requests_shutdown {
+        soft.shutdown_requested_by = Some(id.clone());
     }
 }
 
-fn delayed(group: &StreamsGroup) -> TopologyStatus {
+fn assignment_delayed_status(group: &StreamsGroup) -> TopologyStatus {
     let cause =
-        if group.soft.first_assignment_at.is_some() { "initial rebalance delay" } else { "assignment interval" };
+        if group.soft_state.first_assignment_at.is_some() { "initial rebalance delay" } else { "assignment interval" };
     let text = format!("Assignment delayed due to the configured {cause}.");
     TopologyStatus { code: topology::ASSIGNMENT_DELAYED, text }
 }
@@ -555,9 +562,9 @@ fn statuses(
     config: &StreamsGroupConfig,
 ) -> Vec<TopologyStatus> {
     let mut conditions = Vec::new();
-    match group.soft.layout.as_deref() {
-        Some(Ok(layout)) if !layout.missing.is_empty() => {
-            let names = topology::summarize_names(layout.missing.iter().map(|topic| &*topic.name));
+    match group.soft_state.layout.as_deref() {
+        Some(Ok(layout)) if !layout.missing_topics.is_empty() => {
+            let names = topology::summarize_names(layout.missing_topics.iter().map(|topic| &*topic.name));
             let text = format!("Internal topics are missing: {names}");
             conditions.push(TopologyStatus { code: topology::MISSING_INTERNAL_TOPICS, text });
         }
@@ -565,7 +572,7 @@ fn statuses(
         _ => {}
     }
 
-    if let Some(member) = &group.soft.shutdown_by {
+    if let Some(member) = &group.soft_state.shutdown_requested_by {
         let text = format!(
             "Streams group member {member} encountered a fatal error and requested a shutdown for the entire application."
         );
@@ -600,8 +607,8 @@ fn leave(
     }
 
     let id = &request.member_id;
-    if request.shuts_down {
-        change.group.soft.shutdown_by = Some(id.clone());
+    if request.requests_shutdown {
+        change.group.soft_state.shutdown_requested_by = Some(id.clone());
     }
     if request.epoch == LEAVE_GROUP_EPOCH {
         change.remove(id, now);
@@ -614,13 +621,13 @@ fn leave(
 
     Ok(StreamsHeartbeatReply {
         epoch: request.epoch,
-        interval_ms: config.times.heartbeat_ms,
+        interval_ms: config.timeouts.heartbeat_ms,
         offset_interval_ms: config.offset_interval_ms,
         recovery_lag: config.recovery_lag,
-        conditions: Vec::new(),
+        statuses: Vec::new(),
         tasks: None,
-        endpoint_epoch: change.group.soft.endpoint_epoch,
+        endpoint_epoch: change.group.soft_state.endpoint_epoch,
         endpoints: None,
-        missing: Vec::new(),
+        missing_topics: Vec::new(),
     })
 }

@@ -37,7 +37,7 @@ fn towards_target(
     let current = &member.current;
     let held = &member.current.assigned;
     let no_tasks = StreamsTaskAssignment::default();
-    let target = group.target.get(member_id).map_or(&no_tasks, |target| &**target);
+    let target = group.target_assignment.get(member_id).map_or(&no_tasks, |target| &**target);
 
     let active = held.active.iter().map(|(task, epoch)| (task.clone(), *epoch));
     let (kept_active, revoked_active) = active.partition(|(task, _)| target.active.contains(task));
@@ -75,7 +75,7 @@ fn towards_target(
             .iter()
             .any(|held| held.standby.contains(task) || held.warmup.contains(task))
     };
-    let shares_disk = |other: &StreamsMember| other.thread.process_id == member.thread.process_id;
+    let shares_disk = |other: &StreamsMember| other.metadata.process_id == member.metadata.process_id;
 
     let mut state = StreamsMemberState::Stable;
     for task in target.active.iter().filter(|task| !held.active.contains_key(*task)) {
@@ -134,7 +134,7 @@ mod tests {
         let mut group = StreamsGroup::new("g");
         for (id, process) in ["a", "b"].iter().zip(processes) {
             let mut member = StreamsMember::default();
-            member.thread.process_id = process.to_owned();
+            member.metadata.process_id = process.to_owned();
             group.members.insert((*id).to_owned(), Arc::new(member));
         }
         group
@@ -143,7 +143,7 @@ mod tests {
     fn set_targets(group: &mut StreamsGroup, targets: [StreamsTaskAssignment; 2]) {
         group.assignment_epoch += 1;
         for (id, target) in ["a", "b"].iter().zip(targets) {
-            group.target.insert((*id).to_owned(), Arc::new(target));
+            group.target_assignment.insert((*id).to_owned(), Arc::new(target));
         }
     }
 

@@ -215,7 +215,7 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 epoch: value.number,
                 metadata_hash: value.metadata_hash,
                 validated_topology_epoch: value.validated_topology,
-                last_assignment_configs: (!value.configs.is_empty()).then(|| pairs(&value.configs)),
+                last_assignment_configs: (!value.configs.is_empty()).then(|| to_key_values(&value.configs)),
                 ..GroupValue::default()
             });
             (GROUP, group()?, bytes_of(value)?)
@@ -230,7 +230,7 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 topology_epoch: value.topology_epoch,
                 process_id: value.process_id.as_str().into(),
                 user_endpoint: value.endpoint.as_ref().map(endpoint),
-                client_tags: pairs(&value.tags),
+                client_tags: to_key_values(&value.tags),
             });
             (MEMBER, member(id)?, bytes_of(value)?)
         }
@@ -248,12 +248,12 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 member_epoch: value.epoch,
                 previous_member_epoch: value.previous_epoch,
                 state: value.state as i8,
-                active_tasks: given_with_epochs(&value.assigned.active),
-                standby_tasks: given(&value.assigned.standby),
-                warmup_tasks: given(&value.assigned.warmup),
-                active_tasks_pending_revocation: given_with_epochs(&value.revoked.active),
-                standby_tasks_pending_revocation: given(&value.revoked.standby),
-                warmup_tasks_pending_revocation: given(&value.revoked.warmup),
+                active_tasks: to_wire_tasks_with_epochs(&value.assigned.active),
+                standby_tasks: to_wire_tasks(&value.assigned.standby),
+                warmup_tasks: to_wire_tasks(&value.assigned.warmup),
+                active_tasks_pending_revocation: to_wire_tasks_with_epochs(&value.revoked.active),
+                standby_tasks_pending_revocation: to_wire_tasks(&value.revoked.standby),
+                warmup_tasks_pending_revocation: to_wire_tasks(&value.revoked.warmup),
             });
             (CURRENT, member(id)?, bytes_of(value)?)
         }
@@ -284,7 +284,7 @@ pub(crate) fn decode(
             number: value.epoch,
             metadata_hash: value.metadata_hash,
             validated_topology: value.validated_topology_epoch,
-            configs: map(value.last_assignment_configs.unwrap_or_default()),
+            configs: from_key_values(value.last_assignment_configs.unwrap_or_default()),
         })),
         TARGET => StreamsGroupRecord::Target(target_of(value)?),
         MEMBER => {
@@ -297,7 +297,7 @@ pub(crate) fn decode(
                 topology_epoch: value.topology_epoch,
                 process_id: value.process_id.into(),
                 endpoint: value.user_endpoint.map(|endpoint| HostPort::new(endpoint.host, endpoint.port)),
-                tags: map(value.client_tags),
+                tags: from_key_values(value.client_tags),
             });
             StreamsGroupRecord::Member(id, thread)
         }
@@ -314,8 +314,8 @@ pub(crate) fn decode(
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
                 state: StreamsMemberState::from_code(value.state),
-                assigned: held(value.active_tasks, value.standby_tasks, value.warmup_tasks),
-                revoked: held(
+                assigned: to_owned_tasks(value.active_tasks, value.standby_tasks, value.warmup_tasks),
+                revoked: to_owned_tasks(
                     value.active_tasks_pending_revocation,
                     value.standby_tasks_pending_revocation,
                     value.warmup_tasks_pending_revocation,
@@ -340,16 +340,16 @@ pub fn endpoint(address: &HostPort) -> Endpoint {
 }
 
 /// Converts configs or tags to their wire format.
-pub fn pairs(map: &BTreeMap<String, String>) -> Vec<KeyValue> {
+pub fn to_key_values(map: &BTreeMap<String, String>) -> Vec<KeyValue> {
     map.iter().map(|(key, value)| KeyValue { key: key.as_str().into(), value: value.as_str().into() }).collect()
 }
 
 /// Converts configs or tags from their wire format to a map.
-pub fn map(pairs: Vec<KeyValue>) -> BTreeMap<String, String> {
+pub fn from_key_values(pairs: Vec<KeyValue>) -> BTreeMap<String, String> {
     pairs.into_iter().map(|pair| (pair.key.into(), pair.value.into())).collect()
 }
 
-fn given(tasks: &StreamsTaskSet) -> Vec<GivenTasks> {
+fn to_wire_tasks(tasks: &StreamsTaskSet) -> Vec<GivenTasks> {
     let tasks = tasks.ids().into_iter();
     tasks
         .map(|TaskIds { subtopology_id, partitions }| GivenTasks {
@@ -360,7 +360,7 @@ fn given(tasks: &StreamsTaskSet) -> Vec<GivenTasks> {
         .collect()
 }
 
-fn given_with_epochs(tasks: &ActiveStreamsTasks) -> Vec<GivenTasks> {
+fn to_wire_tasks_with_epochs(tasks: &ActiveStreamsTasks) -> Vec<GivenTasks> {
     let mut given: BTreeMap<&str, (Vec<i32>, Vec<i32>)> = BTreeMap::new();
     for (task, epoch) in tasks {
         let (partitions, epochs) = given.entry(&task.subtopology).or_default();
@@ -378,7 +378,7 @@ fn given_with_epochs(tasks: &ActiveStreamsTasks) -> Vec<GivenTasks> {
         .collect()
 }
 
-fn held(active: Vec<GivenTasks>, standby: Vec<GivenTasks>, warmup: Vec<GivenTasks>) -> OwnedStreamsTasks {
+fn to_owned_tasks(active: Vec<GivenTasks>, standby: Vec<GivenTasks>, warmup: Vec<GivenTasks>) -> OwnedStreamsTasks {
     let without_epochs =
         |tasks: Vec<GivenTasks>| tasks.into_iter().flat_map(tasks_with_epochs).map(|(task, _)| task).collect();
     OwnedStreamsTasks {

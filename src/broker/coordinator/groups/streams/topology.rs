@@ -46,11 +46,11 @@ pub const MISSING_CLIENT_TAGS: i8 = 6;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ConfiguredTopology {
     /// The number of tasks in each subtopology.
-    pub tasks: BTreeMap<Arc<str>, i32>,
+    pub task_counts: BTreeMap<Arc<str>, i32>,
     /// The subtopologies that have changelog topics.
-    pub stateful: BTreeSet<Arc<str>>,
+    pub stateful_subtopologies: BTreeSet<Arc<str>>,
     /// The internal topics to create, with their partition counts.
-    pub missing: Vec<TopicInfo>,
+    pub missing_topics: Vec<TopicInfo>,
 }
 
 /// Returns all topics that a topology uses.
@@ -140,9 +140,9 @@ pub fn lay_out(
 
         let id: Arc<str> = (*subtopology.subtopology_id).into();
         if !subtopology.state_changelog_topics.is_empty() {
-            layout.stateful.insert(id.clone());
+            layout.stateful_subtopologies.insert(id.clone());
         }
-        layout.tasks.insert(id, tasks);
+        layout.task_counts.insert(id, tasks);
 
         for topic in &subtopology.repartition_source_topics {
             let partitions = partition_counts.get(&*topic.name).copied().unwrap_or(topic.partitions);
@@ -155,7 +155,7 @@ pub fn lay_out(
 
     for (name, topic) in internal {
         match existing(name) {
-            None => layout.missing.push(topic),
+            None => layout.missing_topics.push(topic),
             Some(actual) if actual != topic.partitions => {
                 let text = format!(
                     "Existing topic {name} has different number of partitions: expected {}, found {actual}",
@@ -255,10 +255,10 @@ fn copartition(
     };
 
     let required_count = if !ordinary.is_empty() {
-        same(ordinary.iter().map(|name| count(name)))
+        common_count(ordinary.iter().map(|name| count(name)))
             .ok_or_else(|| mismatch_message(&mut ordinary.iter().map(|name| name.as_str())))?
     } else if !fixed.is_empty() {
-        same(fixed.values().copied()).ok_or_else(|| mismatch_message(&mut fixed.keys().copied()))?
+        common_count(fixed.values().copied()).ok_or_else(|| mismatch_message(&mut fixed.keys().copied()))?
     } else {
         repartition.iter().map(|name| count(name)).max().unwrap_or(0)
     };
@@ -276,7 +276,7 @@ fn copartition(
 }
 
 /// Returns the common value of all counts, or `None` if they differ.
-fn same(mut counts: impl Iterator<Item = i32>) -> Option<i32> {
+fn common_count(mut counts: impl Iterator<Item = i32>) -> Option<i32> {
     let first = counts.next()?;
     counts.all(|count| count == first).then_some(first)
 }
@@ -328,14 +328,14 @@ mod tests {
     }
 
     fn missing(layout: &ConfiguredTopology) -> Vec<(&str, i32)> {
-        layout.missing.iter().map(|topic| (&*topic.name, topic.partitions)).collect()
+        layout.missing_topics.iter().map(|topic| (&*topic.name, topic.partitions)).collect()
     }
 
     #[test]
     fn internal_topics_inherit_source_topic_partition_counts() {
         let layout = lay_out(&word_count(), &sizes(&[("lines", 3)])).unwrap().unwrap();
-        assert_eq!(layout.tasks.values().copied().collect::<Vec<_>>(), [3, 3]);
-        assert_eq!(layout.stateful.iter().map(|id| &**id).collect::<Vec<_>>(), ["1"]);
+        assert_eq!(layout.task_counts.values().copied().collect::<Vec<_>>(), [3, 3]);
+        assert_eq!(layout.stateful_subtopologies.iter().map(|id| &**id).collect::<Vec<_>>(), ["1"]);
         assert_eq!(missing(&layout), [("counts", 3), ("words", 3)]);
         let all = sizes(&[("lines", 3), ("words", 3), ("counts", 3)]);
         assert_eq!(missing(&lay_out(&word_count(), &all).unwrap().unwrap()), []);

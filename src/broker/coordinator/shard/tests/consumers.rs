@@ -55,7 +55,7 @@ impl Reader {
             instance_id: self.instance.clone(),
             rebalance_timeout_ms: if joins { REBALANCE } else { -1 },
             topics: joins.then(|| self.topics.clone()),
-            owned: self.reports.then(|| self.owned.clone()),
+            owned_partitions: self.reports.then(|| self.owned.clone()),
             ..ConsumerHeartbeat::default()
         }
     }
@@ -212,7 +212,7 @@ fn previous_epoch_is_accepted_after_a_lost_response() {
     let complete = ConsumerHeartbeat {
         rebalance_timeout_ms: REBALANCE,
         topics: Some(before.topics.clone()),
-        owned: Some(before.owned.clone()),
+        owned_partitions: Some(before.owned.clone()),
         ..before.request()
     };
     let reply = world.consumer_heartbeat(complete, &image_of_size(4, 0)).unwrap();
@@ -273,10 +273,10 @@ fn regex_subscription_matches_whole_topic_names() {
     let mut world = World::new();
     let image = image_of_size(1, 1);
     let reader = Reader::new("a", &[]);
-    let request = ConsumerHeartbeat { expression: Some("[a-t]".to_owned()), ..reader.request() };
+    let request = ConsumerHeartbeat { topic_regex: Some("[a-t]".to_owned()), ..reader.request() };
     let reply = world.consumer_heartbeat(request.clone(), &image).unwrap();
     assert_eq!(reply.assignment.unwrap().into_keys().collect::<Vec<_>>(), [TOPIC]);
-    let refused = world.consumer_heartbeat(ConsumerHeartbeat { expression: Some("[".to_owned()), ..request }, &image);
+    let refused = world.consumer_heartbeat(ConsumerHeartbeat { topic_regex: Some("[".to_owned()), ..request }, &image);
     assert_eq!(refused.unwrap_err().code, ErrorCode::INVALID_REGULAR_EXPRESSION);
 }
 

@@ -147,7 +147,7 @@ fn classic_join_does_not_add_unauthorized_topics_to_a_regex_subscription() {
     let image = image_of_size(1, 1);
     world.image = image.clone();
 
-    let request = ConsumerHeartbeat { expression: Some(".*".to_owned()), ..Reader::new("a", &[]).request() };
+    let request = ConsumerHeartbeat { topic_regex: Some(".*".to_owned()), ..Reader::new("a", &[]).request() };
     let topics = TopicResolver { image: &image, may_describe: &|name| name == "t" };
     let token = world.token();
     let step = world.shard.consumer_heartbeat(token.into(), &request, topics, world.now);
@@ -159,7 +159,7 @@ fn classic_join_does_not_add_unauthorized_topics_to_a_regex_subscription() {
 
     let group = world.shard.consumer_group("g").unwrap();
     assert_eq!(group.members.len(), 2);
-    assert_eq!(group.expressions[".*"].topics, BTreeSet::from(["t".to_owned()]));
+    assert_eq!(group.resolved_regexes[".*"].topics, BTreeSet::from(["t".to_owned()]));
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn apply_event(world: &mut World, known: &mut Vec<KnownClient>, event: Event) {
             let group = format!("g{group}");
             let instance = instance.map(|instance| format!("i{instance}"));
             let request = ClassicJoinRequest { group_instance_id: instance.clone(), ..world.request(&group, "") };
-            let id = groups::classic::join::member_id(instance.as_deref().unwrap_or("client"), request.fresh_id);
+            let id = groups::classic::join::member_id(instance.as_deref().unwrap_or("client"), request.new_member_id);
             world.send_join(request);
             known.push((group, id, instance));
         }

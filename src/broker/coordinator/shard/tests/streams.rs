@@ -65,7 +65,7 @@ impl Thread {
             epoch: self.epoch,
             rebalance_timeout_ms: if joins { REBALANCE } else { -1 },
             topology: joins.then(|| self.program.clone()),
-            owned: self.reports.then(|| self.tasks.clone()),
+            owned_tasks: self.reports.then(|| self.tasks.clone()),
             process_id: joins.then(|| self.id.to_owned()),
             ..StreamsHeartbeat::default()
         };
@@ -90,7 +90,7 @@ impl Thread {
 }
 
 fn codes(reply: &StreamsHeartbeatReply) -> Vec<i8> {
-    reply.conditions.iter().map(|condition| condition.code).collect()
+    reply.statuses.iter().map(|condition| condition.code).collect()
 }
 
 /// Sends 20 rounds of heartbeats from all threads, and asserts that the group is stable.
@@ -114,8 +114,8 @@ fn tasks_are_assigned_once_all_topology_topics_exist() {
         (vec![topology::ASSIGNMENT_DELAYED, 1], Some(StreamsTaskAssignment::default()))
     );
     let missing = a.beat(&mut world, &image(&["lines"])).unwrap();
-    assert!(codes(&missing).contains(&topology::MISSING_INTERNAL_TOPICS), "{:?}", missing.conditions);
-    let named: Vec<_> = missing.missing.iter().map(|topic| (&*topic.name, topic.partitions)).collect();
+    assert!(codes(&missing).contains(&topology::MISSING_INTERNAL_TOPICS), "{:?}", missing.statuses);
+    let named: Vec<_> = missing.missing_topics.iter().map(|topic| (&*topic.name, topic.partitions)).collect();
     assert_eq!(named, [("counts", 2), ("words", 2)]);
 
     let image = image(&["lines", "words", "counts"]);
@@ -137,7 +137,7 @@ fn tasks_survive_a_restart_and_move_when_a_thread_leaves() {
     let before = (a.active(), b.active());
     world.restart();
     let reply = a.beat(&mut world, &image).unwrap();
-    assert!(reply.tasks.is_none() && reply.conditions.is_empty(), "{reply:?}");
+    assert!(reply.tasks.is_none() && reply.statuses.is_empty(), "{reply:?}");
     settle(&mut world, &image, &mut [&mut a, &mut b]);
     assert_eq!((a.active(), b.active()), before);
     a.epoch = -1;

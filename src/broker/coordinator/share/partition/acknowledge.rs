@@ -108,7 +108,7 @@ impl SharePartition {
 
         let mut has_changes = false;
         for (first, last, decision) in acknowledgements.iter().flat_map(ShareAcknowledgement::ranges) {
-            let first = first.max(self.start);
+            let first = first.max(self.start_offset);
             if first > last {
                 // Retention has deleted these records.
                 continue;
@@ -120,7 +120,7 @@ impl SharePartition {
             let state = match decision {
                 AcknowledgeType::HandBack => {
                     // The persisted count does not include the current delivery yet, so this never decreases it.
-                    self.records.change(first, last, |run| run.value.count -= 1);
+                    self.records.change(first, last, |run| run.value.delivery_count -= 1);
                     self.make_available(first, last);
                     has_changes = true;
                     continue;
@@ -135,7 +135,7 @@ impl SharePartition {
                     continue;
                 }
                 AcknowledgeType::Accept | AcknowledgeType::DeadLetter => ShareRecordState::Acknowledged,
-                AcknowledgeType::Reject if self.rules.has_dead_letters => ShareRecordState::Archiving,
+                AcknowledgeType::Reject if self.config.has_dead_letters => ShareRecordState::Archiving,
                 AcknowledgeType::Reject | AcknowledgeType::Gap => ShareRecordState::Archived,
             };
 
@@ -149,7 +149,7 @@ impl SharePartition {
         }
 
         if has_changes {
-            self.writes.answer(token);
+            self.writes.defer_reply(token);
         } else {
             effects.replies.push((token, Ok(())));
         }
@@ -158,9 +158,11 @@ impl SharePartition {
     }
 
     /// Returns the number of records that members currently hold locks on.
-    pub fn locked(&self) -> i64 {
-        let locked =
-            self.records.from(self.start).filter(|run| matches!(run.value.state, InFlightRecordState::Acquired(_)));
+    pub fn locked_count(&self) -> i64 {
+        let locked = self
+            .records
+            .from(self.start_offset)
+            .filter(|run| matches!(run.value.state, InFlightRecordState::Acquired(_)));
         locked.map(|run| run.last - run.first + 1).sum()
     }
 
@@ -172,17 +174,19 @@ impl SharePartition {
     /// Checks that a member holds the lock on every record that it acknowledges. Records before the start offset are
     /// ignored.
     fn check(&self, member: &str, acknowledgements: &[ShareAcknowledgement]) -> Result<(), ErrorCode> {
-        for acknowledgement in acknowledgements.iter().filter(|acknowledgement| acknowledgement.last >= self.start) {
-            if acknowledgement.last >= self.end {
+        for acknowledgement in
+            acknowledgements.iter().filter(|acknowledgement| acknowledgement.last >= self.start_offset)
+        {
+            if acknowledgement.last >= self.end_offset {
                 return Err(ErrorCode::INVALID_REQUEST);
             }
 
             let is_locked = |state: &InFlightRecordState| matches!(state, InFlightRecordState::Acquired(lock) if &*lock.member == member);
-            let mut runs = self.records.within(acknowledgement.first.max(self.start), acknowledgement.last);
+            let mut runs = self.records.within(acknowledgement.first.max(self.start_offset), acknowledgement.last);
             if !runs.all(|run| is_locked(&run.value.state)) {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
-            if !self.rules.may_renew && acknowledgement.decisions.contains(&AcknowledgeType::Renew) {
+            if !self.config.may_renew && acknowledgement.decisions.contains(&AcknowledgeType::Renew) {
                 return Err(ErrorCode::INVALID_RECORD_STATE);
             }
         }
@@ -190,9 +194,9 @@ impl SharePartition {
     }
 
     fn renew(&mut self, first: Offset, last: Offset, now: Timestamp) {
-        let until = now.saturating_add(self.rules.lock_ms);
+        let until = now.saturating_add(self.config.lock_ms);
         self.records.change(first, last, |run| {
-            if let InFlightRecordState::Acquired(AcquisitionLock { until: known, .. }) = &mut run.value.state {
+            if let InFlightRecordState::Acquired(AcquisitionLock { expires_at: known, .. }) = &mut run.value.state {
                 *known = until;
             }
         });

@@ -36,11 +36,11 @@ const MAX_UNUSED: usize = 16 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareAcquireLimit {
     /// The number of records requested.
-    pub records: i64,
-    /// Whether `records` is a hard limit. Otherwise, whole batches are acquired even if they exceed it.
+    pub max_records: i64,
+    /// Whether `max_records` is a hard limit. Otherwise, whole batches are acquired even if they exceed it.
     pub is_strict: bool,
     /// The target size of an acquired range. Once it is reached, the next batch starts a new range.
-    pub range: i64,
+    pub target_range_len: i64,
     /// The delivery count at which the member writes a record to its own dead-letter topic instead of processing it. 0
     /// means never.
     pub dead_letter_delivery: i16,
@@ -54,14 +54,14 @@ pub struct AcquiredOffsetRange {
     /// The last offset.
     pub last: Offset,
     /// The delivery count, including this delivery.
-    pub count: i16,
+    pub delivery_count: i16,
 }
 
 /// The records acquired so far in one fetch.
 #[derive(Debug, Default)]
 struct ShareAcquiredRecords {
     ranges: Vec<AcquiredOffsetRange>,
-    records: i64,
+    record_count: i64,
     /// Whether no more records may be added.
     is_closed: bool,
 }
@@ -77,8 +77,8 @@ impl SharePartition {
         let mut available =
             self.records.from(self.first_available).filter(|run| run.value.state == InFlightRecordState::Available);
         let found = available.next().map(|run| run.first.max(self.first_available));
-        self.first_available = found.unwrap_or(self.end);
-        found.or_else(|| (self.end - self.start < self.rules.max_locks).then_some(self.end))
+        self.first_available = found.unwrap_or(self.end_offset);
+        found.or_else(|| (self.end_offset - self.start_offset < self.config.max_locks).then_some(self.end_offset))
     }
 
     /// Acquires records for a member. `batches` must be consecutive log batches, starting at `offset`.
@@ -91,14 +91,14 @@ impl SharePartition {
         now: Timestamp,
     ) -> Vec<AcquiredOffsetRange> {
         let mut acquired = ShareAcquiredRecords::default();
-        let mut next_offset = offset.max(self.start);
+        let mut next_offset = offset.max(self.start_offset);
         if !self.is_decided {
             return acquired.ranges;
         }
 
         let mut unused_bytes = 0;
         for batch in batches {
-            if acquired.is_closed || acquired.records >= wanted.records {
+            if acquired.is_closed || acquired.record_count >= wanted.max_records {
                 break;
             }
             if batch.last < next_offset {
@@ -110,30 +110,30 @@ impl SharePartition {
                 self.skip(next_offset, first - 1);
             }
 
-            let previous_count = acquired.records;
+            let previous_count = acquired.record_count;
             if batch.is_skipped {
                 self.skip(first, batch.last);
             } else {
-                self.take(&mut acquired, member, wanted, first, batch.last, now);
+                self.acquire_batch(&mut acquired, member, wanted, first, batch.last, now);
             }
 
             next_offset = batch.last + 1;
-            unused_bytes = if acquired.records > previous_count { 0 } else { unused_bytes + batch.size };
-            if acquired.records > 0 && unused_bytes > MAX_UNUSED {
+            unused_bytes = if acquired.record_count > previous_count { 0 } else { unused_bytes + batch.size };
+            if acquired.record_count > 0 && unused_bytes > MAX_UNUSED {
                 break;
             }
         }
 
-        self.advance();
+        self.advance_start_offset();
         acquired.ranges
     }
 
     /// Archives offsets that contain no deliverable record.
     fn skip(&mut self, first: Offset, last: Offset) {
-        let first = first.max(self.start);
+        let first = first.max(self.start_offset);
         let mut done = 0;
-        if first < self.end {
-            self.records.change(first, last.min(self.end - 1), |run| {
+        if first < self.end_offset {
+            self.records.change(first, last.min(self.end_offset - 1), |run| {
                 if run.value.state == InFlightRecordState::Available {
                     run.value.state = InFlightRecordState::Done(ShareRecordState::Archived);
                     done += run.last - run.first + 1;
@@ -141,22 +141,23 @@ impl SharePartition {
             });
         }
 
-        if last >= self.end && self.has_room() {
-            let first = first.max(self.end);
-            let archived = InFlightRecord { count: 0, state: InFlightRecordState::Done(ShareRecordState::Archived) };
+        if last >= self.end_offset && self.has_room() {
+            let first = first.max(self.end_offset);
+            let archived =
+                InFlightRecord { delivery_count: 0, state: InFlightRecordState::Done(ShareRecordState::Archived) };
             self.records.set(first, last, archived);
-            self.end = last + 1;
+            self.end_offset = last + 1;
             done += last - first + 1;
         }
-        self.done += done;
+        self.completed_count += done;
     }
 
     fn has_room(&self) -> bool {
-        self.end - self.start < self.rules.max_locks
+        self.end_offset - self.start_offset < self.config.max_locks
     }
 
     /// Acquires the available records of one batch.
-    fn take(
+    fn acquire_batch(
         &mut self,
         acquired: &mut ShareAcquiredRecords,
         member: &MemberId,
@@ -165,21 +166,23 @@ impl SharePartition {
         last: Offset,
         now: Timestamp,
     ) {
-        let until = now.saturating_add(self.rules.lock_ms);
-        let lock = AcquisitionLock { member: member.clone(), until, dead_letter_delivery: wanted.dead_letter_delivery };
-        let limit = self.rules.delivery_limit;
+        let expires_at = now.saturating_add(self.config.lock_ms);
+        let lock =
+            AcquisitionLock { member: member.clone(), expires_at, dead_letter_delivery: wanted.dead_letter_delivery };
+        let limit = self.config.delivery_limit;
         let throttle_threshold = ((limit + 1) / 2).max(2);
-        let mut starts_range = acquired.ranges.last().is_none_or(|range| range.last - range.first + 1 >= wanted.range);
+        let mut starts_range =
+            acquired.ranges.last().is_none_or(|range| range.last - range.first + 1 >= wanted.target_range_len);
 
         let available: Vec<(Offset, Offset, i16)> = self
             .records
-            .within(first, last.min(self.end - 1))
+            .within(first, last.min(self.end_offset - 1))
             .filter(|run| run.value.state == InFlightRecordState::Available)
-            .map(|run| (run.first, run.last, run.value.count))
+            .map(|run| (run.first, run.last, run.value.delivery_count))
             .collect();
 
         for (first, mut last, count) in available {
-            let remaining = wanted.records - acquired.records;
+            let remaining = wanted.max_records - acquired.record_count;
             if acquired.is_closed || (wanted.is_strict && remaining <= 0) {
                 return;
             }
@@ -188,7 +191,7 @@ impl SharePartition {
             }
 
             if count >= throttle_threshold {
-                if acquired.records > 0 {
+                if acquired.record_count > 0 {
                     acquired.is_closed = true;
                     return;
                 }
@@ -197,24 +200,30 @@ impl SharePartition {
                 acquired.is_closed = true;
             }
 
-            let record = InFlightRecord { count: count + 1, state: InFlightRecordState::Acquired(lock.clone()) };
+            let record =
+                InFlightRecord { delivery_count: count + 1, state: InFlightRecordState::Acquired(lock.clone()) };
             self.records.set(first, last, record);
-            self.next_timeout = self.next_timeout.min(until);
-            acquired.add(AcquiredOffsetRange { first, last, count: count + 1 }, std::mem::take(&mut starts_range));
+            self.next_timeout = self.next_timeout.min(expires_at);
+            acquired
+                .add(AcquiredOffsetRange { first, last, delivery_count: count + 1 }, std::mem::take(&mut starts_range));
         }
 
-        if last >= self.end && !acquired.is_closed && self.has_room() {
-            let first = first.max(self.end);
+        if last >= self.end_offset && !acquired.is_closed && self.has_room() {
+            let first = first.max(self.end_offset);
             let mut last = last;
             if wanted.is_strict {
-                let free_locks = self.rules.max_locks - (self.end - self.start);
-                last = last.min(first + (wanted.records - acquired.records).min(free_locks) - 1);
+                let free_locks = self.config.max_locks - (self.end_offset - self.start_offset);
+                last = last.min(first + (wanted.max_records - acquired.record_count).min(free_locks) - 1);
             }
             if first <= last {
-                self.records.set(first, last, InFlightRecord { count: 1, state: InFlightRecordState::Acquired(lock) });
-                self.next_timeout = self.next_timeout.min(until);
-                self.end = last + 1;
-                acquired.add(AcquiredOffsetRange { first, last, count: 1 }, starts_range);
+                self.records.set(
+                    first,
+                    last,
+                    InFlightRecord { delivery_count: 1, state: InFlightRecordState::Acquired(lock) },
+                );
+                self.next_timeout = self.next_timeout.min(expires_at);
+                self.end_offset = last + 1;
+                acquired.add(AcquiredOffsetRange { first, last, delivery_count: 1 }, starts_range);
             }
         }
     }
@@ -224,9 +233,11 @@ impl ShareAcquiredRecords {
     /// Adds a range. It is merged into the previous range if the two are adjacent, have the same delivery count, and
     /// `starts_range` is not set.
     fn add(&mut self, more: AcquiredOffsetRange, starts_range: bool) {
-        self.records += more.last - more.first + 1;
+        self.record_count += more.last - more.first + 1;
         match self.ranges.last_mut() {
-            Some(range) if !starts_range && range.last + 1 == more.first && range.count == more.count => {
+            Some(range)
+                if !starts_range && range.last + 1 == more.first && range.delivery_count == more.delivery_count =>
+            {
                 range.last = more.last
             }
             _ => self.ranges.push(more),

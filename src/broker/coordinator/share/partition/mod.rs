@@ -71,7 +71,7 @@ pub type MemberId = Arc<str>;
 #[derive(Debug, Clone, PartialEq)]
 struct InFlightRecord {
     /// The delivery count.
-    count: i16,
+    delivery_count: i16,
     state: InFlightRecordState,
 }
 
@@ -89,7 +89,7 @@ enum InFlightRecordState {
 #[derive(Debug, Clone, PartialEq)]
 struct AcquisitionLock {
     member: MemberId,
-    until: Timestamp,
+    expires_at: Timestamp,
     /// See [`acquire::ShareAcquireLimit::dead_letter_delivery`].
     dead_letter_delivery: i16,
 }
@@ -102,7 +102,7 @@ pub struct SharePartitionEffects {
     pub write: Option<ShareStateChange>,
     /// Replies to acknowledgements.
     pub replies: Vec<(PendingRequestId, Result<(), ErrorCode>)>,
-    /// Records to write to the dead-letter topic. Report completion to [`SharePartition::on_buried`].
+    /// Records to write to the dead-letter topic. Report completion to [`SharePartition::on_dead_letters_written`].
     pub dead_letters: Vec<DeadLetterRange>,
 }
 
@@ -110,9 +110,9 @@ pub struct SharePartitionEffects {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareStateChange {
     /// The new start offset.
-    pub start: Offset,
+    pub start_offset: Offset,
     /// The number of records at or after the start offset that are done.
-    pub done: i32,
+    pub completed_count: i32,
     /// The ranges whose delivery state changed.
     pub batches: Vec<ShareStateBatch>,
 }
@@ -125,7 +125,7 @@ pub struct DeadLetterRange {
     /// The last offset.
     pub last: Offset,
     /// The delivery count.
-    pub count: i16,
+    pub delivery_count: i16,
     /// `true` if a member rejected the records, and `false` if they reached the delivery limit.
     pub is_rejected: bool,
 }
@@ -133,15 +133,15 @@ pub struct DeadLetterRange {
 /// One share group's in-flight records in one topic partition.
 #[derive(Debug)]
 pub struct SharePartition {
-    rules: SharePartitionConfig,
+    config: SharePartitionConfig,
     /// The first offset that is not done.
-    start: Offset,
+    start_offset: Offset,
     /// The offset after the highest offset ever delivered.
-    end: Offset,
-    /// The records from `start` to `end`.
+    end_offset: Offset,
+    /// The records from `start_offset` to `end_offset`.
     records: OffsetRangeMap<InFlightRecord>,
     /// The number of records in `records` that are done.
-    done: i64,
+    completed_count: i64,
     /// The counter that [`SharePartition::take_given_up`] returns and resets.
     given_up: i64,
     /// No record before this offset is available.
@@ -155,74 +155,79 @@ pub struct SharePartition {
 }
 
 impl SharePartition {
-    /// Creates a share partition from its persisted state. Pass `is_decided = false` if `start` was just chosen, and
+    /// Creates a share partition from its persisted state. Pass `is_decided = false` if `start_offset` was just chosen, and
     /// still has to be written.
     pub fn load(
-        rules: SharePartitionConfig,
-        start: Offset,
+        config: SharePartitionConfig,
+        start_offset: Offset,
         is_decided: bool,
         batches: impl IntoIterator<Item = ShareStateBatch>,
     ) -> (SharePartition, SharePartitionEffects) {
         let mut partition = SharePartition {
-            rules,
-            start,
-            end: start,
+            config,
+            start_offset,
+            end_offset: start_offset,
             records: OffsetRangeMap::default(),
-            done: 0,
+            completed_count: 0,
             given_up: 0,
-            first_available: start,
+            first_available: start_offset,
             next_timeout: Timestamp::MAX,
-            writes: ShareStateWriteQueue::stored(start),
+            writes: ShareStateWriteQueue::with_stored_start(start_offset),
             is_decided,
         };
 
         let mut effects = SharePartitionEffects::default();
-        for OffsetRun { first, last, value } in batches.into_iter().filter(|batch| batch.last >= start) {
-            let first = first.max(start);
-            if first > partition.end {
+        for OffsetRun { first, last, value } in batches.into_iter().filter(|batch| batch.last >= start_offset) {
+            let first = first.max(start_offset);
+            if first > partition.end_offset {
                 // A gap in the persisted state: these records were never delivered, or their delivery was never
                 // written.
-                let undelivered = InFlightRecord { count: 0, state: InFlightRecordState::Available };
-                partition.records.set(partition.end, first - 1, undelivered);
+                let undelivered = InFlightRecord { delivery_count: 0, state: InFlightRecordState::Available };
+                partition.records.set(partition.end_offset, first - 1, undelivered);
             }
 
             let state = match value.state {
                 ShareRecordState::Available => InFlightRecordState::Available,
                 state => InFlightRecordState::Done(state),
             };
-            partition.records.set(first, last, InFlightRecord { count: value.count, state });
-            partition.end = partition.end.max(last + 1);
+            partition.records.set(first, last, InFlightRecord { delivery_count: value.delivery_count, state });
+            partition.end_offset = partition.end_offset.max(last + 1);
 
             if value.state.is_done() {
-                partition.done += last - first + 1;
+                partition.completed_count += last - first + 1;
             }
             if value.state == ShareRecordState::Archiving {
-                let is_rejected = value.count < partition.rules.delivery_limit;
-                effects.dead_letters.push(DeadLetterRange { first, last, count: value.count, is_rejected });
+                let is_rejected = value.delivery_count < partition.config.delivery_limit;
+                effects.dead_letters.push(DeadLetterRange {
+                    first,
+                    last,
+                    delivery_count: value.delivery_count,
+                    is_rejected,
+                });
             }
         }
 
         if !is_decided {
-            partition.writes.force();
+            partition.writes.force_write();
         }
-        partition.advance();
+        partition.advance_start_offset();
         partition.write_next(&mut effects);
         (partition, effects)
     }
 
     /// Updates the group's settings. Existing locks keep their expiry time.
     pub fn set_rules(&mut self, rules: SharePartitionConfig) {
-        self.rules = rules;
+        self.config = rules;
     }
 
     /// Returns the first offset that is not done.
     pub fn start(&self) -> Offset {
-        self.start
+        self.start_offset
     }
 
     /// Returns the duration of an acquisition lock.
     pub fn lock_ms(&self) -> i64 {
-        self.rules.lock_ms
+        self.config.lock_ms
     }
 
     /// Returns whether the persisted state is complete: no write is pending, no record is waiting for the dead-letter
@@ -231,7 +236,7 @@ impl SharePartition {
         let is_open = |state: &InFlightRecordState| {
             matches!(state, InFlightRecordState::Acquired(_) | InFlightRecordState::Done(ShareRecordState::Archiving))
         };
-        self.writes.is_idle() && !self.records.from(self.start).any(|run| is_open(&run.value.state))
+        self.writes.is_idle() && !self.records.from(self.start_offset).any(|run| is_open(&run.value.state))
     }
 
     /// Returns when [`SharePartition::on_time`] must be called next.
@@ -258,13 +263,13 @@ impl SharePartition {
     /// Advances the start offset to the log start offset, after earlier records were deleted.
     pub fn on_log_start(&mut self, log_start: Offset) -> SharePartitionEffects {
         let mut effects = SharePartitionEffects::default();
-        if log_start > self.start {
-            let done = self.records.within(self.start, log_start - 1).filter(|run| run.value.is_done());
-            self.done -= done.map(|run| run.last - run.first + 1).sum::<i64>();
+        if log_start > self.start_offset {
+            let done = self.records.within(self.start_offset, log_start - 1).filter(|run| run.value.is_done());
+            self.completed_count -= done.map(|run| run.last - run.first + 1).sum::<i64>();
             self.records.remove_before(log_start);
-            self.start = log_start;
-            self.end = self.end.max(log_start);
-            self.advance();
+            self.start_offset = log_start;
+            self.end_offset = self.end_offset.max(log_start);
+            self.advance_start_offset();
             self.write_next(&mut effects);
         }
         effects
@@ -272,9 +277,9 @@ impl SharePartition {
 
     fn expire(&mut self, now: Timestamp) {
         if self.next_timeout <= now {
-            self.release_if(|lock| lock.until <= now);
-            let locks = self.records.from(self.start).filter_map(|run| match &run.value.state {
-                InFlightRecordState::Acquired(lock) => Some(lock.until),
+            self.release_if(|lock| lock.expires_at <= now);
+            let locks = self.records.from(self.start_offset).filter_map(|run| match &run.value.state {
+                InFlightRecordState::Acquired(lock) => Some(lock.expires_at),
                 _ => None,
             });
             self.next_timeout = locks.min().unwrap_or(Timestamp::MAX);
@@ -287,18 +292,18 @@ impl SharePartition {
             _ => false,
         };
         let runs: Vec<(Offset, Offset)> =
-            self.records.from(self.start).filter(should_release).map(|run| (run.first, run.last)).collect();
+            self.records.from(self.start_offset).filter(should_release).map(|run| (run.first, run.last)).collect();
 
-        let limit = self.rules.delivery_limit;
+        let limit = self.config.delivery_limit;
         for (first, last) in runs {
             self.records.change(first, last, |run| {
                 if let InFlightRecordState::Acquired(lock) = &run.value.state
-                    && run.value.count >= limit
-                    && (1..=run.value.count).contains(&lock.dead_letter_delivery)
+                    && run.value.delivery_count >= limit
+                    && (1..=run.value.delivery_count).contains(&lock.dead_letter_delivery)
                 {
                     // The member never confirmed the dead letter, and may not have received the record, so allow one
                     // more delivery.
-                    run.value.count = limit - 1;
+                    run.value.delivery_count = limit - 1;
                 }
             });
             self.make_available(first, last);
@@ -308,12 +313,12 @@ impl SharePartition {
     /// Makes locked records available again, or archives them if they have reached the delivery limit.
     fn make_available(&mut self, first: Offset, last: Offset) {
         let final_state =
-            if self.rules.has_dead_letters { ShareRecordState::Archiving } else { ShareRecordState::Archived };
-        let limit = self.rules.delivery_limit;
+            if self.config.has_dead_letters { ShareRecordState::Archiving } else { ShareRecordState::Archived };
+        let limit = self.config.delivery_limit;
 
         self.records.change(first, last, |run| {
             run.value.state = match &run.value.state {
-                InFlightRecordState::Acquired(lock) if run.value.count >= limit => {
+                InFlightRecordState::Acquired(lock) if run.value.delivery_count >= limit => {
                     self.given_up += run.last - run.first + 1;
                     InFlightRecordState::Deciding(lock.clone(), final_state)
                 }
@@ -326,17 +331,17 @@ impl SharePartition {
     }
 
     /// Moves the start offset past the records that are done.
-    fn advance(&mut self) {
+    fn advance_start_offset(&mut self) {
         while let Some(run) = self.records.first().filter(|run| run.value.is_done()) {
-            self.done -= run.last - run.first + 1;
-            self.start = run.last + 1;
+            self.completed_count -= run.last - run.first + 1;
+            self.start_offset = run.last + 1;
             self.records.remove_before(run.last + 1);
         }
 
         if self.records.is_empty() {
-            self.start = self.end;
+            self.start_offset = self.end_offset;
         }
-        self.first_available = self.first_available.max(self.start);
+        self.first_available = self.first_available.max(self.start_offset);
     }
 }
 

@@ -11,7 +11,7 @@ use crate::share::states::{DeliveryState, DeliveryStatesByOffset};
 
 const LOCK_MS: i64 = 30_000;
 const ANY: ShareAcquireLimit =
-    ShareAcquireLimit { records: 500, is_strict: false, range: 500, dead_letter_delivery: 0 };
+    ShareAcquireLimit { max_records: 500, is_strict: false, target_range_len: 500, dead_letter_delivery: 0 };
 
 fn rules() -> SharePartitionConfig {
     SharePartitionConfig {
@@ -80,7 +80,10 @@ impl Harness {
         let Some(offset) = self.partition.next_offset() else { return Vec::new() };
         let batches = self.batches.iter().filter(|batch| batch.last >= offset).copied();
         let acquired = self.partition.acquire(&Arc::from(member), wanted, offset, batches, self.now);
-        acquired.into_iter().map(|AcquiredOffsetRange { first, last, count }| (first, last, count)).collect()
+        acquired
+            .into_iter()
+            .map(|AcquiredOffsetRange { first, last, delivery_count }| (first, last, delivery_count))
+            .collect()
     }
 
     fn acknowledge(&mut self, token: u64, member: &str, acknowledgements: &[ShareAcknowledgement]) {
@@ -99,10 +102,13 @@ fn accepted_records_move_the_start_offset() {
     harness.acknowledge(2, "a", &[one(0, 4, AcknowledgeType::Accept)]);
     assert_eq!((harness.partition.start(), harness.partition.is_idle()), (20, true));
     assert_eq!(harness.replies, [(1, Ok(())), (2, Ok(()))]);
-    let accepted =
-        OffsetRun { first: 5, last: 19, value: DeliveryState { count: 1, state: ShareRecordState::Acknowledged } };
-    let first = ShareStateChange { start: 0, done: 15, batches: vec![accepted] };
-    assert_eq!(harness.writes, [first, ShareStateChange { start: 20, done: 0, batches: Vec::new() }]);
+    let accepted = OffsetRun {
+        first: 5,
+        last: 19,
+        value: DeliveryState { delivery_count: 1, state: ShareRecordState::Acknowledged },
+    };
+    let first = ShareStateChange { start_offset: 0, completed_count: 15, batches: vec![accepted] };
+    assert_eq!(harness.writes, [first, ShareStateChange { start_offset: 20, completed_count: 0, batches: Vec::new() }]);
 }
 
 #[test]
@@ -110,11 +116,14 @@ fn whole_batches_are_locked_unless_the_limit_is_strict() {
     let batches = [(0, 9), (10, 19), (20, 29)];
     let mut harness = Harness::new(rules(), &batches);
     assert_eq!(
-        harness.acquire("a", ShareAcquireLimit { records: 12, is_strict: false, range: 5, dead_letter_delivery: 0 }),
+        harness.acquire(
+            "a",
+            ShareAcquireLimit { max_records: 12, is_strict: false, target_range_len: 5, dead_letter_delivery: 0 }
+        ),
         [(0, 9, 1), (10, 19, 1)]
     );
     let mut harness = Harness::new(rules(), &batches);
-    let strict = ShareAcquireLimit { records: 12, is_strict: true, range: 500, dead_letter_delivery: 0 };
+    let strict = ShareAcquireLimit { max_records: 12, is_strict: true, target_range_len: 500, dead_letter_delivery: 0 };
     assert_eq!(harness.acquire("a", strict), [(0, 11, 1)]);
     assert_eq!(harness.acquire("b", strict), [(12, 23, 1)]);
     assert_eq!(harness.acquire("c", strict), [(24, 29, 1)]);
@@ -124,7 +133,7 @@ fn whole_batches_are_locked_unless_the_limit_is_strict() {
 fn released_record_is_archived_at_the_delivery_limit() {
     let mut harness = Harness::new(rules(), &[(0, 0), (1, 1)]);
     for count in 1..=5 {
-        assert_eq!(harness.acquire("a", ShareAcquireLimit { records: 1, ..ANY }), [(0, 0, count)]);
+        assert_eq!(harness.acquire("a", ShareAcquireLimit { max_records: 1, ..ANY }), [(0, 0, count)]);
         harness.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
     assert_eq!(harness.partition.start(), 1, "it was given up");
@@ -139,8 +148,8 @@ fn handed_back_delivery_does_not_count_towards_the_limit() {
             assert_eq!(harness.acquire("a", ANY), [(0, 0, count)]);
             harness.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::HandBack)]);
         }
-        assert_eq!((harness.partition.locked(), harness.partition.take_given_up()), (0, 0));
-        assert_eq!((harness.acquire("a", ANY), harness.partition.locked()), (vec![(0, 0, count)], 1));
+        assert_eq!((harness.partition.locked_count(), harness.partition.take_given_up()), (0, 0));
+        assert_eq!((harness.acquire("a", ANY), harness.partition.locked_count()), (vec![(0, 0, count)], 1));
         harness.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
     }
     assert_eq!((harness.partition.start(), harness.partition.take_given_up()), (1, 1));
@@ -180,8 +189,10 @@ fn lock_on_a_record_delivered_alone_expires() {
     harness.acknowledge(0, "a", &[one(0, 1, AcknowledgeType::Release)]);
     for count in 2..=3 {
         assert_eq!(
-            harness
-                .acquire("a", ShareAcquireLimit { records: 1, is_strict: true, range: 500, dead_letter_delivery: 0 }),
+            harness.acquire(
+                "a",
+                ShareAcquireLimit { max_records: 1, is_strict: true, target_range_len: 500, dead_letter_delivery: 0 }
+            ),
             [(0, 0, count)]
         );
         harness.acknowledge(0, "a", &[one(0, 0, AcknowledgeType::Release)]);
@@ -290,7 +301,7 @@ fn skipped_compacted_and_deleted_offsets_need_no_acknowledgement() {
     let step = harness.partition.on_log_start(20);
     harness.follow(step);
     assert_eq!((harness.partition.start(), harness.partition.next_offset()), (20, Some(20)));
-    assert_eq!(harness.writes.last().unwrap().start, 20);
+    assert_eq!(harness.writes.last().unwrap().start_offset, 20);
 }
 
 #[test]
@@ -302,8 +313,8 @@ fn start_offset_waits_for_dead_letter_writes() {
     harness.acquire("a", ANY);
     harness.acknowledge(2, "a", &[one(1, 1, AcknowledgeType::Release)]);
     let letters = [
-        DeadLetterRange { first: 0, last: 0, count: 1, is_rejected: true },
-        DeadLetterRange { first: 1, last: 1, count: 2, is_rejected: false },
+        DeadLetterRange { first: 0, last: 0, delivery_count: 1, is_rejected: true },
+        DeadLetterRange { first: 1, last: 1, delivery_count: 2, is_rejected: false },
     ];
     assert_eq!((&*harness.letters, harness.partition.start()), (&letters[..], 0));
 
@@ -311,17 +322,17 @@ fn start_offset_waits_for_dead_letter_writes() {
     let stored = harness.writes.iter().flat_map(|write| write.batches.clone());
     let mut states = DeliveryStatesByOffset::default();
     states.merge(stored);
-    let (mut next, step) = SharePartition::load(harness.partition.rules.clone(), 0, true, states.batches());
+    let (mut next, step) = SharePartition::load(harness.partition.config.clone(), 0, true, states.batches());
     assert_eq!(step.dead_letters, letters);
-    assert_eq!(next.on_buried(letters[1]).write.map(|write| write.start), Some(0));
+    assert_eq!(next.on_dead_letters_written(letters[1]).write.map(|write| write.start_offset), Some(0));
     let _ = next.on_written(Ok(()), 0);
-    assert_eq!(next.on_buried(letters[0]).write.map(|write| write.start), Some(2));
+    assert_eq!(next.on_dead_letters_written(letters[0]).write.map(|write| write.start_offset), Some(2));
 }
 
 #[test]
 fn nothing_is_delivered_before_the_start_offset_is_in_the_log() {
     let (mut partition, step) = SharePartition::load(rules(), 7, false, []);
-    assert_eq!(step.write, Some(ShareStateChange { start: 7, done: 0, batches: Vec::new() }));
+    assert_eq!(step.write, Some(ShareStateChange { start_offset: 7, completed_count: 0, batches: Vec::new() }));
     assert_eq!(partition.next_offset(), None);
     assert!(partition.on_written(Err(ErrorCode::NOT_COORDINATOR), 0).write.is_some());
     let _ = partition.on_written(Ok(()), 0);
@@ -382,7 +393,7 @@ proptest! {
         for event in events {
             match event {
                 Event::Acquire { member, records, is_strict } => {
-                    let wanted = ShareAcquireLimit { records, is_strict, range: 10, dead_letter_delivery: 0 };
+                    let wanted = ShareAcquireLimit { max_records: records, is_strict, target_range_len: 10, dead_letter_delivery: 0 };
                     let ranges = harness.acquire(MEMBERS[member], wanted);
                     let got: Vec<(Offset, i16)> =
                         ranges.iter().flat_map(|(first, last, count)| (*first..=*last).map(|at| (at, *count))).collect();
@@ -435,8 +446,8 @@ proptest! {
                 Event::Written(is_ok) if !harness.partition.writes.is_idle() => {
                     let write = harness.writes.last().unwrap().clone();
                     if is_ok {
-                        prop_assert!(write.start >= stored_start);
-                        stored_start = write.start;
+                        prop_assert!(write.start_offset >= stored_start);
+                        stored_start = write.start_offset;
                         stored.merge(write.batches);
                         stored.remove_before(stored_start);
                     } else {

@@ -41,7 +41,7 @@ impl Coordinator for ShareCoordinatorShard {
         value: Option<Bytes>,
         _: Option<ProducerIdAndEpoch>,
     ) -> Result<(), CoordinatorRecordError> {
-        self.records += 1;
+        self.records_since_pruning += 1;
         if let Some(record) = ShareStateRecord::decode(key, value)? {
             self.apply(&record);
         }
@@ -54,7 +54,7 @@ impl Coordinator for ShareCoordinatorShard {
         let fence = |(key, state): (&SharePartitionKey, &super::StoredShareState)| {
             (key.clone(), (state.leader_epoch, state.state_epoch))
         };
-        self.fences = self.states.iter().map(fence).collect();
+        self.fencing_epochs = self.states.iter().map(fence).collect();
         ShareCoordinatorResult::default()
     }
 
@@ -104,10 +104,10 @@ impl Coordinator for ShareCoordinatorShard {
             ShareStatePostWriteActions::Read(_, record) => std::slice::from_ref(record),
         };
         for record in records {
-            if let Some(count) = self.pending.get_mut(&record.key) {
+            if let Some(count) = self.in_flight_counts.get_mut(&record.key) {
                 *count -= 1;
                 if *count == 0 {
-                    self.pending.remove(&record.key);
+                    self.in_flight_counts.remove(&record.key);
                 }
             }
             if result.is_ok() {
@@ -115,9 +115,9 @@ impl Coordinator for ShareCoordinatorShard {
             }
         }
 
-        if result.is_err() && matches!(self.cleaning, ShareStatePruningPhase::Writing { .. }) {
+        if result.is_err() && matches!(self.pruning_phase, ShareStatePruningPhase::Writing { .. }) {
             // Abandon this pruning attempt. The next one starts when the log has grown again.
-            self.cleaning = ShareStatePruningPhase::Idle;
+            self.pruning_phase = ShareStatePruningPhase::Idle;
         }
 
         match action {
@@ -139,8 +139,8 @@ impl Coordinator for ShareCoordinatorShard {
     fn on_answer(&mut self, answer: ShareStateLogResponse, now: Timestamp) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
         // Reset the count, so that the next pruning attempt waits until the log has grown again.
-        self.records = 0;
-        self.cleaning = match (answer, &self.cleaning) {
+        self.records_since_pruning = 0;
+        self.pruning_phase = match (answer, &self.pruning_phase) {
             (ShareStateLogResponse::End(Some(end)), ShareStatePruningPhase::Requested) => {
                 ShareStatePruningPhase::Writing { end, missing: self.states.keys().cloned().collect() }
             }
@@ -180,16 +180,16 @@ impl ShareCoordinatorShard {
     /// Advances log pruning to its next phase, if possible.
     fn advance_pruning(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
         let Some(any_key) = self.states.keys().next().cloned() else { return };
-        match &self.cleaning {
+        match &self.pruning_phase {
             ShareStatePruningPhase::Idle
-                if self.records > PRUNE_MIN_RECORDS.max(PRUNE_RECORDS_PER_STATE * self.states.len()) =>
+                if self.records_since_pruning > PRUNE_MIN_RECORDS.max(PRUNE_RECORDS_PER_STATE * self.states.len()) =>
             {
-                self.cleaning = ShareStatePruningPhase::Requested;
+                self.pruning_phase = ShareStatePruningPhase::Requested;
                 step.calls.push(ShareStateLogRequest::End(any_key));
             }
             ShareStatePruningPhase::Writing { end, missing } if missing.is_empty() => {
                 step.calls.push(ShareStateLogRequest::Cut(any_key, *end));
-                self.cleaning = ShareStatePruningPhase::Cutting;
+                self.pruning_phase = ShareStatePruningPhase::Cutting;
             }
             ShareStatePruningPhase::Writing { .. } => self.write_states(step, now),
             _ => {}
@@ -199,8 +199,8 @@ impl ShareCoordinatorShard {
     /// Writes the snapshots that pruning still needs. A state with a write in flight is snapshotted after that write
     /// completes.
     fn write_states(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
-        let ShareStatePruningPhase::Writing { missing, .. } = &self.cleaning else { return };
-        let is_settled = |key: &&SharePartitionKey| !self.pending.contains_key(*key);
+        let ShareStatePruningPhase::Writing { missing, .. } = &self.pruning_phase else { return };
+        let is_settled = |key: &&SharePartitionKey| !self.in_flight_counts.contains_key(*key);
         let snapshot = |key: &SharePartitionKey| {
             let value = ShareStateRecordValue::Snapshot(self.states.get(key)?.snapshot(now));
             Some(ShareStateRecord { key: key.clone(), value })

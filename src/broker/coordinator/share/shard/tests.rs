@@ -59,8 +59,13 @@ impl World {
         self.changed()
     }
 
-    fn change(&mut self, partition: i32, (leader, state): (i32, i32), start: Offset) -> Result<(), ErrorCode> {
-        let update = ShareUpdate { leader_epoch: leader, start, done: 1, batches: vec![accepted(start + 1)] };
+    fn change(&mut self, partition: i32, (leader, state): (i32, i32), start_offset: Offset) -> Result<(), ErrorCode> {
+        let update = ShareUpdate {
+            leader_epoch: leader,
+            start_offset,
+            completed_count: 1,
+            batches: vec![accepted(start_offset + 1)],
+        };
         let step = self.shard.change(PendingRequestId(0).into(), key(partition), state, update, 0);
         self.follow(step);
         self.changed()
@@ -99,7 +104,11 @@ fn key(partition: i32) -> SharePartitionKey {
 }
 
 fn accepted(offset: Offset) -> OffsetRun<DeliveryState> {
-    OffsetRun { first: offset, last: offset, value: DeliveryState { count: 1, state: ShareRecordState::Acknowledged } }
+    OffsetRun {
+        first: offset,
+        last: offset,
+        value: DeliveryState { delivery_count: 1, state: ShareRecordState::Acknowledged },
+    }
 }
 
 #[test]
@@ -107,10 +116,10 @@ fn new_leader_fences_the_old_one_and_reads_its_last_write() {
     let mut world = World::new(500);
     assert_eq!(world.read(0, 1), Err(ErrorCode::INVALID_REQUEST), "there is no state yet");
     assert_eq!(world.initialize(0, 3, 5), Ok(()));
-    assert_eq!(world.read(0, 1).map(|state| state.start), Ok(5));
+    assert_eq!(world.read(0, 1).map(|state| state.start_offset), Ok(5));
 
     world.holds = true;
-    let update = ShareUpdate { leader_epoch: 1, start: 6, done: 0, batches: Vec::new() };
+    let update = ShareUpdate { leader_epoch: 1, start_offset: 6, completed_count: 0, batches: Vec::new() };
     let step = world.shard.change(PendingRequestId(1).into(), key(0), 3, update.clone(), 0);
     world.follow(step);
     let step = world.shard.read(PendingRequestId(2).into(), key(0), 2);
@@ -120,7 +129,7 @@ fn new_leader_fences_the_old_one_and_reads_its_last_write() {
     assert_eq!(world.changed(), Err(ErrorCode::FENCED_LEADER_EPOCH), "the new leader is about to read");
     world.release();
     assert!(
-        matches!(&world.replies[1], Reply::Read(ShareStateReadResult(Ok(state))) if state.start == 6),
+        matches!(&world.replies[1], Reply::Read(ShareStateReadResult(Ok(state))) if state.start_offset == 6),
         "{:?}",
         world.replies
     );
@@ -133,11 +142,11 @@ fn initialize_replaces_state_only_with_a_newer_group_epoch() {
     let mut world = World::new(500);
     assert_eq!((world.initialize(0, 3, 5), world.change(0, (0, 3), 7)), (Ok(()), Ok(())));
     assert_eq!(world.initialize(0, 3, 5), Ok(()), "a repeated request");
-    assert_eq!(world.shard.state(&key(0)).unwrap().start, 7);
+    assert_eq!(world.shard.state(&key(0)).unwrap().start_offset, 7);
     assert_eq!(world.initialize(0, 2, 0), Err(ErrorCode::FENCED_STATE_EPOCH));
     assert_eq!(world.initialize(0, 4, 1), Ok(()));
     let state = world.shard.state(&key(0)).unwrap();
-    assert_eq!((state.start, state.states.batches().len()), (1, 0));
+    assert_eq!((state.start_offset, state.states.batches().len()), (1, 0));
     assert_eq!(world.change(0, (0, 3), 8), Err(ErrorCode::FENCED_STATE_EPOCH));
     let step = world.shard.delete(PendingRequestId(0).into(), key(0));
     world.follow(step);
@@ -158,7 +167,10 @@ fn pruning_bounds_the_log_and_preserves_every_state() {
     assert_eq!(next.states.len(), 20);
     for (key, state) in &world.shard.states {
         let loaded = next.state(key).unwrap();
-        assert_eq!((loaded.start, loaded.done, &loaded.states), (state.start, state.done, &state.states));
+        assert_eq!(
+            (loaded.start_offset, loaded.completed_count, &loaded.states),
+            (state.start_offset, state.completed_count, &state.states)
+        );
         assert_eq!((loaded.state_epoch, loaded.leader_epoch), (state.state_epoch, state.leader_epoch));
     }
 }

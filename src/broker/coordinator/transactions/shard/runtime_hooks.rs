@@ -61,7 +61,7 @@ impl Coordinator for TxnCoordinatorShard {
     }
 
     fn on_metadata(&mut self, image: &MetadataImage, _deleted: &[&str], _now: Timestamp) -> TxnCoordinatorResult {
-        self.level = image.features().get(FEATURE).copied().unwrap_or(0);
+        self.transaction_version = image.features().get(FEATURE).copied().unwrap_or(0);
         TxnCoordinatorResult::default()
     }
 
@@ -69,7 +69,7 @@ impl Coordinator for TxnCoordinatorShard {
         let mut step = TxnCoordinatorResult::default();
         // Until the change is replicated, the client's retries get CONCURRENT_TRANSACTIONS.
         let reply = self.writes.get_mut(&id).and_then(|after| after.reply.take());
-        step.replies.extend(reply.map(|(token, reply)| (token, reply.failed(error))));
+        step.replies.extend(reply.map(|(token, reply)| (token, reply.into_write_error(error))));
         step
     }
 
@@ -94,7 +94,7 @@ impl Coordinator for TxnCoordinatorShard {
 
         step.replies.extend(action.reply.map(|(token, reply)| match result {
             Ok(()) => (token, reply),
-            Err(code) => (token, reply.failed(code)),
+            Err(code) => (token, reply.into_write_error(code)),
         }));
         step
     }
@@ -104,7 +104,7 @@ impl Coordinator for TxnCoordinatorShard {
         match answer {
             TxnCoordinatorRpcResult::ProducerId(allocated) => {
                 self.spare_ids.extend(allocated.ok());
-                let Some(request) = self.waiting.pop_front() else { return step };
+                let Some(request) = self.producer_id_requests.pop_front() else { return step };
                 match allocated {
                     Ok(_) => return self.handle(request, now),
                     Err(code) => self.on_allocation_failed(&mut step, request, code, now),
@@ -113,7 +113,7 @@ impl Coordinator for TxnCoordinatorShard {
             TxnCoordinatorRpcResult::Marked(marker) => {
                 let id = &marker.transactional_id;
                 let Some(entry) = self.entries.get_mut(id) else { return step };
-                if entry.unmarked.remove(&marker.partition) && entry.unmarked.is_empty() {
+                if entry.pending_markers.remove(&marker.partition) && entry.pending_markers.is_empty() {
                     self.send_markers(&mut step, id, now);
                 }
             }
@@ -151,9 +151,10 @@ impl Coordinator for TxnCoordinatorShard {
     fn unload(&mut self, _: Timestamp) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
         for action in std::mem::take(&mut self.writes).into_values() {
-            step.replies.extend(action.reply.map(|(token, reply)| (token, reply.failed(ErrorCode::NOT_COORDINATOR))));
+            step.replies
+                .extend(action.reply.map(|(token, reply)| (token, reply.into_write_error(ErrorCode::NOT_COORDINATOR))));
         }
-        for request in std::mem::take(&mut self.waiting) {
+        for request in std::mem::take(&mut self.producer_id_requests) {
             request.fail(&mut step, ErrorCode::NOT_COORDINATOR);
         }
 
@@ -195,8 +196,9 @@ impl TxnCoordinatorShard {
     fn expire(&mut self, step: &mut TxnCoordinatorResult, now: Timestamp) {
         let limit = now.saturating_sub(self.config.expiration_ms);
         let expired = self.entries.iter().filter(|(_, entry)| {
-            let is_unused =
-                |transaction: &super::TransactionMetadata| transaction.state.is_idle() && transaction.updated <= limit;
+            let is_unused = |transaction: &super::TransactionMetadata| {
+                transaction.state.is_idle() && transaction.updated_at <= limit
+            };
             !entry.is_changing && entry.stored.as_ref().is_some_and(is_unused)
         });
         let expired: Vec<(String, Option<_>)> = expired.map(|(id, _)| (id.clone(), None)).collect();
@@ -220,7 +222,7 @@ impl ProducerIdRequest {
 
 impl Reply {
     /// Converts the reply to an error reply after a failed write, mapping the error as Kafka does.
-    fn failed(self, error: ErrorCode) -> Reply {
+    fn into_write_error(self, error: ErrorCode) -> Reply {
         let code = write_error(error);
         match self {
             Reply::Init(_) => Reply::Init(Err(code)),

@@ -44,7 +44,7 @@ impl World {
     fn at(level: i16) -> World {
         let mut shard = TxnCoordinatorShard::new(config());
         assert_eq!(shard.on_loaded(COORDINATOR_EPOCH, 1_000), TxnCoordinatorResult::default());
-        shard.level = level;
+        shard.transaction_version = level;
         World {
             shard,
             log: Vec::new(),
@@ -162,7 +162,7 @@ impl World {
     /// Sends a `settle` request, and returns its ID.
     fn settle(&mut self, id: &str) -> PendingRequestId {
         let token = self.token();
-        let step = self.shard.settle(token.into(), id);
+        let step = self.shard.wait_for_transition(token.into(), id);
         self.take(step);
         token
     }
@@ -198,9 +198,9 @@ impl World {
     fn restart(&mut self) {
         self.markers.clear();
         self.resting.clear();
-        let level = self.shard.level;
+        let level = self.shard.transaction_version;
         self.shard = self.restarted();
-        self.shard.level = level;
+        self.shard.transaction_version = level;
         let step = self.shard.on_loaded(COORDINATOR_EPOCH + 1, self.now);
         self.take(step);
     }

@@ -36,8 +36,8 @@ pub(in crate::plan) fn restart(image: &mut MetadataImage, id: NodeId, clean: boo
 /// Returns the leader, ISR, eligible replicas, last leader, and whether the partition is recovering.
 fn state(image: &MetadataImage) -> (NodeId, &[NodeId], &[NodeId], &[NodeId], bool) {
     let partition = image.partition("t", 0).unwrap();
-    let PartitionImage { leader, isr, eligible, last_known_eligible, recovering, .. } = partition;
-    (*leader, isr, eligible, last_known_eligible, *recovering)
+    let PartitionImage { leader, isr, eligible, last_known_eligible, is_leader_recovering, .. } = partition;
+    (*leader, isr, eligible, last_known_eligible, *is_leader_recovering)
 }
 
 fn alter(image: &mut MetadataImage, isr: &[NodeId]) {

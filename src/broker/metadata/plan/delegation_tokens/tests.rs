@@ -11,7 +11,7 @@ fn rules() -> DelegationTokenConfig {
     DelegationTokenConfig {
         key: DelegationTokenSecretKey::new(&Secret::new("hush")).unwrap(),
         max_lifetime: 7 * DAY,
-        period: DAY,
+        expiry_time_ms: DAY,
     }
 }
 
@@ -76,7 +76,7 @@ fn token_lifetime_is_capped_by_request_and_config() {
         [(-1, 7 * DAY, DAY), (0, 7 * DAY, DAY), (HOUR, HOUR, HOUR), (3 * DAY, 3 * DAY, DAY), (30 * DAY, 7 * DAY, DAY)]
     {
         let token = TokenFixture::begin(requested).token;
-        assert_eq!((token.issued, token.max, token.expires), (0, max, expires), "{requested}");
+        assert_eq!((token.issued_at, token.max_expires_at, token.expires_at), (0, max, expires), "{requested}");
     }
 }
 

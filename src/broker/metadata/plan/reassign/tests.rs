@@ -279,7 +279,7 @@ proptest! {
             prop_assert!(!current.isr.is_empty() && current.isr.iter().all(|node| current.replicas.contains(node)));
             prop_assert!(current.leader == NO_LEADER || current.isr.contains(&current.leader), "{:?}", current);
             // Only the leader can add replicas to the ISR, and only an unclean election can elect a replica outside it.
-            let is_unclean = matches!(event, Event::Elect(true)) && current.recovering;
+            let is_unclean = matches!(event, Event::Elect(true)) && current.is_leader_recovering;
             let complete_replicas = if let Event::Alter(isr) = &event { isr } else { &previous.isr };
             prop_assert!(is_unclean || current.isr.iter().all(|node| complete_replicas.contains(node) || previous.isr == current.isr), "{previous:?} {current:?}");
             let is_available = |node: &NodeId| image.broker(*node).unwrap().is_active();
