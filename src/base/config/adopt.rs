@@ -190,7 +190,8 @@ where
         let name = &*name.as_ref().replace('_', ".");
         let text = text.as_ref();
         let other_definition = KINDS.iter().find_map(|kind| find(*kind, name));
-        let definition = find(scope, name).or(other_definition.filter(|_| scope == ConfigScope::Client));
+        let fallback = if scope == ConfigScope::Client { other_definition } else { None };
+        let definition = find(scope, name).or(fallback);
 
         if let Some(def) = definition {
             adopted.pairs.push((def.name, translate_value(name, def, text).into_owned()));

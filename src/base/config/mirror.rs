@@ -85,7 +85,7 @@ pub fn failover_ends(source: &str, failovers: &str) -> Option<Vec<Offset>> {
 /// Returns the cluster id of a topic's source, while the topic is read-only.
 pub fn mirrored_cluster(values: &ConfigValues) -> Option<String> {
     let is_read_only = matches!(values.get(MIRROR_STATE).as_deref(), Some(MIRRORING | STOPPING));
-    let source = values.get(MIRROR_SOURCE).filter(|_| is_read_only);
+    let source = if is_read_only { values.get(MIRROR_SOURCE) } else { None };
     source.map(|source| cluster_of(&source).to_owned())
 }
 

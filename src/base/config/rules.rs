@@ -231,7 +231,11 @@ pub fn check_local_dir(name: &str, path: &Path) -> Result<(), ConfigRuleError> {
 /// The message includes only the URL's scheme.
 pub fn check_data_dir(name: &str, path: &Path) -> Result<(), ConfigRuleError> {
     let text = path.to_string_lossy();
-    match scheme(&text).filter(|_| !bucket::is_url(&text)) {
+    if bucket::is_url(&text) {
+        return Ok(());
+    }
+
+    match scheme(&text) {
         None => Ok(()),
         Some(scheme) if text.contains("://") => Err(ConfigRuleError(format!(
             "{name} is a URL ({scheme}://...): it must be a path on this machine, or begin with s3://, gs://, az:// or file:///"

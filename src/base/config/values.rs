@@ -335,7 +335,7 @@ impl ConfigValues {
             Some((value, _)) => value.text(),
             None => self.inherited(def).unwrap_or_else(|| def.default_value()).text(),
         };
-        let value = value.filter(|_| !def.is_sensitive());
+        let value = if def.is_sensitive() { None } else { value };
 
         // Report these keys as read-only, so that tools which copy a topic's configs skip them.
         let is_managed =
@@ -370,7 +370,7 @@ impl ConfigValues {
         let mut described: Vec<(String, DescribedConfig)> = Vec::new();
         for ((name, source), value) in &self.listener_configs {
             let Some((_, def)) = find_prefixed(self.owner.scope, name) else { continue };
-            let value = value.text().filter(|_| !def.is_sensitive());
+            let value = if def.is_sensitive() { None } else { value.text() };
             let synonym = DescribedSynonym { name: name.clone().into(), value: value.clone(), source: *source };
             match described.last_mut().filter(|(last, _)| last == name) {
                 Some((_, known)) => known.synonyms.insert(1, synonym),
@@ -421,7 +421,7 @@ impl ConfigValues {
     /// This follows Kafka, including a surprising detail: the chain starts at the key itself (for a topic key, at its
     /// first synonym). If only a lower-precedence synonym is set, its value applies but is not listed.
     fn precedence_chain(&self, def: &'static KeyDef) -> Vec<DescribedSynonym> {
-        let show = |value: &Value| value.text().filter(|_| !def.is_sensitive());
+        let show = |value: &Value| if def.is_sensitive() { None } else { value.text() };
         let broker = self.base.as_deref().unwrap_or(self);
         let names = if self.base.is_some() { synonym_names(def) } else { broker_synonyms(def) };
         let first = if self.base.is_some() { names.first().copied() } else { Some(def.name) };
@@ -540,7 +540,9 @@ where
 
     let missing = all(owner.scope)
         .find(|def| def.default == super::value::DefaultValue::Required && !layer.contains_key(def.name));
-    if let Some(def) = missing.filter(|_| owner.scope != ConfigScope::Topic) {
+    if let Some(def) = missing
+        && owner.scope != ConfigScope::Topic
+    {
         return Err(ConfigError::Missing { owner: owner.clone(), key: def.name });
     }
     Ok((layer, notices))

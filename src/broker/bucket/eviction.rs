@@ -140,7 +140,10 @@ impl ObjectStoreFsState {
     pub(crate) fn evict_file(&self, inode: &CachedInode) -> io::Result<()> {
         // A write holds this lock until it has updated the file's length.
         let Some(mut slot) = inode.local_copy.try_lock() else { return Ok(()) };
-        let Some(copy) = slot.as_mut().filter(|_| inode.has_stored_name.load(Relaxed)) else { return Ok(()) };
+        if !inode.has_stored_name.load(Relaxed) {
+            return Ok(());
+        }
+        let Some(copy) = slot.as_mut() else { return Ok(()) };
 
         if inode.is_stored() {
             *slot = None;

@@ -325,7 +325,7 @@ impl BucketFile {
         }
 
         let rewrites = has_stored_name && position < inode.len();
-        let _no_round = rewrites.then(|| shared.block_on(shared.round_lock.clone().lock_owned())).transpose()?;
+        let _no_round = if rewrites { Some(shared.block_on(shared.round_lock.clone().lock_owned())?) } else { None };
         // A rewritten file is uploaded again from its first byte.
         let from = if position < inode.len() { 0 } else { position };
         shared.with_copy(inode, name, from, |copy| {

@@ -276,7 +276,8 @@ impl ObjectStoreOperations for RetryingStoreClient {
                 Err(error) => Err(error),
             }
         };
-        Box::pin(self.with_retries(AttemptLimit::Transfer(Some(&self.downloads).filter(|_| len > 0), len), get))
+        let limiter = if len > 0 { Some(&self.downloads) } else { None };
+        Box::pin(self.with_retries(AttemptLimit::Transfer(limiter, len), get))
     }
 
     fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {

@@ -21,11 +21,16 @@ const FULL: u64 = 512 << 10;
 /// The maximum wait for replacement requests after a [`FULL`] round.
 const REFILLING: Duration = Duration::from_millis(60);
 
+#[derive(Debug, Clone, Copy)]
+struct ChangeTimes {
+    first: Duration,
+    last: Duration,
+}
+
 /// The changes and requests that are waiting for the next round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PendingUploadChanges {
-    /// The times of the first and the latest change.
-    change_times: Option<(Duration, Duration)>,
+    change_times: Option<ChangeTimes>,
     pub(crate) bytes: u64,
     /// When a request first waited for the round, or the round became [`LARGE`].
     needed_since: Option<Duration>,
@@ -47,7 +52,8 @@ impl PendingUploadChanges {
         let becomes_large = reaches(LARGE);
         let is_refilled = reaches(self.expected_bytes);
 
-        self.change_times = Some((self.change_times.map_or(now, |(first, _)| first), now));
+        let first = self.change_times.map_or(now, |times| times.first);
+        self.change_times = Some(ChangeTimes { first, last: now });
         self.bytes += bytes;
         if becomes_large {
             self.record_waiter(now);
@@ -101,7 +107,7 @@ impl UploadScheduler {
     /// Returns when the next round is due, or `None` if no round is needed. A round without changes sends nothing to
     /// the store, so it is not rate limited.
     pub(crate) fn due_at(&self, pending: &PendingUploadChanges) -> Option<Duration> {
-        let Some((first, last)) = pending.change_times else { return pending.needed_since };
+        let Some(ChangeTimes { first, last }) = pending.change_times else { return pending.needed_since };
         let mut gathered =
             pending.needed_since.map_or(first + UNAWAITED, |needed| (last + QUIET).min(needed + GATHERING));
         if pending.bytes < pending.expected_bytes {

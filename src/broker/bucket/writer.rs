@@ -26,6 +26,12 @@ const MAX_CONCURRENT_UPLOADS: u64 = 64;
 /// A callback that reads a byte range from a file that has grown.
 pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
 
+/// What the next round uploads.
+struct RoundPlan {
+    is_checkpoint: bool,
+    pieces: Vec<FileRangeToUpload>,
+}
+
 /// Writes the journal of one epoch.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
@@ -57,7 +63,7 @@ impl JournalWriter {
         change_set: DataDirChangeSet,
         read: FileRangeReader<'_>,
     ) -> Result<Vec<ObjectName>, BucketErrorKind> {
-        let (is_checkpoint, pieces) = self.plan(&change_set);
+        let RoundPlan { is_checkpoint, pieces } = self.plan(&change_set);
         let in_journal = bytes_in_journal(&pieces);
         let mut changes = self.upload(objects, pieces, read).await?;
         changes.extend(change_set.names.into_iter().map(|(name, entry)| DataDirManifestEdit::Name(name, entry)));
@@ -78,18 +84,18 @@ impl JournalWriter {
         Ok(garbage)
     }
 
-    /// Returns whether the next round is a checkpoint, and the ranges that it uploads.
-    fn plan(&self, change_set: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
+    fn plan(&self, change_set: &DataDirChangeSet) -> RoundPlan {
         let table = self.manifest.lock();
-        let pieces = plan::ranges_to_upload(&table, change_set, false, &self.limits);
+        let plan_round = |is_checkpoint| RoundPlan {
+            is_checkpoint,
+            pieces: plan::ranges_to_upload(&table, change_set, is_checkpoint, &self.limits),
+        };
+
+        let incremental = plan_round(false);
         let is_checkpoint = self.journal.is_empty()
             || self.journal.len() >= self.limits.journal_objects
-            || self.journal_bytes + bytes_in_journal(&pieces) >= self.limits.journal_bytes;
-        if is_checkpoint {
-            (true, plan::ranges_to_upload(&table, change_set, true, &self.limits))
-        } else {
-            (false, pieces)
-        }
+            || self.journal_bytes + bytes_in_journal(&incremental.pieces) >= self.limits.journal_bytes;
+        if is_checkpoint { plan_round(is_checkpoint) } else { incremental }
     }
 
     /// Uploads the ranges that become chunks, and returns the manifest edits for all ranges.

@@ -170,7 +170,7 @@ impl ControllerCore {
 
         // Voters wait in ID order, so a voter creates the cluster only if the lower IDs have not.
         let rank = self.voters.iter().filter(|voter| voter.id < self.node.id).count();
-        let wait = self.timeouts.election.1 * 2 * u32::try_from(rank).unwrap_or(1);
+        let wait = self.timeouts.election * 2 * u32::try_from(rank).unwrap_or(1);
         if !wait.is_zero() {
             self.clock.sleep(wait).await;
         }

@@ -28,6 +28,12 @@ pub struct QuorumContactTracker {
     pub voters: Vec<(NodeId, Option<Duration>)>,
 }
 
+#[derive(Debug)]
+struct ReceivedCommit {
+    position: u64,
+    received_at: Duration,
+}
+
 /// Tracks the requests received from leaders, as a state machine without I/O. Positions are entry counts.
 #[derive(Debug)]
 pub(super) struct LeaderContactState {
@@ -36,8 +42,8 @@ pub(super) struct LeaderContactState {
     complete_at: Duration,
     /// Whether this node has caught up with a leader's commit position at least once.
     was_complete: bool,
-    /// The commit position that this node is catching up to, and when it was received.
-    awaited_commit: Option<(u64, Duration)>,
+    /// The commit position that this node is catching up to.
+    awaited_commit: Option<ReceivedCommit>,
 }
 
 impl LeaderContactState {
@@ -57,14 +63,14 @@ impl LeaderContactState {
         self.last_contact_at = now;
         if let Some(committed) = committed {
             self.committed_index = committed;
-            self.awaited_commit.get_or_insert((committed, now));
+            self.awaited_commit.get_or_insert(ReceivedCommit { position: committed, received_at: now });
         }
     }
 
     /// Records how far this node has applied the log.
     fn record_applied(&mut self, applied: u64) {
-        if let Some((_, at)) = self.awaited_commit.take_if(|(committed, _)| applied >= *committed) {
-            self.complete_at = at;
+        if let Some(commit) = self.awaited_commit.take_if(|commit| applied >= commit.position) {
+            self.complete_at = commit.received_at;
             self.was_complete = true;
         }
     }

@@ -15,6 +15,7 @@ use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
 
 use super::ControllerCore;
 use super::joining::{HELLO_TIMEOUT, bootstrap_node};
+use super::network::HelloIntent;
 use super::types::QuorumNode;
 
 /// The retry backoff is a quarter of the time spent searching so far, clamped to these limits.
@@ -87,9 +88,11 @@ impl ControllerCore {
 
     async fn hello_after(&self, delay: Duration, to: QuorumNode) -> (QuorumNode, Result<QuorumHelloResponse, String>) {
         self.clock.sleep(delay).await;
+
+        let intent = if to.id >= 0 { HelloIntent::Join { wants_vote: false } } else { HelloIntent::Query };
         let result = tokio::select! {
             biased;
-            result = self.peers.hello(&to, to.id >= 0, false) => result,
+            result = self.peers.hello(&to, intent) => result,
             () = self.clock.sleep(HELLO_TIMEOUT.max(2 * self.timeouts.response)) => Err("it did not respond in time".to_owned()),
         };
         (to, result)

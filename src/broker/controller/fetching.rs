@@ -99,7 +99,7 @@ impl ControllerCore {
     /// Looks for another leader whenever `leader` is silent.
     async fn find_successor(&self, leader: NodeId) -> JoinedLeader {
         loop {
-            self.clock.sleep(self.timeouts.election.1).await;
+            self.clock.sleep(self.timeouts.election).await;
             if self.has_contact() {
                 continue;
             }

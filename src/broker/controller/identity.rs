@@ -218,9 +218,15 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
     let mut previously_seen = None;
     let mut logged = None;
     loop {
-        let term = core.leading_term().filter(|_| core.leadership.borrow().is_us || core.identity.is_in_doubt());
+        let term = match core.leading_term() {
+            Some(term) if core.leadership.borrow().is_us || core.identity.is_in_doubt() => Some(term),
+            _ => None,
+        };
         let rival = if term.is_some() { core.find_rival().await } else { None };
-        let rival = rival.filter(|_| core.leading_term() == term && !core.peers.has_resigned());
+        let rival = match rival {
+            Some(rival) if core.leading_term() == term && !core.peers.has_resigned() => Some(rival),
+            _ => None,
+        };
         let seen = rival.as_ref().map(|rival| (rival.node.clone(), rival.term, term));
 
         match &rival {

@@ -25,6 +25,7 @@ use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHell
 use strandline_protocol::{ErrorCode, Str};
 
 use super::discovery::reported_leader;
+use super::network::HelloIntent;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore, QuorumLeadership, wire};
 
@@ -150,7 +151,7 @@ impl ControllerCore {
         }
 
         let response = tokio::select! {
-            response = self.peers.hello(to, true, wants_vote) => response.map_err(transient)?,
+            response = self.peers.hello(to, HelloIntent::Join { wants_vote }) => response.map_err(transient)?,
             () = self.clock.sleep(HELLO_TIMEOUT) => return Err(transient("no answer".to_owned())),
         };
 
@@ -349,7 +350,8 @@ impl ControllerCore {
             response.accepts_fetch = true;
             self.peers.forget_address(id);
             let sender = QuorumNode { id, directory_id, ..QuorumNode::default() };
-            return self.admit_node(sender, false).await;
+            let wants_vote = false;
+            return self.admit_node(sender, wants_vote).await;
         }
 
         if request.joins {

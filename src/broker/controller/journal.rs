@@ -77,6 +77,13 @@ pub(super) struct MetadataLog {
     saved_committed: Option<Offset>,
 }
 
+/// Whether a cleanup rolls the active segment first, so that its entries can be deleted too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ActiveSegment {
+    Keep,
+    Roll,
+}
+
 /// The position of an entry.
 #[derive(Debug, Clone, Copy)]
 struct RaftEntryPosition {
@@ -451,7 +458,7 @@ impl MetadataLog {
             self.recent_entries.pop_front();
         }
         self.recent_bytes = self.recent_entries.iter().map(|entry| entry.batch.len()).sum();
-        self.clean_up(false, now)
+        self.clean_up(ActiveSegment::Keep, now)
     }
 
     /// Returns whether entries were purged for a snapshot that is not on disk yet. Appends must wait for that snapshot.
@@ -465,7 +472,7 @@ impl MetadataLog {
     /// covers.
     pub(super) fn repair(&mut self, now: Timestamp) -> Result<(), ControllerError> {
         if !self.awaits_snapshot() {
-            return self.clean_up(false, now);
+            return self.clean_up(ActiveSegment::Keep, now);
         }
 
         let saved = self.snapshot.as_ref().map(|saved| (saved.last_log_id, saved.id.offset));
@@ -514,7 +521,7 @@ impl MetadataLog {
         };
 
         self.snapshot = Some(LatestSnapshot { id, last_log_id, membership, unwritten_content });
-        if let Err(error) = self.clean_up(true, now) {
+        if let Err(error) = self.clean_up(ActiveSegment::Roll, now) {
             tracing::warn!(%error, "could not delete metadata log segments before a snapshot");
         }
     }
@@ -533,14 +540,14 @@ impl MetadataLog {
         self.snapshot = Some(LatestSnapshot { id, last_log_id, membership, unwritten_content: None });
         self.reset_snapshot_counters(now);
         // The snapshot is installed even if the old entries cannot be deleted. `repair` retries the deletion.
-        if let Err(error) = self.purge(last_log_id, now).and_then(|()| self.clean_up(true, now)) {
+        if let Err(error) = self.purge(last_log_id, now).and_then(|()| self.clean_up(ActiveSegment::Roll, now)) {
             tracing::warn!(%error, "could not delete metadata log segments before a snapshot of the leader");
         }
         Ok(())
     }
 
     /// Deletes the segments and older snapshots that are no longer needed, even for recovery.
-    fn clean_up(&mut self, roll: bool, now: Timestamp) -> Result<(), ControllerError> {
+    fn clean_up(&mut self, active_segment: ActiveSegment, now: Timestamp) -> Result<(), ControllerError> {
         let Some(LatestSnapshot { id, unwritten_content: None, .. }) = self.snapshot else { return Ok(()) };
         if self.log.log_end_offset() < id.offset {
             if self.entry_positions.is_empty() {
@@ -549,7 +556,7 @@ impl MetadataLog {
             return snapshot::remove_older(self.fs.as_ref(), self.log.dir(), id);
         }
 
-        if roll {
+        if active_segment == ActiveSegment::Roll {
             self.log.roll(now)?;
         }
 

@@ -28,6 +28,12 @@ use super::{ControllerCore, election};
 /// How often to retry restarting openraft after a disk failure. A client's change also triggers a retry.
 const RESTART_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeepaliveTargets {
+    AllFollowers,
+    SilentFollowers,
+}
+
 /// The quorum's leader, as far as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct QuorumLeadership {
@@ -74,7 +80,7 @@ impl ControllerCore {
     /// Returns whether this leader has resigned, or has heard from no majority for the quorum timeout.
     fn has_lost_quorum(&self) -> bool {
         let silent_ms = self.raft().data_metrics().borrow().millis_since_quorum_ack;
-        let quorum_timeout = self.timeouts.election.1 * 2;
+        let quorum_timeout = self.timeouts.election * 2;
         let is_silent = silent_ms.is_some_and(|silent_ms| u128::from(silent_ms) > quorum_timeout.as_millis());
         self.peers.has_resigned() || is_silent && !self.quorum_acknowledged_within(quorum_timeout)
     }
@@ -123,14 +129,14 @@ impl ControllerCore {
         !self.peers.has_answered_within(voter.id, self.timeouts.heartbeat * 2)
     }
 
-    /// Sends a keepalive to each silent follower, or to every follower if `to_all` is set.
-    fn send_keepalives(self: &Arc<ControllerCore>, to_all: bool) {
+    fn send_keepalives(self: &Arc<ControllerCore>, targets: KeepaliveTargets) {
         let vote = self.raft().server_metrics().borrow().vote;
         if !vote.committed || vote.leader_id.voted_for != Some(self.node.id) {
             return;
         }
 
-        for voter in self.other_voters().into_iter().filter(|voter| to_all || self.is_silent(voter)) {
+        let is_target = |voter: &QuorumNode| targets == KeepaliveTargets::AllFollowers || self.is_silent(voter);
+        for voter in self.other_voters().into_iter().filter(is_target) {
             let core = self.clone();
             self.spawn_request(async move { core.peers.send_keepalive(&voter, vote).await });
         }
@@ -157,30 +163,33 @@ impl ControllerCore {
     fn current_leadership(&self) -> QuorumLeadership {
         // This must come first, because it borrows the metrics too. Two borrows at the same time would deadlock if
         // openraft wants to write the metrics in between.
-        let active_term =
-            self.active_term().filter(|_| self.bootstrap_records.lock().is_none() && !self.has_lost_quorum());
-        let active_term = active_term.filter(|_| !self.identity.is_in_doubt());
+        let active_term = self.active_term();
+        let is_ready = active_term.is_some()
+            && self.bootstrap_records.lock().is_none()
+            && !self.has_lost_quorum()
+            && !self.identity.is_in_doubt();
 
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
         let is_leader = metrics.state == ServerState::Leader;
-        let is_us = is_leader && active_term == Some(metrics.vote.leader_id.term);
+        let is_us = is_leader && is_ready && active_term == Some(metrics.vote.leader_id.term);
 
-        let leader = metrics.current_leader.filter(|_| !is_leader || is_us);
+        let leader = if is_leader && !is_us { None } else { metrics.current_leader };
         let leader = leader.and_then(|id| membership.get_node(&id)).map(|voter| self.peers.with_current_address(voter));
         // A node that is not in the quorum yet uses the leader from another node's response.
         let is_member = membership.get_node(&self.node.id).is_some();
-        let leader = leader.or_else(|| self.join_state.reported_leader().filter(|_| !is_member));
+        let leader = if leader.is_none() && !is_member { self.join_state.reported_leader() } else { leader };
 
         QuorumLeadership { leader, epoch: epoch(metrics.vote.leader_id.term), is_us }
     }
 
     /// Writes the initial records of a new cluster, if this node is the leader and can propose changes.
     pub(super) async fn bootstrap(&self) -> Result<(), ApiError> {
-        let Some(records) = self.bootstrap_records.lock().clone().filter(|_| self.active_term().is_some()) else {
+        let Some(records) = self.bootstrap_records.lock().clone() else { return Ok(()) };
+        if self.active_term().is_none() {
             return Ok(());
-        };
+        }
 
         let decide = move |image: &MetadataImage| {
             let is_new = *image == MetadataImage::default();
@@ -270,7 +279,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
     let mut stalled_ticks = 0u32;
     // The number of heartbeats without a majority response. Counting ticks excludes time when this process is paused.
     let mut unanswered_ticks = 0u32;
-    let quorum_timeout = core.timeouts.election.1 * 2;
+    let quorum_timeout = core.timeouts.election * 2;
 
     loop {
         metrics.mark_unchanged();
@@ -314,7 +323,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
                         core.spawn(send_keepalives_if_responsive(core.clone()));
                     }
                 } else {
-                    core.send_keepalives(true);
+                    core.send_keepalives(KeepaliveTargets::AllFollowers);
                 }
             }
             changed = metrics.changed(), if !is_leader => if changed.is_err() {
@@ -329,8 +338,10 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
 async fn send_keepalives_if_responsive(core: Arc<ControllerCore>) {
     let raft = core.raft();
     tokio::select! {
-        alive = raft.with_raft_state(|_| ()) => if alive.is_ok() { core.send_keepalives(false) },
-        () = core.clock.sleep(core.timeouts.election.1) => {}
+        alive = raft.with_raft_state(|_| ()) => if alive.is_ok() {
+            core.send_keepalives(KeepaliveTargets::SilentFollowers);
+        },
+        () = core.clock.sleep(core.timeouts.election) => {}
     }
 }
 

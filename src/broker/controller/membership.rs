@@ -17,6 +17,11 @@ use strandline_protocol::messages::quorum_vote::QuorumWay;
 use super::types::{QuorumNode, RaftTypeConfig, epoch};
 use super::{Controller, ControllerCore};
 
+/// Whether openraft's `add_learner` waits for the learner to catch up.
+const WAIT_FOR_LEARNER: bool = false;
+/// Whether openraft keeps removed voters as learners.
+const RETAIN_AS_LEARNERS: bool = true;
+
 /// The state of the quorum as seen by its leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuorumStatus {
@@ -87,8 +92,8 @@ impl ControllerCore {
     pub(super) fn voter(&self, id: NodeId) -> Option<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
-        let votes = metrics.membership_config.voter_ids().any(|voter| voter == id);
-        metrics.membership_config.membership().get_node(&id).filter(|_| votes).cloned()
+        let is_voter = metrics.membership_config.voter_ids().any(|voter| voter == id);
+        if is_voter { metrics.membership_config.membership().get_node(&id).cloned() } else { None }
     }
 
     /// Returns whether this node's own log lists it, with its current log dir, as a voter or an observer.
@@ -108,7 +113,7 @@ impl ControllerCore {
 
     /// Returns whether a node has recently responded to this leader.
     pub(super) fn is_responsive(&self, id: NodeId) -> bool {
-        self.peers.has_answered_within(id, self.timeouts.election.1 * 2)
+        self.peers.has_answered_within(id, self.timeouts.election * 2)
     }
 
     /// Takes the membership lock. Fails if this node is not the active leader, or an earlier change removed it from the
@@ -176,12 +181,12 @@ impl ControllerCore {
                 // one.
                 Some((_, known)) if known.has_lost_directory(observer.directory_id) => {
                     self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
-                    let added = self.raft().add_learner(id, observer, false).await;
+                    let added = self.raft().add_learner(id, observer, WAIT_FOR_LEARNER).await;
                     added.map(|_| ()).map_err(|error| self.membership_error(&error))
                 }
                 Some(_) => self.change_membership(ChangeMembers::SetNodes([(id, observer)].into())).await,
                 None => {
-                    let added = self.raft().add_learner(id, observer, false).await;
+                    let added = self.raft().add_learner(id, observer, WAIT_FOR_LEARNER).await;
                     added.map(|_| ()).map_err(|error| self.membership_error(&error))
                 }
             }
@@ -241,7 +246,7 @@ impl ControllerCore {
     }
 
     async fn change_membership(&self, change: ChangeMembers<NodeId, QuorumNode>) -> Result<(), ApiError> {
-        let changed = self.raft().change_membership(change, true).await;
+        let changed = self.raft().change_membership(change, RETAIN_AS_LEARNERS).await;
         changed
             .map(|_: openraft::raft::ClientWriteResponse<RaftTypeConfig>| ())
             .map_err(|error| self.membership_error(&error))

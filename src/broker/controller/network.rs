@@ -118,6 +118,15 @@ pub(super) struct QuorumPeers {
     pub(super) disconnection_reported: Notify,
 }
 
+/// What a hello request asks for.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum HelloIntent {
+    /// Only the recipient's view of the quorum.
+    Query,
+    /// To receive the log and, with `wants_vote`, to become a voter.
+    Join { wants_vote: bool },
+}
+
 /// When a follower last responded to an append or a keepalive from this leader, and when it was last fully caught up.
 /// -1 means never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,7 +177,7 @@ impl QuorumPeers {
     /// Marks this leader as resigned for `reason`, or clears the mark if `reason` is `None`.
     pub(super) fn set_resigned(&self, reason: Option<&str>) {
         let had_resigned = self.has_resigned.swap(reason.is_some(), Ordering::Relaxed);
-        if let Some(reason) = reason.filter(|_| !had_resigned) {
+        if !had_resigned && let Some(reason) = reason {
             tracing::warn!(node = self.local_node.id, "resigning as the quorum's leader: {reason}");
         }
     }
@@ -231,7 +240,7 @@ impl QuorumPeers {
             // Slow DNS must not make a running cluster look absent.
             self.network.wait_for_lookup(&node).await;
             let response = tokio::select! {
-                response = self.hello(&node, false, false) => response.ok(),
+                response = self.hello(&node, HelloIntent::Query) => response.ok(),
                 () = self.clock.sleep(HELLO_TIMEOUT) => None,
             };
             response.map(|response| (node, response))
@@ -362,17 +371,17 @@ impl QuorumPeers {
         let response = self.network.append(&to, message).await;
         let response = response.ok().filter(|response| response.error_code.ok().is_ok());
         if response.is_some_and(|response| wire::read_append_response(&response).is_ok_and(|read| read.is_success())) {
-            self.record_append_response(to.id, false);
+            let is_caught_up = false;
+            self.record_append_response(to.id, is_caught_up);
         }
     }
 
-    /// Sends a hello request. `joins` asks to receive the log, and `wants_vote` asks to become a voter.
-    pub(super) async fn hello(
-        &self,
-        to: &QuorumNode,
-        joins: bool,
-        wants_vote: bool,
-    ) -> Result<QuorumHelloResponse, String> {
+    /// Sends a hello request.
+    pub(super) async fn hello(&self, to: &QuorumNode, intent: HelloIntent) -> Result<QuorumHelloResponse, String> {
+        let (joins, wants_vote) = match intent {
+            HelloIntent::Query => (false, false),
+            HelloIntent::Join { wants_vote } => (true, wants_vote),
+        };
         let is_stale = self.staleness.is_stale();
         let request = QuorumHelloRequest { joins, wants_vote, is_stale, ..self.hello_request(to) };
         self.note_request(to.id);

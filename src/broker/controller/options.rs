@@ -37,9 +37,10 @@ pub struct QuorumTimeouts {
     /// How long a leader waits for a response before resending a request. The quorum cannot make progress if round
     /// trips take longer.
     pub response: Duration,
-    /// The maximum jitter and the election timeout. Once a leader has been silent for the election timeout, each voter
-    /// starts an election after a random delay of up to the maximum jitter.
-    pub election: (Duration, Duration),
+    /// How long a leader may be silent before the voters start an election.
+    pub election: Duration,
+    /// The longest random delay between the election timeout and a voter's election.
+    pub max_election_jitter: Duration,
     /// The timeout for a proposed change, and for a request on a connection.
     pub request: Duration,
     /// The seed for the election jitter, or `None` for a random seed. Simulations set it to make runs reproducible.
@@ -54,13 +55,13 @@ impl QuorumTimeouts {
         let mut timing = QuorumTimeouts::default();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0)).max(MIN_ELECTION_TIMEOUT);
         if values.is_set(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS) {
-            timing.election.0 = millis(values.get(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS));
+            timing.max_election_jitter = millis(values.get(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS));
         }
         if values.is_set(key::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS) {
-            timing.election.1 = millis(values.get(key::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS));
+            timing.election = millis(values.get(key::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS));
         }
-        timing.heartbeat = timing.heartbeat.min(timing.election.1 / 4);
-        timing.response = timing.response.max(timing.election.1 * 2 / 3);
+        timing.heartbeat = timing.heartbeat.min(timing.election / 4);
+        timing.response = timing.response.max(timing.election * 2 / 3);
         timing
     }
 
@@ -73,8 +74,8 @@ impl QuorumTimeouts {
             enable_heartbeat: false,
             heartbeat_interval: 1,
             // openraft waits for votes for the minimum timeout, and rejects other candidates for the maximum timeout.
-            election_timeout_min: millis(self.election.1 - Duration::from_millis(1)),
-            election_timeout_max: millis(self.election.1),
+            election_timeout_min: millis(self.election - Duration::from_millis(1)),
+            election_timeout_max: millis(self.election),
             install_snapshot_timeout: millis(self.request),
             snapshot_policy: SnapshotPolicy::Never,
             // `election::run_election_timer` starts elections instead. openraft picks each node's random timeout only
@@ -96,7 +97,8 @@ impl Default for QuorumTimeouts {
         QuorumTimeouts {
             heartbeat: Duration::from_millis(75),
             response: Duration::from_secs(1),
-            election: (Duration::from_millis(150), Duration::from_millis(300)),
+            election: Duration::from_millis(300),
+            max_election_jitter: Duration::from_millis(150),
             request: Duration::from_secs(30),
             seed: None,
         }
@@ -150,7 +152,7 @@ mod tests {
         let fetch = "controller.quorum.fetch.timeout.ms";
         let election = "controller.quorum.election.timeout.ms";
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);
-        assert_eq!(slow.election, (Duration::from_secs(1), Duration::from_secs(2)));
+        assert_eq!((slow.max_election_jitter, slow.election), (Duration::from_secs(1), Duration::from_secs(2)));
         assert_eq!((slow.heartbeat, slow.response), (Duration::from_millis(75), Duration::from_secs(4) / 3));
         for (fetch_ms, election_ms) in [("0", "0"), ("100", "3000"), ("2147483647", "0")] {
             timing(&[(fetch, fetch_ms), (election, election_ms)]).openraft(false).unwrap();

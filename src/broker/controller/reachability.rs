@@ -25,6 +25,13 @@ const MIN_COOLDOWN: Duration = Duration::from_secs(60);
 /// How many election timeouts a resigned leader waits for a successor before resuming.
 const RESIGNATION_TIMEOUTS: u32 = 16;
 
+/// An unbroken run of follower reports.
+#[derive(Debug, Clone, Copy)]
+struct ReportSeries {
+    first_at: Duration,
+    last_at: Duration,
+}
+
 /// Tracks whether brokers can reach the leader, as a state machine without I/O. Times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct LeaderReachability {
@@ -32,8 +39,8 @@ pub(super) struct LeaderReachability {
     forwards_until: Duration,
     /// When a broker last contacted this node, or when this node became the active controller.
     silent_since: Duration,
-    /// The times of the first and last report in the current run of follower reports.
-    reports: Option<(Duration, Duration)>,
+
+    reports: Option<ReportSeries>,
     resigned_until: Duration,
     /// When a resignation of a slow node ends, unless its disk is busy.
     slow_until: Option<Duration>,
@@ -87,9 +94,9 @@ impl LeaderReachability {
 
     /// Records a follower's report, and returns whether the leader should resign.
     fn note_report(&mut self, max_silence: Duration, now: Duration) -> bool {
-        let series = self.reports.filter(|(_, last)| now < *last + REPORT_LIFETIME);
-        let first = series.map_or(now, |(first, _)| first);
-        self.reports = Some((first, now));
+        let series = self.reports.filter(|series| now < series.last_at + REPORT_LIFETIME);
+        let first = series.map_or(now, |series| series.first_at);
+        self.reports = Some(ReportSeries { first_at: first, last_at: now });
 
         // When an outage ends, a report may arrive just before the broker's heartbeat.
         let is_persistent = now >= first + max_silence / 2;
@@ -132,7 +139,7 @@ impl Controller {
             return false;
         }
 
-        let until = core.clock.monotonic() + core.timeouts.election.1 * RESIGNATION_TIMEOUTS;
+        let until = core.clock.monotonic() + core.timeouts.election * RESIGNATION_TIMEOUTS;
         core.reachability.lock().slow_until = Some(until);
         true
     }
@@ -161,7 +168,7 @@ impl Controller {
                 let now = core.clock.monotonic();
                 let is_unreachable = core.reachability.lock().note_report(max_silence, now);
                 if is_unreachable && core.can_be_replaced() {
-                    core.reachability.lock().resign(core.timeouts.election.1 * RESIGNATION_TIMEOUTS, now);
+                    core.reachability.lock().resign(core.timeouts.election * RESIGNATION_TIMEOUTS, now);
                 }
             }
         })

@@ -30,14 +30,26 @@ use super::{Controller, ControllerCore};
 /// How long a fetch waits for a call.
 const MAX_FETCH_WAIT: Duration = Duration::from_millis(250);
 
+#[derive(Debug)]
+struct QueuedCall {
+    response: QuorumFetchResponse,
+    caller: oneshot::Sender<Bytes>,
+}
+
+#[derive(Debug)]
+struct DeliveredCall {
+    call_id: i64,
+    caller: oneshot::Sender<Bytes>,
+}
+
 /// The queued and in-flight calls for one fetching node.
 #[derive(Debug, Default)]
 struct RelaySession {
     /// After this time, calls fail immediately, so that openraft does not wait for a node that has stopped.
     expires_at: Duration,
     next_call_id: i64,
-    queued: VecDeque<(QuorumFetchResponse, oneshot::Sender<Bytes>)>,
-    delivered: Option<(i64, oneshot::Sender<Bytes>)>,
+    queued: VecDeque<QueuedCall>,
+    delivered: Option<DeliveredCall>,
     /// Only the latest fetch receives a call, because earlier ones may be on half-open connections.
     waiting_fetch: Option<oneshot::Sender<QuorumFetchResponse>>,
 }
@@ -49,13 +61,13 @@ impl RelaySession {
 
         let (caller, reply) = oneshot::channel();
         let response = QuorumFetchResponse { error_code: ErrorCode::NONE, call_id, call_api_key: api as i16, call };
-        self.queued.push_back((response, caller));
+        self.queued.push_back(QueuedCall { response, caller });
         self.deliver();
         reply
     }
 
     fn fetch(&mut self, call_id: i64, reply: Bytes) -> oneshot::Receiver<QuorumFetchResponse> {
-        if let Some((_, caller)) = self.delivered.take().filter(|(delivered_id, _)| *delivered_id == call_id) {
+        if let Some(DeliveredCall { caller, .. }) = self.delivered.take().filter(|call| call.call_id == call_id) {
             // The caller may have timed out.
             let _ = caller.send(reply);
         }
@@ -67,14 +79,14 @@ impl RelaySession {
     }
 
     fn deliver(&mut self) {
-        self.queued.retain(|(_, caller)| !caller.is_closed());
+        self.queued.retain(|call| !call.caller.is_closed());
         if let Some(fetch) = self.waiting_fetch.take_if(|_| !self.queued.is_empty())
-            && let Some((response, caller)) = self.queued.pop_front()
+            && let Some(QueuedCall { response, caller }) = self.queued.pop_front()
         {
             let call_id = response.call_id;
             match fetch.send(response) {
-                Ok(()) => self.delivered = Some((call_id, caller)),
-                Err(response) => self.queued.push_front((response, caller)),
+                Ok(()) => self.delivered = Some(DeliveredCall { call_id, caller }),
+                Err(response) => self.queued.push_front(QueuedCall { response, caller }),
             }
         }
     }

@@ -78,17 +78,17 @@ pub(super) fn encode(
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
     let mut writer = SnapshotBatchWriter { id, next_offset: 0, bytes: Vec::new() };
-    let mut batch = writer.new_batch(true);
+    let mut batch = writer.new_control_batch();
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::snapshot_header(last, membership, now)?, now);
     control::put_membership(&mut batch, membership.membership(), now)?;
     writer.put(batch)?;
 
-    let mut batch = writer.new_batch(false);
+    let mut batch = writer.new_batch();
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
         if !batch.is_empty() && batch.uncompressed_size() + value.len() > BATCH_BYTES {
             writer.put(batch)?;
-            batch = writer.new_batch(false);
+            batch = writer.new_batch();
         }
         batch.append(now, None, Some(&value), std::iter::empty());
     }
@@ -96,7 +96,7 @@ pub(super) fn encode(
         writer.put(batch)?;
     }
 
-    let mut footer = writer.new_batch(true);
+    let mut footer = writer.new_control_batch();
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     writer.put(footer)?;
     Ok(writer.bytes)
@@ -109,12 +109,12 @@ pub(super) fn encode_bootstrap(
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
     let mut writer = SnapshotBatchWriter { id: FOUNDING, next_offset: 0, bytes: Vec::new() };
-    let mut batch = writer.new_batch(true);
+    let mut batch = writer.new_control_batch();
     control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::founding_header(now)?, now);
     control::put_initial_voters(&mut batch, voters, now)?;
     writer.put(batch)?;
 
-    let mut batch = writer.new_batch(false);
+    let mut batch = writer.new_batch();
     for (offset, record) in (0..).zip(records) {
         let value = record.encode().map_err(|error| ControllerError::Encode { offset, problem: error.to_string() })?;
         batch.append(now, None, Some(&value), std::iter::empty());
@@ -123,7 +123,7 @@ pub(super) fn encode_bootstrap(
         writer.put(batch)?;
     }
 
-    let mut footer = writer.new_batch(true);
+    let mut footer = writer.new_control_batch();
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     writer.put(footer)?;
     Ok(writer.bytes)
@@ -137,10 +137,16 @@ struct SnapshotBatchWriter {
 }
 
 impl SnapshotBatchWriter {
-    fn new_batch(&self, control: bool) -> BatchBuilder {
-        let base_offset = self.next_offset;
-        let leader_epoch = self.id.epoch;
-        BatchBuilder::new(BatchOptions { base_offset, leader_epoch, control, ..BatchOptions::default() })
+    fn batch_options(&self) -> BatchOptions {
+        BatchOptions { base_offset: self.next_offset, leader_epoch: self.id.epoch, ..BatchOptions::default() }
+    }
+
+    fn new_batch(&self) -> BatchBuilder {
+        BatchBuilder::new(self.batch_options())
+    }
+
+    fn new_control_batch(&self) -> BatchBuilder {
+        BatchBuilder::new(BatchOptions { control: true, ..self.batch_options() })
     }
 
     fn put(&mut self, batch: BatchBuilder) -> Result<(), ControllerError> {

@@ -25,6 +25,7 @@ use super::ControllerCore;
 use super::error::ControllerError;
 use super::generations::VoterGenerations;
 use super::journal::MetadataLog;
+use super::network::HelloIntent;
 use super::storage::SharedMetadataLog;
 use super::types::{LogId, MetadataProposal, QuorumNode};
 
@@ -257,7 +258,7 @@ impl ControllerCore {
     fn request_entries(self: &Arc<Self>) {
         let Some(leader) = self.leadership.borrow().leader.clone() else { return };
         let core = self.clone();
-        self.spawn_request(async move { _ = core.peers.hello(&leader, false, false).await });
+        self.spawn_request(async move { _ = core.peers.hello(&leader, HelloIntent::Query).await });
     }
 
     /// Appends an empty entry, because openraft only notices that a follower's log has shrunk when it sends entries.

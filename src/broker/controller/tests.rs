@@ -85,8 +85,9 @@ impl Net {
         travel().await;
         let is_cut = |from, to| self.cut.lock().contains(&(from, to));
         let node = self.nodes.lock().get(&to).and_then(Weak::upgrade);
-        let Some(node) = node.filter(|_| !is_cut(from, to)) else {
-            return Err(format!("{to} is not there"));
+        let node = match node {
+            Some(node) if !is_cut(from, to) => node,
+            _ => return Err(format!("{to} is not there")),
         };
         let request = R::from_bytes(request.to_bytes(0).unwrap(), 0).unwrap();
         let response = handler(node, request).await;

@@ -125,7 +125,9 @@ impl MetadataLogVerifier {
         }
 
         // A log without a vote may predate the quorum, and its epochs follow other rules.
-        if let Some(vote_term) = self.vote_term.filter(|_| self.end_offset >= self.snapshot_end) {
+        if self.end_offset >= self.snapshot_end
+            && let Some(vote_term) = self.vote_term
+        {
             let term = batch.partition_leader_epoch();
             if !(0..=vote_term).contains(&term) {
                 return Err(format!("it has term {term}, but {} has term {vote_term}", vote::FILE));

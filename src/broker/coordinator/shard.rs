@@ -25,8 +25,8 @@ use super::groups::consumer::heartbeat::ConsumerGroupConfig;
 use super::groups::consumer::records::MemberStateEncoding;
 use super::groups::kind::{Group, GroupOperations};
 use super::groups::offsets::{
-    self, CommitOffsetsReply, CommitOffsetsRequest, CommittedOffset, DeleteOffsetsReply, FetchedTopicOffsets,
-    OffsetFetchSelection, OffsetStore,
+    self, CommitOffsetsReply, CommitOffsetsRequest, CommittedOffset, DeleteOffsetsReply, ExpiredOffsets,
+    FetchedTopicOffsets, OffsetFetchSelection, OffsetStore,
 };
 use super::groups::pending::PendingTxnOffsets;
 use super::groups::share::heartbeat::ShareGroupConfig;
@@ -366,7 +366,8 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        if let Err(error) = self.check_commit(&request, false) {
+        let is_transactional = false;
+        if let Err(error) = self.check_commit(&request, is_transactional) {
             step.reply(token, CommitOffsetsReply::error(&request.topics, error));
             return step;
         }
@@ -394,7 +395,8 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        if let Err(error) = self.check_commit(&request, true) {
+        let is_transactional = true;
+        if let Err(error) = self.check_commit(&request, is_transactional) {
             step.reply(token, CommitOffsetsReply::error(&request.topics, error));
             return step;
         }
@@ -485,7 +487,7 @@ impl GroupCoordinatorShard {
     fn expire(&mut self, now: Timestamp, step: &mut GroupCoordinatorResult) {
         let mut records = Vec::new();
         for group in self.groups.values().map(Group::kind) {
-            let (expired, nothing_left) =
+            let ExpiredOffsets { tombstones: expired, is_nothing_left: nothing_left } =
                 self.offsets.expire(group, now, self.config.offsets_retention_ms, &self.pending_txn_offsets);
             records.extend(expired);
             if nothing_left && group.is_empty() {
@@ -557,7 +559,11 @@ impl GroupCoordinatorShard {
     /// Returns the IDs of the groups that have expired offsets as of `now`.
     pub fn groups_with_expired_offsets(&self, now: Timestamp) -> Vec<String> {
         let expires = |group: &&dyn GroupOperations| {
-            !self.offsets.expire(*group, now, self.config.offsets_retention_ms, &self.pending_txn_offsets).0.is_empty()
+            !self
+                .offsets
+                .expire(*group, now, self.config.offsets_retention_ms, &self.pending_txn_offsets)
+                .tombstones
+                .is_empty()
         };
         self.groups.values().map(Group::kind).filter(expires).map(|group| group.id().to_owned()).collect()
     }

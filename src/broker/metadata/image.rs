@@ -15,7 +15,7 @@ use super::acls::Acls;
 use super::delegation_tokens::DelegationTokens;
 use super::quotas::ClientQuotasImage;
 use super::records::{
-    BrokerEndpoint, BrokerRegistrationChangeRecord, ConfigRecord, MetadataRecord, PartitionChangeRecord,
+    BrokerEndpoint, BrokerFeature, BrokerRegistrationChangeRecord, ConfigRecord, MetadataRecord, PartitionChangeRecord,
     PartitionRecord, RegisterBrokerRecord, TopicRecord,
 };
 
@@ -122,6 +122,27 @@ impl From<&BrokerEndpoint> for EndpointImage {
     }
 }
 
+/// The levels of a feature that a broker supports.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SupportedFeature {
+    /// The feature's name.
+    pub name: String,
+    /// The lowest supported level.
+    pub min_level: i16,
+    /// The highest supported level.
+    pub max_level: i16,
+}
+
+impl From<&BrokerFeature> for SupportedFeature {
+    fn from(feature: &BrokerFeature) -> SupportedFeature {
+        SupportedFeature {
+            name: feature.name.to_string(),
+            min_level: feature.min_supported_version,
+            max_level: feature.max_supported_version,
+        }
+    }
+}
+
 /// A registered broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerImage {
@@ -141,8 +162,8 @@ pub struct BrokerImage {
     pub incarnation_id: Uuid,
     /// The IDs of the broker's log dirs.
     pub log_dirs: Vec<Uuid>,
-    /// The supported features, as (name, minimum level, maximum level).
-    pub features: Vec<(String, i16, i16)>,
+    /// The supported features.
+    pub features: Vec<SupportedFeature>,
     /// Whether the broker's static config sets `cordoned.log.dirs`. [`MetadataImage::is_cordoned`] also checks the
     /// dynamic config.
     pub starts_cordoned: bool,
@@ -577,11 +598,7 @@ impl MetadataImage {
             starts_cordoned: record.is_cordoned,
             is_full: record.is_full,
             session_timeout_ms: record.session_timeout_ms,
-            features: record
-                .features
-                .iter()
-                .map(|known| (known.name.to_string(), known.min_supported_version, known.max_supported_version))
-                .collect(),
+            features: record.features.iter().map(SupportedFeature::from).collect(),
         };
 
         self.broker_epoch = self.broker_epoch.max(record.broker_epoch);

@@ -81,10 +81,10 @@ fn broker(broker: &BrokerImage) -> MetadataRecord {
         port: endpoint.port,
         security_protocol: endpoint.security_protocol,
     });
-    let features = broker.features.iter().map(|(name, min_level, max_level)| BrokerFeature {
-        name: Str::from(name.as_str()),
-        min_supported_version: *min_level,
-        max_supported_version: *max_level,
+    let features = broker.features.iter().map(|feature| BrokerFeature {
+        name: Str::from(feature.name.as_str()),
+        min_supported_version: feature.min_level,
+        max_supported_version: feature.max_level,
     });
 
     MetadataRecord::RegisterBroker(RegisterBrokerRecord {

@@ -168,7 +168,7 @@ impl RemoteLogManager {
     /// Returns the offsets that are missing from both the store and the local disk, even though they were never
     /// deleted.
     pub fn missing_offsets(&self, local: &LocalLogState) -> Option<Range<Offset>> {
-        let state = self.state().filter(|_| local.tiering.is_some())?;
+        let (Some(state), Some(_)) = (self.state(), &local.tiering) else { return None };
         Some(state.covered_end().max(local.log_start)..local.local_start).filter(|lacking| !lacking.is_empty())
     }
 

@@ -116,7 +116,10 @@ fn segment_of(object: &str) -> Option<(Offset, LeaderEpoch)> {
     let id = fields.next()?;
 
     let is_segment = first.len() == 20 && first.parse::<Offset>().is_ok() && id.len() == 22;
-    Some((last.parse().ok()?, epoch.parse().ok()?)).filter(|_| is_segment)
+    if !is_segment {
+        return None;
+    }
+    Some((last.parse().ok()?, epoch.parse().ok()?))
 }
 
 #[cfg(test)]

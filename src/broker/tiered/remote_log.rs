@@ -339,7 +339,10 @@ impl BatchSelector {
         // The CRC does not cover the base offset.
         let base_offset = batch.base_offset();
         let follows_gap = base_offset > self.previous_end;
-        let end = following.filter(|_| follows_gap).unwrap_or(self.object_end);
+        let end = match following {
+            Some(following) if follows_gap => following,
+            _ => self.object_end,
+        };
         if base_offset < self.previous_end || batch.next_offset() > end {
             return Err(format!("the batch at offset {base_offset} overlaps its neighbors"));
         }

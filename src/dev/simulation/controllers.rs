@@ -230,7 +230,8 @@ impl World {
 fn alteration(from: NodeId, epoch: i64, request: &IsrChangeRequest) -> AlterIsr {
     let isr = request.isr.iter().map(|(id, known)| (*id, if *id == from { epoch } else { *known }));
     AlterIsr {
-        leader: (from, epoch),
+        leader: from,
+        broker_epoch: epoch,
         topic_id: request.topic_id,
         partition: 0,
         leader_epoch: request.leader_epoch,

@@ -14,6 +14,7 @@ use strandline_metadata::plan::{CorruptReplicaReport, ReplicaRepairAction};
 use strandline_replica::{CorruptReplica, LogScrubProgress, Partition};
 
 use super::brokers::{DATA, Message, spec};
+use super::failures::Crash;
 use super::{MIN_IN_SYNC, NODES, TOPIC, World};
 
 impl World {
@@ -52,7 +53,7 @@ impl World {
         let bit = 1 << self.one_of(8);
         let kind = if segment.is_closed { self.one_of(4) } else { 2 };
         if kind < 2 || self.chance(30) {
-            self.kill(id, false);
+            self.kill(id, Crash::Process);
         }
 
         let fs = self.nodes[&id].fs.clone();
@@ -118,9 +119,10 @@ impl World {
     pub(super) fn interrupt_repair(&mut self) {
         for id in NODES {
             let is_repairing = self.up(id).is_some_and(|up| !up.manager.repairing().is_empty());
-            if is_repairing && self.chance(10) && self.may_fall(id, false) {
+            if is_repairing && self.chance(10) && self.may_fall(id, Crash::Process) {
                 self.stats.interrupted_repairs += 1;
-                self.kill(id, self.may_fall(id, true));
+                let crash = if self.may_fall(id, Crash::PowerLoss) { Crash::PowerLoss } else { Crash::Process };
+                self.kill(id, crash);
             }
         }
     }

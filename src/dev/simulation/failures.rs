@@ -16,9 +16,19 @@ use strandline_protocol::ErrorCode;
 use super::brokers::DATA;
 use super::{NODES, TOPIC, World};
 
+/// How a broker crashes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Crash {
+    /// Only the process dies.
+    Process,
+    /// The machine loses power, and with it everything that was not synced.
+    PowerLoss,
+}
+
 impl World {
-    /// Kills a broker. With `power`, its machine also loses power, and with it everything that was not synced.
-    pub(super) fn kill(&mut self, id: NodeId, power: bool) {
+    /// Kills a broker.
+    pub(super) fn kill(&mut self, id: NodeId, crash: Crash) {
+        let power = crash == Crash::PowerLoss;
         let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.process.take()) else { return };
         drop(up);
         self.forget(id);
@@ -49,7 +59,7 @@ impl World {
 
     /// Kills a broker and gives it an empty disk, usually with a new directory id. The broker is marked as damaged.
     pub(super) fn lose_disk(&mut self, id: NodeId) {
-        self.kill(id, false);
+        self.kill(id, Crash::Process);
         self.lose_power(id, self.nodes[&id].fs.operations());
         self.stats.lost_disks += 1;
         let is_new = self.chance(70);
@@ -78,7 +88,7 @@ impl World {
             match kind {
                 0 if self.power_loss_epochs.is_empty() => self.stop(id),
                 0 => {}
-                _ => self.kill(id, false),
+                _ => self.kill(id, Crash::Process),
             }
         }
 
@@ -110,11 +120,11 @@ impl World {
     pub(super) fn stop(&mut self, id: NodeId) {
         // A broker that does not know its broker epoch cannot record which registration was stopped cleanly.
         let is_registered = self.nodes[&id].process.as_ref().is_some_and(|up| up.epoch.is_some());
-        if !is_registered && !self.may_fall(id, false) {
+        if !is_registered && !self.may_fall(id, Crash::Process) {
             return;
         }
 
-        let may_lose = self.may_fall(id, true);
+        let may_lose = self.may_fall(id, Crash::PowerLoss);
         let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.process.take()) else { return };
         let now = self.wall(id);
         let from = self.nodes[&id].fs.operations();
@@ -127,7 +137,7 @@ impl World {
 
         let node = self.nodes.get_mut(&id).unwrap();
         let is_marked = node.fs.stat(&Path::new(DATA).join(CLEAN_SHUTDOWN)).unwrap().is_some();
-        node.clean_shutdown_epoch = closed.is_ok().then_some(epoch).filter(|_| is_marked);
+        node.clean_shutdown_epoch = (closed.is_ok() && is_marked).then_some(epoch);
         let stopped = node.clean_shutdown_epoch;
         let to = node.fs.operations();
         self.stats.stopped += usize::from(stopped.is_some());
@@ -156,12 +166,12 @@ impl World {
     /// Stops a broker, because its only disk has failed.
     pub(super) fn stop_on(&mut self, id: NodeId, error: &dyn Display) {
         self.trace(|| format!("{id} cannot write: {error}"));
-        self.kill(id, false);
+        self.kill(id, Crash::Process);
     }
 
     /// Simulates a full disk: one of the next writes fails, and so do all later writes.
     pub(super) fn fill_disk(&mut self, id: NodeId) {
-        if !self.may_fall(id, false) {
+        if !self.may_fall(id, Crash::Process) {
             return;
         }
         let soon = self.one_of(10);

@@ -90,7 +90,9 @@ impl World {
         let mut counts: BTreeMap<ProducerId, usize> = producers.map(|producer| (producer.id, 0)).collect();
         for (offset, value) in self.acknowledged.iter().rev() {
             let (producer, sequence) = parse_value(value);
-            if let Some(count) = counts.get_mut(&producer).filter(|_| sequence % batch_len(producer) == 0) {
+            if let Some(count) = counts.get_mut(&producer)
+                && sequence % batch_len(producer) == 0
+            {
                 *count += 1;
             }
             if counts.values().all(|count| *count > 2 * IN_FLIGHT) {

@@ -86,6 +86,7 @@ use self::brokers::{Message, Node};
 use self::clients::Producer;
 use self::commits::Committer;
 use self::controllers::Controllers;
+use crate::failures::Crash;
 
 const NOW: Timestamp = 1_700_000_000_000;
 const TOPIC: &str = "flights";
@@ -321,9 +322,9 @@ impl World {
             972..=974 => self.reassign(),
             975..=982 => self.jump_clock(id),
             983..=988 => {
-                let power = self.chance(30) && self.may_fall(id, true);
-                if power || self.may_fall(id, false) {
-                    self.kill(id, power);
+                let power = self.chance(30) && self.may_fall(id, Crash::PowerLoss);
+                if power || self.may_fall(id, Crash::Process) {
+                    self.kill(id, if power { Crash::PowerLoss } else { Crash::Process });
                 }
             }
             989..=991 => self.fill_disk(id),
@@ -340,7 +341,7 @@ impl World {
             }
             1_002..=1_009 => self.cut_links.clear(),
             1_010..=1_011 => self.lose_messages(),
-            1_012 if self.may_fall(id, true) => self.lose_disk(id),
+            1_012 if self.may_fall(id, Crash::PowerLoss) => self.lose_disk(id),
             1_013 => self.end_all(),
             _ => {}
         }

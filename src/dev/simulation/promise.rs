@@ -37,11 +37,13 @@ use strandline_common::ids::NodeId;
 use strandline_metadata::image::{BrokerImage, PartitionImage};
 use strandline_metadata::{MetadataImage, MetadataRecord};
 
+use super::failures::Crash;
 use super::{MIN_IN_SYNC, NODES, TOPIC, World};
 
 impl World {
-    /// Returns whether a broker can crash, with a power loss if `power` is set, without losing acknowledged records.
-    pub(super) fn may_fall(&self, id: NodeId, power: bool) -> bool {
+    /// Returns whether a broker can crashin this way without losing acknowledged records.
+    pub(super) fn may_fall(&self, id: NodeId, crash: Crash) -> bool {
+        let power = crash == Crash::PowerLoss;
         if power && !self.corrupted.is_empty() {
             return false;
         }

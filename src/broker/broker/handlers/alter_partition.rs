@@ -107,8 +107,10 @@ fn to_alter_isr(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, w
     } else {
         partition.new_isr.iter().map(|id| (*id, -1)).collect()
     };
+    let (leader, broker_epoch) = leader;
     AlterIsr {
         leader,
+        broker_epoch,
         topic_id,
         partition: partition.partition_index,
         leader_epoch: partition.leader_epoch,

@@ -78,7 +78,8 @@ pub(super) fn pre_vote() -> VoteRequest<NodeId> {
 pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
     let seed = core.timeouts.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
     let mut rng = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
-    let (max_jitter, election_timeout) = core.timeouts.election;
+    let max_jitter = core.timeouts.max_election_jitter;
+    let election_timeout = core.timeouts.election;
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     let mut has_tried = false;
@@ -128,7 +129,7 @@ impl ControllerCore {
     /// Returns whether a leader or a candidate has sent a request within the election timeout.
     pub(super) fn has_contact(&self) -> bool {
         let last = *self.last_contact.lock();
-        !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timeouts.election.1
+        !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timeouts.election
     }
 
     /// Returns whether this node must reject pre-votes, because it is the leader, follows a leader, or is in an

@@ -170,7 +170,8 @@ impl ModelCheckerQuorumState {
 
     fn handle(&mut self, id: NodeId, event: CandidacyEvent) {
         let Some(candidacy) = &mut self.node(id).candidacy else { return };
-        let effects = candidacy.handle(event, false);
+        let has_contact = false;
+        let effects = candidacy.handle(event, has_contact);
         let is_campaigning = candidacy.is_campaigning();
         // Pre-votes change no state, and their responses are ignored once the campaign has started.
         self.messages.retain(|message| match message {
@@ -256,7 +257,13 @@ impl ModelCheckerQuorumState {
         };
         let has_two_leaders = self.elected.windows(2).any(|pair| pair[0].0 == pair[1].0);
         let is_lost = self.elected.iter().any(misses_committed);
-        has_two_leaders.then_some("a term has two leaders").or(is_lost.then_some("a leader lacks a committed entry"))
+        if has_two_leaders {
+            Some("a term has two leaders")
+        } else if is_lost {
+            Some("a leader lacks a committed entry")
+        } else {
+            None
+        }
     }
 }
 

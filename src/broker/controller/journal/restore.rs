@@ -7,7 +7,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_log::LogDir;
 use strandline_metadata::{MetadataImage, MetadataRecord};
 
-use super::{LatestSnapshot, MetadataLog, RestoredMetadataState};
+use super::{ActiveSegment, LatestSnapshot, MetadataLog, RestoredMetadataState};
 use crate::error::ControllerError;
 use crate::snapshot::{self, SnapshotId};
 use crate::types::{QuorumNode, StoredMembership, log_id, membership};
@@ -103,10 +103,14 @@ impl MetadataLog {
             batch.verify_crc().map_err(batch_error)?;
             let body = batch.body(batches::MAX_BATCH).map_err(batch_error)?;
 
-            for record in body.iter().filter(|_| !batch.is_control()) {
-                let record = record.map_err(batch_error)?;
-                if let Some(value) = record.value.filter(|_| record.offset >= end_offset) {
-                    snapshot::apply(&mut image, value, record.offset)?;
+            if !batch.is_control() {
+                for record in body.iter() {
+                    let record = record.map_err(batch_error)?;
+                    if record.offset >= end_offset
+                        && let Some(value) = record.value
+                    {
+                        snapshot::apply(&mut image, value, record.offset)?;
+                    }
                 }
             }
 
@@ -140,7 +144,7 @@ impl MetadataLog {
         }
 
         self.bytes_since_snapshot = 0;
-        self.clean_up(true, now)?;
+        self.clean_up(ActiveSegment::Roll, now)?;
         tracing::info!(name = id.name(), "took over the metadata log of a single controller");
         Ok(RestoredMetadataState {
             image,

@@ -123,8 +123,11 @@ async fn snapshot_has_kafka_header_footer_and_voters() {
         batch.verify_crc().unwrap();
         assert_eq!((batch.base_offset(), batch.partition_leader_epoch()), (next, 1));
         next = batch.next_offset();
-        for record in batch.body(1 << 20).unwrap().iter().filter(|_| batch.is_control()) {
-            kinds.push(ControlRecordType::from_key(record.unwrap().key.unwrap()).unwrap());
+        let body = batch.body(1 << 20).unwrap();
+        if batch.is_control() {
+            for record in body.iter() {
+                kinds.push(ControlRecordType::from_key(record.unwrap().key.unwrap()).unwrap());
+            }
         }
     }
     let begin = ControlRecordType::SnapshotHeader;

@@ -164,7 +164,9 @@ async fn last_copy_of_damaged_metadata_is_never_modified() {
         assert!(error.contains("__cluster_metadata-0") && error.contains("from a backup"), "{name}: {error}");
         assert!(contents(&quorum.disks[&1], METADATA_DIR) == damaged, "{name}");
 
-        if let Some((_, advice)) = error.split_once("remove ").filter(|_| voters == 1) {
+        if let Some((_, advice)) = error.split_once("remove ")
+            && voters == 1
+        {
             quorum.disks[&1].remove_file(Path::new(advice.split(' ').next().unwrap())).unwrap();
             quorum.run(1).await;
             assert!(has_topic(&quorum.nodes[&1], "in the snapshot"), "{name}");

@@ -75,7 +75,7 @@ async fn candidates_that_do_not_wait_for_slow_disks_never_win() {
         tokio::spawn(async move {
             loop {
                 core.clock.sleep(millis(random.random_range(75..225))).await;
-                if core.clock.monotonic() > *core.last_contact.lock() + core.timeouts.election.1 {
+                if core.clock.monotonic() > *core.last_contact.lock() + core.timeouts.election {
                     let _ = core.raft().trigger().elect().await;
                 }
             }

@@ -89,7 +89,7 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
         };
     };
 
-    let protocol = group.protocol_name().filter(|_| group.state() == ClassicGroupState::Stable);
+    let protocol = if group.state() == ClassicGroupState::Stable { group.protocol_name() } else { None };
     let members = group.members().values().map(|member| DescribedMember {
         member_id: member.member_id.clone(),
         group_instance_id: member.group_instance_id.clone(),

@@ -138,6 +138,13 @@ pub enum OffsetFetchSelection {
 /// A topic's name and committed offsets by partition. An offset is `None` if nothing was committed.
 pub type FetchedTopicOffsets = (String, Vec<(i32, Option<CommittedOffset>)>);
 
+/// The result of checking a group's offsets for expiration.
+pub(crate) struct ExpiredOffsets {
+    pub(crate) tombstones: Vec<GroupRecord>,
+    /// Whether the group has no offsets left once the tombstones are applied.
+    pub(crate) is_nothing_left: bool,
+}
+
 /// All committed offsets, by group, topic and partition.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct OffsetStore {
@@ -319,19 +326,21 @@ impl OffsetStore {
         (reply, records)
     }
 
-    /// Returns tombstones for a group's expired offsets, and whether the group has no offsets left afterwards.
+    /// Returns tombstones for a group's expired offsets.
     pub(crate) fn expire(
         &self,
         group: &dyn GroupOperations,
         now: Timestamp,
         retention_ms: i64,
         pending: &PendingTxnOffsets,
-    ) -> (Vec<GroupRecord>, bool) {
+    ) -> ExpiredOffsets {
         let has_pending = pending.of_group(group.id()).next().is_some();
-        let Some(topics) = self.groups.get(group.id()) else { return (Vec::new(), !has_pending) };
+        let Some(topics) = self.groups.get(group.id()) else {
+            return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: !has_pending };
+        };
         let expiry = group.expiry();
         if expiry == OffsetExpirationCondition::Never {
-            return (Vec::new(), false);
+            return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: false };
         }
 
         let mut records = Vec::new();
@@ -355,7 +364,7 @@ impl OffsetStore {
                 }
             }
         }
-        (records, is_nothing_left)
+        ExpiredOffsets { tombstones: records, is_nothing_left }
     }
 }
 

@@ -63,10 +63,14 @@ impl PendingTxnOffsets {
     /// Ends a producer's transaction. Returns the offset records to apply, which are none after an abort.
     pub(crate) fn end(&mut self, producer_id: ProducerId, committed: bool) -> Vec<GroupRecord> {
         let offsets = self.producers.remove(&producer_id).unwrap_or_default();
+        if !committed {
+            return Vec::new();
+        }
+
         let record = |((group_id, topic, partition), value): (GroupTopicPartition, Option<CommittedOffset>)| {
             value.map(|value| GroupRecord::Offset { group_id, topic, partition, value: Some(value) })
         };
-        offsets.into_iter().filter(|_| committed).filter_map(record).collect()
+        offsets.into_iter().filter_map(record).collect()
     }
 
     /// Returns tombstones for the pending offsets of deleted topics. `is_deleted` receives a topic's name and ID.

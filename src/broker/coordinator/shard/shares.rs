@@ -395,9 +395,10 @@ impl GroupCoordinatorShard {
 
     /// Sends the group's next share coordinator RPC, if it needs one and has none in flight.
     pub(super) fn call_for_states(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
-        let Some(group) = self.share_group(group_id).filter(|_| !self.shares.groups_with_rpc.contains(group_id)) else {
+        if self.shares.groups_with_rpc.contains(group_id) {
             return;
-        };
+        }
+        let Some(group) = self.share_group(group_id) else { return };
 
         let no_resets = ShareOffsetResets::new();
         let moves = self.shares.offset_resets.get(group_id).unwrap_or(&no_resets);

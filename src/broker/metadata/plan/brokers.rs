@@ -14,7 +14,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::configs::config_record;
 use super::{ApiError, FEATURES, MetadataRecordsResult, failover, features};
-use crate::image::{BrokerImage, EndpointImage, MetadataImage, PartitionImage, ResourceType};
+use crate::image::{BrokerImage, EndpointImage, MetadataImage, PartitionImage, ResourceType, SupportedFeature};
 use crate::records::{
     BrokerEndpoint, BrokerFeature, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, RegisterBrokerRecord,
     UnregisterBrokerRecord,
@@ -210,10 +210,7 @@ fn restart_changes(
 /// Returns whether an active broker registers again with the same settings.
 fn is_unchanged(previous: &BrokerImage, registration: &NewBrokerRegistration) -> bool {
     let endpoints = registration.endpoints.iter().map(EndpointImage::from);
-    let features = registration
-        .features
-        .iter()
-        .map(|feature| (feature.name.to_string(), feature.min_supported_version, feature.max_supported_version));
+    let features = registration.features.iter().map(SupportedFeature::from);
 
     previous.is_active()
         && previous.endpoints.iter().cloned().eq(endpoints)
@@ -233,7 +230,8 @@ pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataRecordsRe
         return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };
 
-    let mut records: Vec<_> = failover::leave_isrs_after_data_loss(image, id, true).collect();
+    let has_lost_logs = true;
+    let mut records: Vec<_> = failover::leave_isrs_after_data_loss(image, id, has_lost_logs).collect();
     let name = id.to_string();
     let keys = image.configs(ResourceType::Broker, &name).into_iter().flat_map(|configs| configs.keys());
     records.extend(keys.map(|key| config_record(ResourceType::Broker, &name, key, None)));

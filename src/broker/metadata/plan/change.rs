@@ -52,6 +52,12 @@ fn if_changed(new: &[NodeId], old: &[NodeId]) -> Option<Vec<NodeId>> {
     (new != old).then(|| new.to_vec())
 }
 
+struct ElectionResult {
+    leader: NodeId,
+    /// Whether the leader may be missing acknowledged records.
+    may_lack_records: bool,
+}
+
 /// Holds the requested state of a partition, and builds the record that changes it.
 #[derive(Debug)]
 pub(super) struct PartitionChangeBuilder<'a> {
@@ -131,7 +137,7 @@ impl<'a> PartitionChangeBuilder<'a> {
     /// Elects the leader and records it with its recovery state. A leader from outside the ISR becomes its only member.
     fn set_leader(&mut self, record: &mut PartitionChangeRecord, elr_enabled: bool) {
         let previous = self.previous;
-        let (leader, may_lack_records) = self.elect(elr_enabled);
+        let ElectionResult { leader, may_lack_records } = self.elect(elr_enabled);
 
         let has_removed_replica = previous.replicas.iter().any(|node| !self.replicas.contains(node));
         if leader != previous.leader || has_removed_replica {
@@ -159,7 +165,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
 
         // Without the feature, only the last in-sync replica has every record, so it stays in the ISR.
-        let emptied_broker = self.departing_broker.filter(|_| self.has_lost_logs && self.replicas.len() > 1);
+        let emptied_broker = if self.has_lost_logs && self.replicas.len() > 1 { self.departing_broker } else { None };
         if elr_enabled || !self.isr.is_empty() || emptied_broker.is_some() {
             record.isr = if_changed(&self.isr, &previous.isr);
         }
@@ -224,7 +230,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
-        let lost = self.departing_broker.filter(|_| self.may_have_lost_records);
+        let lost = if self.may_have_lost_records { self.departing_broker } else { None };
         let mut eligible: Vec<NodeId> = self.previous.isr.iter().chain(&self.previous.eligible).copied().collect();
         eligible.retain(|node| self.replicas.contains(node) && !self.isr.contains(node) && Some(*node) != lost);
         eligible.sort_unstable();
@@ -232,8 +238,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         self.eligible = eligible;
     }
 
-    /// Returns the new leader, and whether it may be missing acknowledged records.
-    fn elect(&self, elr_enabled: bool) -> (NodeId, bool) {
+    fn elect(&self, elr_enabled: bool) -> ElectionResult {
         let is_available = |node: &NodeId| {
             let is_active = || self.image.broker(*node).is_some_and(BrokerImage::is_active);
             Some(*node) != self.departing_broker && (Some(*node) == self.returning_broker || is_active())
@@ -244,23 +249,20 @@ impl<'a> PartitionChangeBuilder<'a> {
         if let Some(leader) =
             [self.previous.leader].iter().find(can_lead).or_else(|| self.replicas.iter().find(can_lead))
         {
-            return (*leader, false);
+            return ElectionResult { leader: *leader, may_lack_records: false };
         }
 
         let is_unknown = self.isr.is_empty() && self.eligible.is_empty();
-        let last_leaders = self
-            .previous
-            .last_known_eligible
-            .iter()
-            .filter(|_| elr_enabled && is_unknown && self.allows_unclean_election);
+        let may_elect_last_leader = elr_enabled && is_unknown && self.allows_unclean_election;
+        let last_leaders: &[NodeId] = if may_elect_last_leader { &self.previous.last_known_eligible } else { &[] };
         // A sole replica can be elected without comparing logs.
-        let any_replica =
-            self.replicas.iter().filter(|_| self.allows_unclean_election || is_unknown && self.replicas.len() == 1);
+        let may_elect_any = self.allows_unclean_election || is_unknown && self.replicas.len() == 1;
+        let any_replica: &[NodeId] = if may_elect_any { &self.replicas } else { &[] };
 
         let mut candidates = self.longest_log_replica.iter().chain(last_leaders).chain(any_replica);
         match candidates.find(|node| self.replicas.contains(node) && is_available(node)) {
-            Some(leader) => (*leader, true),
-            None => (NO_LEADER, false),
+            Some(leader) => ElectionResult { leader: *leader, may_lack_records: true },
+            None => ElectionResult { leader: NO_LEADER, may_lack_records: false },
         }
     }
 

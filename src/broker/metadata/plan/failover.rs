@@ -28,8 +28,10 @@ pub enum ElectionType {
 /// A leader's request to change the ISR (AlterPartition).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterIsr {
-    /// The leader, and its broker epoch.
-    pub leader: (NodeId, i64),
+    /// The leader that sent the request.
+    pub leader: NodeId,
+    /// The leader's broker epoch.
+    pub broker_epoch: i64,
     /// The topic id.
     pub topic_id: Uuid,
     /// The partition.
@@ -102,8 +104,11 @@ pub fn elect_unclean(
     let partitions = topics.flat_map(partition_indexes);
 
     let changes = partitions.filter_map(|(topic, index)| {
-        let mut change =
-            PartitionChangeBuilder::new(image, topic, index).filter(|_| topic.partitions[index].leader == NO_LEADER)?;
+        if topic.partitions[index].leader != NO_LEADER {
+            return None;
+        }
+
+        let mut change = PartitionChangeBuilder::new(image, topic, index)?;
         change.allows_unclean_election = true;
         change.finish()
     });
@@ -117,7 +122,7 @@ pub fn elect_unclean(
 /// leader has newer metadata than this controller, FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, INELIGIBLE_REPLICA for
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
 pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsResult {
-    let (leader, broker_epoch) = request.leader;
+    let AlterIsr { leader, broker_epoch, .. } = *request;
     check_broker_epoch(image, leader, broker_epoch)?;
 
     let Some(topic) = image.topic_by_id(request.topic_id) else {
@@ -167,7 +172,7 @@ fn check_leadership(name: &str, partition: &PartitionImage, request: &AlterIsr) 
         return Err(epoch_error(ErrorCode::FENCED_LEADER_EPOCH));
     }
 
-    let (leader, _) = request.leader;
+    let leader = request.leader;
     if partition.leader != leader {
         let message = format!("{name} is led by {}, not by {leader}", partition.leader);
         return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
@@ -185,7 +190,7 @@ fn validated_isr(
     partition: &PartitionImage,
     request: &AlterIsr,
 ) -> Result<Vec<NodeId>, ApiError> {
-    let (leader, _) = request.leader;
+    let leader = request.leader;
     let isr: Vec<NodeId> = request.isr.iter().map(|(node, _)| *node).collect();
 
     let are_replicas = isr.iter().all(|node| partition.replicas.contains(node));
@@ -386,7 +391,8 @@ pub(super) mod tests {
         let partition = &topic.partitions[0];
         let epoch = |id| image.broker(id).map_or(-1, |broker| broker.epoch);
         AlterIsr {
-            leader: (partition.leader, epoch(partition.leader)),
+            leader: partition.leader,
+            broker_epoch: epoch(partition.leader),
             topic_id: topic.id,
             partition: 0,
             leader_epoch: partition.leader_epoch,
@@ -422,15 +428,15 @@ pub(super) mod tests {
         let good = isr_request(&image, &[1, 2]);
         let code = |image: &MetadataImage, isr_request: &AlterIsr| alter_isr(image, isr_request).unwrap_err().code;
         for (wrong, expected) in [
-            (AlterIsr { leader: (1, 7), ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
-            (AlterIsr { leader: (9, 0), ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
+            (AlterIsr { leader: 1, broker_epoch: 7, ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
+            (AlterIsr { leader: 9, broker_epoch: 0, ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
             (AlterIsr { topic_id: Uuid::random(), ..good.clone() }, ErrorCode::UNKNOWN_TOPIC_ID),
             (AlterIsr { partition: 7, ..good.clone() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             (AlterIsr { leader_epoch: 1, ..good.clone() }, ErrorCode::NOT_CONTROLLER),
             (AlterIsr { partition_epoch: 1, ..good.clone() }, ErrorCode::NOT_CONTROLLER),
             (AlterIsr { leader_epoch: -1, ..good.clone() }, ErrorCode::FENCED_LEADER_EPOCH),
             (AlterIsr { partition_epoch: -1, ..good.clone() }, ErrorCode::INVALID_UPDATE_VERSION),
-            (AlterIsr { leader: (2, 2), ..good.clone() }, ErrorCode::INVALID_REQUEST),
+            (AlterIsr { leader: 2, broker_epoch: 2, ..good.clone() }, ErrorCode::INVALID_REQUEST),
             (isr_request(&image, &[2, 3]), ErrorCode::INVALID_REQUEST),
             (isr_request(&image, &[1, 1]), ErrorCode::INVALID_REQUEST),
             (isr_request(&image, &[1, 4]), ErrorCode::INVALID_REQUEST),

@@ -96,7 +96,10 @@ pub fn supported_by_all(image: &MetadataImage, name: &str, level: i16) -> bool {
 }
 
 fn supports(broker: &BrokerImage, name: &str, level: i16) -> bool {
-    broker.features.iter().any(|(known, min, max)| known == name && (*min..=*max).contains(&level))
+    broker
+        .features
+        .iter()
+        .any(|feature| feature.name == name && (feature.min_level..=feature.max_level).contains(&level))
 }
 
 /// Returns the automatic features whose level has never been set.
@@ -224,8 +227,9 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
     let local_range = supported.iter().find(|(known, ..)| known == name);
     is_supported(*level, || format!("Local controller {node}"), local_range.map(|(_, min, max)| (*min, *max)))?;
     for broker in image.brokers() {
-        let broker_range = broker.features.iter().find(|(known, ..)| known == name);
-        is_supported(*level, || format!("Broker {}", broker.id), broker_range.map(|(_, min, max)| (*min, *max)))?;
+        let feature = broker.features.iter().find(|feature| feature.name == *name);
+        let broker_range = feature.map(|feature| (feature.min_level, feature.max_level));
+        is_supported(*level, || format!("Broker {}", broker.id), broker_range)?;
     }
 
     let current = level_of(image, name);

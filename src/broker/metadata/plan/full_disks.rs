@@ -55,7 +55,11 @@ pub fn report_disk_state(image: &MetadataImage, id: NodeId, is_full: bool) -> Ve
         })];
     }
 
-    let topics = image.topics().filter(|_| is_full);
+    if !is_full {
+        return Vec::new();
+    }
+
+    let topics = image.topics();
     let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
     let in_sync = partitions.filter(|(topic, index)| topic.partitions[*index].isr.contains(&id));
     in_sync.filter_map(|(topic, index)| hand_over(image, topic, index)).map(MetadataRecord::PartitionChange).collect()
@@ -70,8 +74,10 @@ fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<
         return change.finish();
     }
 
-    let leader =
-        first_ready(image, &partition.replicas, &partition.isr).filter(|_| full_brokers.contains(&partition.leader))?;
+    if !full_brokers.contains(&partition.leader) {
+        return None;
+    }
+    let leader = first_ready(image, &partition.replicas, &partition.isr)?;
     Some(PartitionChangeRecord { leader, ..change_of(topic, index) })
 }
 

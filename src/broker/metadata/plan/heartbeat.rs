@@ -58,30 +58,29 @@ pub fn heartbeat(
         return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, message));
     }
 
-    let status = |is_fenced, may_stop| BrokerStatus { is_fenced, may_stop };
     if broker.fenced {
         // A broker that was cleared to shut down must register again to be unfenced, because this heartbeat may be a
         // delayed one.
         let may_lead =
             request.is_caught_up && !request.want_fence && !request.want_shut_down && !broker.in_controlled_shutdown;
         let records = if may_lead { failover::unfence_broker(image, id) } else { Vec::new() };
-        return Ok((status(!may_lead, request.want_shut_down), records));
+        return Ok((BrokerStatus { is_fenced: !may_lead, may_stop: request.want_shut_down }, records));
     }
 
     if request.want_shut_down {
         if leads(image, id) && !broker.in_controlled_shutdown {
-            return Ok((status(false, false), begin_shutdown(image, broker)));
+            return Ok((BrokerStatus { is_fenced: false, may_stop: false }, begin_shutdown(image, broker)));
         }
         // The broker leads nothing, or has already handed over its leaderships, so fence it and let it stop.
         let mut records = failover::fence_broker(image, id);
         if let Some(MetadataRecord::BrokerRegistrationChange(change)) = records.first_mut() {
             change.in_controlled_shutdown = 1;
         }
-        return Ok((status(true, true), records));
+        return Ok((BrokerStatus { is_fenced: true, may_stop: true }, records));
     }
 
     let records = if request.want_fence { failover::fence_broker(image, id) } else { Vec::new() };
-    Ok((status(request.want_fence, false), records))
+    Ok((BrokerStatus { is_fenced: request.want_fence, may_stop: false }, records))
 }
 
 /// Returns the record that adds a heartbeat's session timeout to the broker's registration, if it has changed. A new

@@ -99,7 +99,8 @@ impl CorruptReplicaReports {
         let healthy: Vec<NodeId> = partition.isr.iter().copied().filter(is_healthy).collect();
         let leader = match partition.leader {
             leader if leader == broker => first_ready(image, &partition.replicas, &healthy)?,
-            leader => healthy.contains(&leader).then_some(leader)?,
+            leader if healthy.contains(&leader) => leader,
+            _ => return None,
         };
 
         // Setting `leader` bumps the leader epoch, even if the leader is unchanged.

@@ -245,13 +245,13 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
 /// Inactive brokers get replicas only if there are too few active brokers, and never the first replica, which is the
 /// leader. Cordoned brokers get none.
 fn assign_round_robin(image: &MetadataImage, count: usize, factor: usize) -> Result<Vec<Vec<NodeId>>, ApiError> {
-    let in_state = |is_active: bool| -> Vec<(NodeId, Option<&str>)> {
-        let brokers = image.brokers().filter(|broker| broker.is_active() == is_active && !image.is_cordoned(broker.id));
-        brokers.map(|broker| (broker.id, broker.rack.as_deref())).collect()
-    };
+    let mut active = Vec::new();
+    let mut inactive = Vec::new();
+    for broker in image.brokers().filter(|broker| !image.is_cordoned(broker.id)) {
+        let brokers = if broker.is_active() { &mut active } else { &mut inactive };
+        brokers.push((broker.id, broker.rack.as_deref()));
+    }
 
-    let active = in_state(true);
-    let inactive = in_state(false);
     let assignable = active.len() + inactive.len();
     if factor > assignable || active.is_empty() {
         return Err(too_few_brokers_error(image, factor, active.len(), assignable));

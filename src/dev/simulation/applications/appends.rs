@@ -63,7 +63,10 @@ impl Simulation {
             let is_late = simulation.now() >= deadline;
             waiting.retain(|((topic, index), (at, epoch), replication)| {
                 let broker = &simulation.cluster.brokers[*at];
-                let partition = broker.partition().filter(|_| broker.epoch() == *epoch);
+                let partition = match broker.partition() {
+                    Some(partition) if broker.epoch() == *epoch => Some(partition),
+                    _ => None,
+                };
                 let done = partition.map_or(Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)), |leader| {
                     leader.replication_result(*replication)
                 });

@@ -400,7 +400,11 @@ impl Simulation {
     fn auto_commit(&mut self, id: usize) {
         let now = self.now();
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
-        let Some(interval) = consumer.auto_commit.filter(|_| consumer.next_commit <= now) else { return };
+        let Some(interval) = consumer.auto_commit else { return };
+        if now < consumer.next_commit {
+            return;
+        }
+
         consumer.next_commit = now + interval;
 
         let committer = self.committer(id);
@@ -432,7 +436,7 @@ impl Simulation {
 
     /// Returns the error that prevents a member from committing, if the group has removed it.
     fn removal(&self, id: usize) -> Option<ClientError> {
-        self.consumers[&id].member.removal().filter(|_| self.injected_bug != InjectedBug::ForgetsWhoItWas)
+        if self.injected_bug == InjectedBug::ForgetsWhoItWas { None } else { self.consumers[&id].member.removal() }
     }
 
     /// Commits `offsets`, or the current positions if `offsets` is `None`.

@@ -384,7 +384,9 @@ impl Simulation {
             let now = simulation.now();
             if let Some(producer) = simulation.producers.get_mut(&id) {
                 producer.longest_transaction = producer.longest_transaction(now);
-                producer.transaction_started_at = producer.transaction_started_at.filter(|_| ended.is_err());
+                if ended.is_ok() {
+                    producer.transaction_started_at = None;
+                }
             }
             then(simulation, ended);
         });

@@ -314,18 +314,20 @@ impl Simulation {
         };
 
         let mut answers = Vec::new();
-        for (name, partitions) in topics.iter().filter(|_| is_here.is_ok()) {
-            let stable = partitions.iter().map(|index| {
-                let read = |groups: &GroupCoordinatorShard| {
-                    let topics = OffsetFetchSelection::Named(vec![(name.to_string(), Uuid::ZERO, vec![*index])]);
-                    let fetched = groups.fetch_offsets(&group_id, &topics);
-                    let offset = fetched[0].1[0].1.as_ref().map_or(-1, |found| found.offset);
-                    let is_unstable = request.require_stable && groups.is_unstable(&group_id, name, *index);
-                    if is_unstable { (-1, ErrorCode::UNSTABLE_OFFSET_COMMIT) } else { (offset, ErrorCode::NONE) }
-                };
-                (*index, self.cluster.look_at_groups(read).unwrap())
-            });
-            answers.push((name.clone(), stable.collect::<Vec<_>>()));
+        if is_here.is_ok() {
+            for (name, partitions) in &topics {
+                let stable = partitions.iter().map(|index| {
+                    let read = |groups: &GroupCoordinatorShard| {
+                        let topics = OffsetFetchSelection::Named(vec![(name.to_string(), Uuid::ZERO, vec![*index])]);
+                        let fetched = groups.fetch_offsets(&group_id, &topics);
+                        let offset = fetched[0].1[0].1.as_ref().map_or(-1, |found| found.offset);
+                        let is_unstable = request.require_stable && groups.is_unstable(&group_id, name, *index);
+                        if is_unstable { (-1, ErrorCode::UNSTABLE_OFFSET_COMMIT) } else { (offset, ErrorCode::NONE) }
+                    };
+                    (*index, self.cluster.look_at_groups(read).unwrap())
+                });
+                answers.push((name.clone(), stable.collect::<Vec<_>>()));
+            }
         }
 
         let error_code = is_here.err().unwrap_or(ErrorCode::NONE);

@@ -78,7 +78,8 @@ impl World {
     /// Starts a broker, which applies its stale metadata before it registers.
     pub(super) fn start(&mut self, id: NodeId) {
         let node = &self.nodes[&id];
-        if let Some(cleaned_to) = node.cleaned_before_truncation.filter(|_| self.bug == InjectedBug::KeepsCleanerOffset)
+        if let Some(cleaned_to) = node.cleaned_before_truncation
+            && self.bug == InjectedBug::KeepsCleanerOffset
         {
             let offsets = [(TopicPartition::new(TOPIC, 0), cleaned_to)].into();
             checkpoint::write(node.fs.as_ref(), Path::new(DATA), checkpoint::CLEANER, &offsets).unwrap();
@@ -211,7 +212,8 @@ impl World {
     fn decide_isr_requests(&mut self, leader: NodeId) {
         while let Ok(request) = self.node(leader).process.as_mut().unwrap().isr_requests.try_recv() {
             let alteration = AlterIsr {
-                leader: (leader, self.broker_epoch(leader)),
+                leader,
+                broker_epoch: self.broker_epoch(leader),
                 topic_id: request.topic_id,
                 partition: 0,
                 leader_epoch: request.leader_epoch,

@@ -90,7 +90,9 @@ fn range(
         let mut start = 0;
         for (index, id) in (0..).zip(subscribers) {
             let end = start + per_member + i32::from(index < remainder);
-            if let Some(partitions) = assigned.get_mut(id).filter(|_| end > start) {
+            if end > start
+                && let Some(partitions) = assigned.get_mut(id)
+            {
                 partitions.insert(*topic, (start..end).collect());
             }
             start = end;

@@ -47,10 +47,10 @@ pub fn assign(
     builder.quota = StreamsTaskQuota::new(tasks.len(), members.len());
     let unassigned = tasks.iter().filter(|task| !builder.assign_active_to_owner(task)).collect::<Vec<_>>();
     let mut unassigned: Vec<&StreamsTaskId> =
-        unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, true)).collect();
+        unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, TaskRole::Active)).collect();
     unassigned.sort();
     for task in unassigned {
-        builder.assign_to_least_loaded(task, true);
+        builder.assign_to_least_loaded(task, TaskRole::Active);
     }
 
     let stateful_tasks = tasks.iter().rev().filter(|task| stateful.contains(&task.subtopology));
@@ -60,8 +60,8 @@ pub fn assign(
     builder.quota.fill(builder.members.values().map(|member| member.count()));
     for task in stateful_tasks {
         for _ in 0..standbys {
-            if !builder.assign_standby_to_owner(task) && !builder.assign_by_local_state(task, false) {
-                builder.assign_to_least_loaded(task, false);
+            if !builder.assign_standby_to_owner(task) && !builder.assign_by_local_state(task, TaskRole::Standby) {
+                builder.assign_to_least_loaded(task, TaskRole::Standby);
             }
         }
     }
@@ -113,6 +113,19 @@ impl StreamsMemberTasks<'_> {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TaskRole {
+    Active,
+    Standby,
+}
+
+/// A process's tasks per thread, as a fraction.
+#[derive(Debug, Clone, Copy)]
+struct ProcessLoad {
+    tasks: usize,
+    threads: usize,
+}
+
 #[derive(Debug)]
 struct TaskAssignmentBuilder<'a> {
     members: BTreeMap<&'a str, StreamsMemberTasks<'a>>,
@@ -157,19 +170,26 @@ impl<'a> TaskAssignmentBuilder<'a> {
         }
     }
 
-    /// Returns a process's load as a fraction: its number of tasks and its number of threads.
-    fn load(&self, process: &str) -> (usize, usize) {
+    fn load(&self, process: &str) -> ProcessLoad {
         let threads = self.members.values().filter(|member| member.process_id == process);
-        threads.fold((0, 0), |(tasks, count), member| (tasks + member.count(), count + 1))
+        let mut load = ProcessLoad { tasks: 0, threads: 0 };
+        for member in threads {
+            load.tasks += member.count();
+            load.threads += 1;
+        }
+        load
     }
 
     fn process_has(&self, process: &str, task: &StreamsTaskId) -> bool {
         self.members.values().any(|member| member.process_id == process && member.has(task))
     }
 
-    fn add_task(&mut self, id: &str, task: &StreamsTaskId, is_active: bool) {
+    fn add_task(&mut self, id: &str, task: &StreamsTaskId, role: TaskRole) {
         let Some(member) = self.members.get_mut(id) else { return };
-        let tasks = if is_active { &mut member.tasks.active } else { &mut member.tasks.standby };
+        let tasks = match role {
+            TaskRole::Active => &mut member.tasks.active,
+            TaskRole::Standby => &mut member.tasks.standby,
+        };
         tasks.insert(task.clone());
         let count = member.count();
         self.quota.update_if_reached(count);
@@ -183,7 +203,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
     /// assigned.
     fn assign_active_to_owner(&mut self, task: &StreamsTaskId) -> bool {
         let owner = self.previous_owners.get(task).copied().filter(|owner| self.has_room(owner));
-        owner.map(|owner| self.add_task(owner, task, true)).is_some()
+        owner.map(|owner| self.add_task(owner, task, TaskRole::Active)).is_some()
     }
 
     /// Assigns a standby task to the previous owner of the active task, if possible. Returns whether it was assigned.
@@ -193,15 +213,15 @@ impl<'a> TaskAssignmentBuilder<'a> {
             let process = self.members.get(owner).map_or("", |member| member.process_id);
             !self.process_has(process, task)
         });
-        owner.map(|owner| self.add_task(owner, task, false)).is_some()
+        owner.map(|owner| self.add_task(owner, task, TaskRole::Standby)).is_some()
     }
 
     /// Assigns a task to the least loaded member that has local state for it. Returns whether it was assigned.
-    fn assign_by_local_state(&mut self, task: &StreamsTaskId, is_active: bool) -> bool {
-        let mut best: Option<((usize, usize), usize, &str)> = None;
+    fn assign_by_local_state(&mut self, task: &StreamsTaskId, role: TaskRole) -> bool {
+        let mut best: Option<(ProcessLoad, usize, &str)> = None;
         for (_, _, id) in self.local_states.get(task).into_iter().flatten() {
             let Some(member) = self.members.get(id) else { continue };
-            if !is_active && self.process_has(member.process_id, task) {
+            if role == TaskRole::Standby && self.process_has(member.process_id, task) {
                 continue;
             }
 
@@ -215,15 +235,17 @@ impl<'a> TaskAssignmentBuilder<'a> {
         }
 
         let Some(id) = best.map(|(.., id)| id).filter(|id| self.has_room(id)) else { return false };
-        self.add_task(id, task, is_active);
+        self.add_task(id, task, role);
         true
     }
 
     /// Assigns a task to the least loaded member. A standby task is skipped if every process already has that task.
-    fn assign_to_least_loaded(&mut self, task: &StreamsTaskId, is_active: bool) {
+    fn assign_to_least_loaded(&mut self, task: &StreamsTaskId, role: TaskRole) {
         let processes: BTreeSet<&str> = self.members.values().map(|member| member.process_id).collect();
-        let mut least_loaded: Option<((usize, usize), &str)> = None;
-        for process in processes.into_iter().filter(|process| is_active || !self.process_has(process, task)) {
+        let mut least_loaded: Option<(ProcessLoad, &str)> = None;
+        for process in
+            processes.into_iter().filter(|process| role == TaskRole::Active || !self.process_has(process, task))
+        {
             let load = self.load(process);
             if least_loaded.is_none_or(|(known, _)| is_less(load, known)) {
                 least_loaded = Some((load, process));
@@ -240,16 +262,14 @@ impl<'a> TaskAssignmentBuilder<'a> {
 
         let threads = self.members.iter().filter(|(_, member)| member.process_id == process);
         if let Some(id) = threads.min_by_key(|(_, member)| member.count()).map(|(id, _)| *id) {
-            self.add_task(id, task, is_active);
+            self.add_task(id, task, role);
         }
     }
 }
 
 /// Returns whether the first load, in tasks per thread, is lower than the second.
-fn is_less(load: (usize, usize), other_load: (usize, usize)) -> bool {
-    let (tasks, threads) = load;
-    let (other_tasks, other_threads) = other_load;
-    tasks * other_threads < other_tasks * threads
+fn is_less(load: ProcessLoad, other_load: ProcessLoad) -> bool {
+    load.tasks * other_load.threads < other_load.tasks * load.threads
 }
 
 #[cfg(test)]

@@ -410,7 +410,7 @@ proptest! {
             for (index, reader) in readers.iter().enumerate() {
                 // A consumer stops reading when its session has expired.
                 let is_alive = last_beat.get(&index).is_some_and(|last| world.now - last < 45_000);
-                for partition in reader.owned.iter().filter(|_| is_alive) {
+                if !is_alive { continue; } for partition in &reader.owned {
                     let other = owners.insert(*partition, index);
                     prop_assert!(other.is_none(), "{:?} is read by {} and {:?}", partition, index, other);
                 }

@@ -44,7 +44,7 @@ fn apply_event(world: &mut World, clients: &mut [Option<Client>; 2], version: i1
     let name = |id: usize| ["a", "b"][id];
     match *event {
         Event::Init { id, with_current } => {
-            let current = clients[id].filter(|_| with_current).map(|client| client.producer);
+            let current = if with_current { clients[id].map(|client| client.producer) } else { None };
             if let Ok(producer) = world.init(name(id), current) {
                 clients[id] = Some(Client { producer, before: producer });
             }
