@@ -55,7 +55,6 @@ pub struct ConfigValues {
     layers: Vec<(ConfigSource, ConfigLayer)>,
     /// Dynamic broker configs for plug-ins, with their sources. Their values are never shown.
     unknown_configs: BTreeMap<String, ConfigSource>,
-    /// Per-listener overrides.
     listener_configs: ListenerOverrides,
     /// For a topic or group, the broker configuration to fall back to.
     base: Option<Arc<ConfigValues>>,

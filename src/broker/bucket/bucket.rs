@@ -92,7 +92,6 @@ pub(crate) struct ObjectStoreFsState {
 /// The progress of the upload rounds.
 #[derive(Debug, Default)]
 pub(crate) struct UploadRoundProgress {
-    /// The number of the last confirmed round.
     pub(crate) confirmed_round: u64,
     /// Set once uploads have stopped permanently. `Ok` means that the final round closed the data directory.
     final_result: Option<Result<(), BucketErrorKind>>,

@@ -45,7 +45,6 @@ pub(crate) struct DataDirInodeTable {
     grown_files: BTreeMap<FileId, Arc<CachedInode>>,
     last_id: FileId,
     pub(crate) pending: PendingUploadChanges,
-    /// The number of rounds started so far.
     pub(crate) started_rounds: u64,
     /// The number of bytes that the current round is uploading.
     pub(crate) bytes_in_round: u64,

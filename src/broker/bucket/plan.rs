@@ -14,7 +14,6 @@ use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 /// The thresholds for planning a round. Sizes are in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct UploadRoundLimits {
-    /// The maximum chunk size.
     pub(crate) max_chunk_bytes: u64,
     /// A file that grew by at least this much in one round is uploaded directly as chunks.
     pub(crate) min_chunk_growth: u64,

@@ -33,7 +33,6 @@ pub(crate) struct UploadedFileChunk {
 pub(crate) struct UploadedFile {
     pub(crate) modified: Timestamp,
     pub(crate) chunks: Vec<UploadedFileChunk>,
-    /// The total length of the chunks.
     pub(crate) chunked_len: u64,
     pub(crate) tail: Vec<Bytes>,
     pub(crate) len: u64,

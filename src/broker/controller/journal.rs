@@ -62,10 +62,8 @@ pub(super) struct MetadataLog {
     /// The index of the first entry in `entry_positions`.
     first_index: u64,
     entry_positions: VecDeque<RaftEntryPosition>,
-    /// The newest entries.
     recent_entries: VecDeque<LogEntry>,
     recent_bytes: usize,
-    /// The last purged entry.
     last_purged: Option<LogId>,
     snapshot: Option<LatestSnapshot>,
     /// When the last snapshot attempt started, or when the log was opened if there has been none since.
@@ -371,7 +369,8 @@ impl MetadataLog {
         Ok(())
     }
 
-    /// Returns the job that syncs all entries. Run it without locking the journal, then call [`MetadataLog::complete_flush`].
+    /// Returns the job that syncs all entries. Run it without locking the journal, then call
+    /// [`MetadataLog::complete_flush`].
     pub(super) fn flush_job(&self) -> Option<FlushJob> {
         self.log.flush_job()
     }

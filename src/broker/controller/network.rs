@@ -108,7 +108,6 @@ pub(super) struct QuorumPeers {
     /// When each voter last responded to a probe of the resigned leader, on the monotonic clock.
     pub(super) probe_response_times: Mutex<HashMap<NodeId, Duration>>,
     pub(super) staleness: StaleVoterDetector,
-    /// Whether this node has no controller listener (`fetching`).
     pub(super) fetches_log: bool,
     pub(super) fallback_listener: FallbackListener,
     pub(super) relay: ReplicationRelay,

@@ -22,7 +22,6 @@ const CHECKS_PER_TIMEOUT: u32 = 16;
 #[derive(Debug, Default)]
 pub struct BrokerSessions {
     sessions: BTreeMap<NodeId, BrokerSession>,
-    /// The brokers whose connection broke after their last heartbeat.
     disconnected: BTreeSet<NodeId>,
 }
 

@@ -47,7 +47,6 @@ pub(super) struct AppliedMetadataState {
     pub(super) image: RwLock<MetadataImage>,
     progress: Mutex<RaftApplyProgress>,
     subscribers: Mutex<Vec<mpsc::UnboundedSender<MetadataUpdate>>>,
-    /// The last entry that was applied.
     pub(super) last_applied: watch::Sender<Option<LogId>>,
     /// Notified when a snapshot is due.
     pub(super) snapshot_due: Notify,

@@ -107,11 +107,8 @@ pub struct GroupCoordinatorShard {
     config: GroupCoordinatorConfig,
     groups: BTreeMap<String, Group>,
     offsets: OffsetStore,
-    /// The effective configuration of each consumer group that has overrides.
     consumer_configs: BTreeMap<String, ConsumerGroupConfig>,
-    /// The effective configuration of each share group that has overrides.
     share_configs: BTreeMap<String, ShareGroupConfig>,
-    /// The effective configuration of each streams group that has overrides.
     streams_configs: BTreeMap<String, StreamsGroupConfig>,
     /// The member state numbering that every broker in the cluster can read.
     state_codes: MemberStateEncoding,
@@ -120,7 +117,6 @@ pub struct GroupCoordinatorShard {
     timers: CoordinatorTimers,
     writes: PendingGroupWrites,
     replay_counts: ReplayedRecordCounts,
-    /// The offsets that were committed in open transactions.
     pending_txn_offsets: PendingTxnOffsets,
     /// When to check for expired offsets next. `None` until the shard has been loaded.
     next_expiry: Option<Timestamp>,

@@ -92,13 +92,11 @@ const ON_WINDOWS: NodeId = 1;
 pub(super) struct Node {
     pub(super) fs: Arc<MemoryFs>,
     pub(super) clock: Arc<ManualClock>,
-    /// The wall clock's skew, in milliseconds.
     pub(super) clock_skew_ms: i64,
     /// Whether the disk is full, or soon will be.
     pub(super) is_disk_full: bool,
     /// The broker epoch at the last clean shutdown. Cleared on restart.
     pub(super) clean_shutdown_epoch: Option<i64>,
-    /// How many times the data directory has been given a new id.
     pub(super) format_count: u8,
     /// Whether the disk is slow, which delays everything that depends on it.
     pub(super) is_disk_slow: bool,

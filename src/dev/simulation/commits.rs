@@ -39,7 +39,6 @@ pub(super) struct Coordinator {
     partition: Arc<Partition>,
     /// The leader epoch in which the coordinator was loaded.
     epoch: LeaderEpoch,
-    /// Writes awaiting replication, with their offsets, in order.
     pending_writes: VecDeque<(CoordinatorWriteId, Offset, Option<PendingProduceAck>)>,
     /// The offset of the last write.
     last_written_offset: Offset,
@@ -48,7 +47,6 @@ pub(super) struct Coordinator {
 /// The consumer of the group.
 #[derive(Debug, Default)]
 pub(super) struct Committer {
-    /// The next offset to commit.
     next_offset: Offset,
     /// The pending commit's offset, and the broker it was sent to.
     pending_commit: Option<(Offset, NodeId)>,

@@ -109,7 +109,6 @@ struct World {
     nodes: BTreeMap<NodeId, Node>,
     producers: Vec<Producer>,
     committer: Committer,
-    /// Links that are cut, as pairs of sender and receiver.
     cut_links: BTreeSet<(NodeId, NodeId)>,
     messages: VecDeque<Message>,
     acknowledged: BTreeMap<Offset, String>,

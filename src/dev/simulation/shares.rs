@@ -90,7 +90,6 @@ struct Simulation {
     config: SharePartitionConfig,
     leader: Option<Leader>,
     leader_epoch: LeaderEpoch,
-    /// Writes from earlier leaders that are still in flight.
     late_writes: Vec<ShareUpdate>,
     log: Vec<ShareFetchBatchInfo>,
     log_start: Offset,

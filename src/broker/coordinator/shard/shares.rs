@@ -71,7 +71,6 @@ enum DeferredShareGroupReply {
 #[derive(Debug, Default)]
 pub(super) struct ShareGroupsState {
     deferred_replies: BTreeMap<String, Vec<DeferredShareGroupReply>>,
-    /// The groups that have an RPC in flight.
     groups_with_rpc: BTreeSet<String>,
     offset_resets: BTreeMap<String, ShareOffsetResets>,
 }

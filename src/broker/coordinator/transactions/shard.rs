@@ -117,11 +117,8 @@ pub(super) enum TxnMetadataLookupResult<'a> {
 /// The inputs to a decision, other than the request itself.
 #[derive(Debug)]
 pub(super) struct TxnRequestContext<'a> {
-    /// The transactional ID's current state.
     pub(super) current: TxnMetadataLookupResult<'a>,
-    /// The cluster's `transaction.version`.
     pub(super) transaction_version: i16,
-    /// An unused producer ID, if one has been allocated.
     pub(super) unused_producer_id: Option<ProducerId>,
     /// The current time.
     pub(super) now: Timestamp,
@@ -178,13 +175,11 @@ pub struct TxnCoordinatorShard {
     next_expiry: Option<Timestamp>,
     writes: BTreeMap<CoordinatorWriteId, TxnPostWriteActions>,
     next_write: u64,
-    /// The requests waiting for a producer ID, in arrival order.
     producer_id_requests: VecDeque<ProducerIdRequest>,
     /// The requests waiting for a transactional ID's in-flight change to finish.
     awaiting_transition: BTreeMap<String, Vec<TypedPendingRequestId<TxnCompletedReply>>>,
     /// Producer IDs that are allocated but not used yet.
     spare_ids: Vec<ProducerId>,
-    /// The cluster's `transaction.version`.
     transaction_version: i16,
     /// The leader epoch of the partition.
     epoch: LeaderEpoch,

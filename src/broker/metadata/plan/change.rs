@@ -79,13 +79,11 @@ pub(super) struct PartitionChangeBuilder<'a> {
     pub(super) returning_broker: Option<NodeId>,
     /// Whether the departing broker may have lost records.
     pub(super) may_have_lost_records: bool,
-    /// Whether the departing broker has lost its disk or entire logs.
     pub(super) has_lost_logs: bool,
     /// The replica with the longest log, elected if no replica is known to have every record.
     pub(super) longest_log_replica: Option<NodeId>,
     /// Whether any available replica may become the leader.
     pub(super) allows_unclean_election: bool,
-    /// Whether the leader has recovered its log.
     pub(super) has_leader_recovered: bool,
     /// The eligible replicas outside the ISR.
     eligible: Vec<NodeId>,

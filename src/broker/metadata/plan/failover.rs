@@ -72,8 +72,8 @@ pub fn leave_isrs(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = Met
     })
 }
 
-/// Like [`leave_isrs`], for a broker that restarted after an unclean shutdown. It may have lost records, so it also stops
-/// being an eligible leader replica. If it has lost its disk (`emptied`), it no longer counts as the last leader
+/// Like [`leave_isrs`], for a broker that restarted after an unclean shutdown. It may have lost records, so it also
+/// stops being an eligible leader replica. If it has lost its disk (`emptied`), it no longer counts as the last leader
 /// either.
 pub(super) fn leave_isrs_after_data_loss(
     image: &MetadataImage,

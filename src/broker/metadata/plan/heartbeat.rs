@@ -99,7 +99,8 @@ pub fn register_session(image: &MetadataImage, id: NodeId, session_timeout_ms: i
     }))
 }
 
-/// Starts a controlled shutdown: marks the broker as shutting down, and hands over its partitions (`failover::leave_isrs`).
+/// Starts a controlled shutdown: marks the broker as shutting down, and hands over its partitions
+/// (`failover::leave_isrs`).
 fn begin_shutdown(image: &MetadataImage, broker: &BrokerImage) -> Vec<MetadataRecord> {
     let change = BrokerRegistrationChangeRecord {
         broker_id: broker.id,

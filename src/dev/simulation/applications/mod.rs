@@ -120,7 +120,6 @@ struct Simulation {
     /// The placement of each partition, in the same order as `cluster.brokers`.
     placements: Vec<Location>,
     network: Network,
-    /// The current metadata.
     metadata: Arc<MetadataSnapshot>,
     events: BTreeMap<(Duration, u64), Event>,
     next_event: u64,

@@ -41,7 +41,6 @@ pub(super) struct Producer {
     coordinators: [Option<usize>; 2],
     /// Application calls that are waiting for their results.
     calls: Vec<(oneshot::Receiver<Result<()>>, Then)>,
-    /// A commit or abort that is waiting for the outstanding records to complete.
     pending_end: Option<(bool, Then)>,
     transactional_id: String,
     since: Duration,

@@ -68,7 +68,6 @@ pub(super) struct Programs {
     pub(super) sent: Vec<Sent>,
     /// The outcome of each transaction, indexed by transaction number.
     pub(super) transactions: Vec<Outcome>,
-    /// The orders that the readers received.
     pub(super) received_orders: BTreeSet<String>,
     /// The workers that have been started, as (consumer id, producer id).
     workers: Vec<(usize, usize)>,

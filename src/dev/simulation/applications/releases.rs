@@ -8,7 +8,6 @@ pub(super) struct Release {
     pub(super) name: &'static str,
     /// The highest supported version of each API for which it differs from the current release.
     max_versions: &'static [(ApiKey, i16)],
-    /// `transaction.version`
     pub(super) transaction_version: i16,
     /// Whether leaders ask the coordinator whether a partition is in a transaction.
     pub(super) verifies_transactions: bool,

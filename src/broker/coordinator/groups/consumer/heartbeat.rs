@@ -230,8 +230,8 @@ impl TopicMetadataSnapshot {
         Ok(TopicMetadataSnapshot::with_matches(image, group, request, matches))
     }
 
-    /// Resolves the subscribed topics, including the new `regex_matches` of regular expressions. Any other expression keeps
-    /// the matches that the group has cached.
+    /// Resolves the subscribed topics, including the new `regex_matches` of regular expressions. Any other expression
+    /// keeps the matches that the group has cached.
     pub fn with_matches(
         image: &MetadataImage,
         group: &ConsumerGroup,

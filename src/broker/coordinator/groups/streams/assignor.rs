@@ -129,7 +129,6 @@ struct ProcessLoad {
 #[derive(Debug)]
 struct TaskAssignmentBuilder<'a> {
     members: BTreeMap<&'a str, StreamsMemberTasks<'a>>,
-    /// The previous owner of each active task.
     previous_owners: BTreeMap<&'a StreamsTaskId, &'a str>,
     /// The members that have local state for each task: previous standbys first, then by descending restored offset.
     local_states: BTreeMap<&'a StreamsTaskId, Vec<(bool, i64, &'a str)>>,

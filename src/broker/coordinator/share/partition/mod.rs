@@ -70,7 +70,6 @@ pub type MemberId = Arc<str>;
 /// The delivery state of an in-flight record.
 #[derive(Debug, Clone, PartialEq)]
 struct InFlightRecord {
-    /// The delivery count.
     delivery_count: i16,
     state: InFlightRecordState,
 }
@@ -155,8 +154,8 @@ pub struct SharePartition {
 }
 
 impl SharePartition {
-    /// Creates a share partition from its persisted state. Pass `is_decided = false` if `start_offset` was just chosen, and
-    /// still has to be written.
+    /// Creates a share partition from its persisted state. Pass `is_decided = false` if `start_offset` was just chosen,
+    /// and still has to be written.
     pub fn load(
         config: SharePartitionConfig,
         start_offset: Offset,
