@@ -26,12 +26,18 @@ const MAX_CONCURRENT_UPLOADS: u64 = 64;
 /// A callback that reads a byte range from a file that has grown.
 pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<Bytes, BucketErrorKind> + Sync);
 
+/// What the next round uploads.
+struct RoundPlan {
+    is_checkpoint: bool,
+    pieces: Vec<FileRangeToUpload>,
+}
+
 /// Writes the journal of one epoch.
 #[derive(Debug)]
 pub(crate) struct JournalWriter {
     claim: WriterEpochClaim,
     /// The manifest as of the last confirmed round. It is also used to download files that are not cached.
-    table: Arc<Mutex<DataDirManifest>>,
+    manifest: Arc<Mutex<DataDirManifest>>,
     limits: UploadRoundLimits,
     /// The last checkpoint and the journal objects after it. `journal_bytes` counts the file data in those later
     /// objects.
@@ -41,23 +47,23 @@ pub(crate) struct JournalWriter {
 }
 
 impl JournalWriter {
-    /// Creates the writer for a claimed epoch. `table` must have been loaded after the claim.
+    /// Creates the writer for a claimed epoch. `manifest` must have been loaded after the claim.
     pub(crate) fn new(
         claim: WriterEpochClaim,
-        table: Arc<Mutex<DataDirManifest>>,
+        manifest: Arc<Mutex<DataDirManifest>>,
         limits: UploadRoundLimits,
     ) -> JournalWriter {
-        JournalWriter { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
+        JournalWriter { claim, manifest, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
     }
 
     /// Uploads a change set, and waits until the round is confirmed. Returns the objects that the round made obsolete.
-    pub(crate) async fn round(
+    pub(crate) async fn run_round(
         &mut self,
         objects: &dyn ObjectStoreOperations,
         change_set: DataDirChangeSet,
         read: FileRangeReader<'_>,
     ) -> Result<Vec<ObjectName>, BucketErrorKind> {
-        let (is_checkpoint, pieces) = self.plan(&change_set);
+        let RoundPlan { is_checkpoint, pieces } = self.plan(&change_set);
         let in_journal = bytes_in_journal(&pieces);
         let mut changes = self.upload(objects, pieces, read).await?;
         changes.extend(change_set.names.into_iter().map(|(name, entry)| DataDirManifestEdit::Name(name, entry)));
@@ -67,7 +73,7 @@ impl JournalWriter {
         objects.put(ObjectName::Journal(name), self.encode(name, change_set.is_last, &changes)).await?;
         self.claim.check_next(objects).await?;
 
-        let chunks = self.table.lock().apply(&changes, is_checkpoint);
+        let chunks = self.manifest.lock().apply(&changes, is_checkpoint);
         let mut garbage: Vec<ObjectName> = chunks.into_iter().map(ObjectName::Chunk).collect();
         self.journal_bytes += in_journal;
         if is_checkpoint {
@@ -78,14 +84,18 @@ impl JournalWriter {
         Ok(garbage)
     }
 
-    /// Returns whether the next round is a checkpoint, and the ranges that it uploads.
-    fn plan(&self, change_set: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
-        let table = self.table.lock();
-        let pieces = plan::pieces(&table, change_set, false, &self.limits);
+    fn plan(&self, change_set: &DataDirChangeSet) -> RoundPlan {
+        let table = self.manifest.lock();
+        let plan_round = |is_checkpoint| RoundPlan {
+            is_checkpoint,
+            pieces: plan::ranges_to_upload(&table, change_set, is_checkpoint, &self.limits),
+        };
+
+        let incremental = plan_round(false);
         let is_checkpoint = self.journal.is_empty()
             || self.journal.len() >= self.limits.journal_objects
-            || self.journal_bytes + bytes_in_journal(&pieces) >= self.limits.journal_bytes;
-        if is_checkpoint { (true, plan::pieces(&table, change_set, true, &self.limits)) } else { (false, pieces) }
+            || self.journal_bytes + bytes_in_journal(&incremental.pieces) >= self.limits.journal_bytes;
+        if is_checkpoint { plan_round(is_checkpoint) } else { incremental }
     }
 
     /// Uploads the ranges that become chunks, and returns the manifest edits for all ranges.
@@ -119,8 +129,8 @@ impl JournalWriter {
     /// Returns the bytes of a range. Reads them from the manifest's tail if possible, because the file may not be
     /// cached.
     fn bytes_of(&self, piece: &FileRangeToUpload, read: FileRangeReader<'_>) -> Result<Bytes, BucketErrorKind> {
-        if let Some(file) = self.table.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
-            let start = (piece.bytes.start - file.chunked) as usize;
+        if let Some(file) = self.manifest.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
+            let start = (piece.bytes.start - file.chunked_len) as usize;
             return Ok(Bytes::from(file.tail.concat()).slice(start..start + piece.len() as usize));
         }
         read(piece.file, piece.bytes.clone())
@@ -130,7 +140,7 @@ impl JournalWriter {
         if !name.is_checkpoint {
             return format::encode(name, is_last, changes);
         }
-        let mut whole = self.table.lock().clone();
+        let mut whole = self.manifest.lock().clone();
         whole.apply(changes, true);
         format::encode(name, is_last, &whole.as_changes())
     }

@@ -28,6 +28,12 @@ use super::{ControllerCore, election};
 /// How often to retry restarting openraft after a disk failure. A client's change also triggers a retry.
 const RESTART_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeepaliveTargets {
+    AllFollowers,
+    SilentFollowers,
+}
+
 /// The quorum's leader, as far as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct QuorumLeadership {
@@ -58,7 +64,7 @@ impl ControllerCore {
     /// Returns the term in which this node leads, once it has applied an entry from that term and can propose changes.
     pub(super) fn active_term(&self) -> Option<u64> {
         let term = self.leading_term()?;
-        let applied = *self.state.applied.borrow();
+        let applied = *self.state.last_applied.borrow();
         applied.is_some_and(|applied| applied.leader_id.term == term).then_some(term)
     }
 
@@ -74,7 +80,7 @@ impl ControllerCore {
     /// Returns whether this leader has resigned, or has heard from no majority for the quorum timeout.
     fn has_lost_quorum(&self) -> bool {
         let silent_ms = self.raft().data_metrics().borrow().millis_since_quorum_ack;
-        let quorum_timeout = self.timing.election.1 * 2;
+        let quorum_timeout = self.timeouts.election * 2;
         let is_silent = silent_ms.is_some_and(|silent_ms| u128::from(silent_ms) > quorum_timeout.as_millis());
         self.peers.has_resigned() || is_silent && !self.quorum_acknowledged_within(quorum_timeout)
     }
@@ -82,7 +88,8 @@ impl ControllerCore {
     /// Returns whether a committed change has removed this node from the voters. openraft would keep it as leader.
     fn is_removed_from_voters(&self) -> bool {
         let membership = self.raft().server_metrics().borrow().membership_config.clone();
-        !membership.voter_ids().any(|id| id == self.node.id) && *self.state.applied.borrow() >= *membership.log_id()
+        !membership.voter_ids().any(|id| id == self.node.id)
+            && *self.state.last_applied.borrow() >= *membership.log_id()
     }
 
     /// Returns whether a majority responded to replication or keepalives within `window`.
@@ -93,7 +100,11 @@ impl ControllerCore {
     /// Returns whether a majority responded to replication, keepalives or probes within `window`.
     fn quorum_reachable_within(&self, window: Duration) -> bool {
         let is_probed = |id| {
-            self.peers.probed.lock().get(&id).is_some_and(|probed_at| self.clock.monotonic() < *probed_at + window)
+            self.peers
+                .probe_response_times
+                .lock()
+                .get(&id)
+                .is_some_and(|probed_at| self.clock.monotonic() < *probed_at + window)
         };
         self.is_majority(|id| self.peers.has_answered_within(id, window) || is_probed(id))
     }
@@ -115,17 +126,17 @@ impl ControllerCore {
 
     /// Returns whether a follower has missed two heartbeats.
     fn is_silent(&self, voter: &QuorumNode) -> bool {
-        !self.peers.has_answered_within(voter.id, self.timing.heartbeat * 2)
+        !self.peers.has_answered_within(voter.id, self.timeouts.heartbeat * 2)
     }
 
-    /// Sends a keepalive to each silent follower, or to every follower if `to_all` is set.
-    fn send_keepalives(self: &Arc<ControllerCore>, to_all: bool) {
+    fn send_keepalives(self: &Arc<ControllerCore>, targets: KeepaliveTargets) {
         let vote = self.raft().server_metrics().borrow().vote;
         if !vote.committed || vote.leader_id.voted_for != Some(self.node.id) {
             return;
         }
 
-        for voter in self.other_voters().into_iter().filter(|voter| to_all || self.is_silent(voter)) {
+        let is_target = |voter: &QuorumNode| targets == KeepaliveTargets::AllFollowers || self.is_silent(voter);
+        for voter in self.other_voters().into_iter().filter(is_target) {
             let core = self.clone();
             self.spawn_request(async move { core.peers.send_keepalive(&voter, vote).await });
         }
@@ -138,7 +149,7 @@ impl ControllerCore {
             let core = self.clone();
             self.spawn_request(async move {
                 let Some((state, _)) = core.peers.request_vote(&voter, &election::pre_vote()).await else { return };
-                core.peers.probed.lock().insert(voter.id, core.clock.monotonic());
+                core.peers.probe_response_times.lock().insert(voter.id, core.clock.monotonic());
 
                 // A successor may be unable to connect to this node, so resume sending requests to discover it.
                 if state.vote.committed && Some(state.vote.leader_id.term) > core.leading_term() {
@@ -152,36 +163,40 @@ impl ControllerCore {
     fn current_leadership(&self) -> QuorumLeadership {
         // This must come first, because it borrows the metrics too. Two borrows at the same time would deadlock if
         // openraft wants to write the metrics in between.
-        let active_term = self.active_term().filter(|_| self.bootstrap.lock().is_none() && !self.has_lost_quorum());
-        let active_term = active_term.filter(|_| !self.identity.is_in_doubt());
+        let active_term = self.active_term();
+        let is_ready = active_term.is_some()
+            && self.bootstrap_records.lock().is_none()
+            && !self.has_lost_quorum()
+            && !self.identity.is_in_doubt();
 
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
         let is_leader = metrics.state == ServerState::Leader;
-        let is_us = is_leader && active_term == Some(metrics.vote.leader_id.term);
+        let is_us = is_leader && is_ready && active_term == Some(metrics.vote.leader_id.term);
 
-        let leader = metrics.current_leader.filter(|_| !is_leader || is_us);
-        let leader = leader.and_then(|id| membership.get_node(&id)).map(|voter| self.peers.located(voter));
+        let leader = if is_leader && !is_us { None } else { metrics.current_leader };
+        let leader = leader.and_then(|id| membership.get_node(&id)).map(|voter| self.peers.with_current_address(voter));
         // A node that is not in the quorum yet uses the leader from another node's response.
         let is_member = membership.get_node(&self.node.id).is_some();
-        let leader = leader.or_else(|| self.joining.reported_leader().filter(|_| !is_member));
+        let leader = if leader.is_none() && !is_member { self.join_state.reported_leader() } else { leader };
 
         QuorumLeadership { leader, epoch: epoch(metrics.vote.leader_id.term), is_us }
     }
 
     /// Writes the initial records of a new cluster, if this node is the leader and can propose changes.
     pub(super) async fn bootstrap(&self) -> Result<(), ApiError> {
-        let Some(records) = self.bootstrap.lock().clone().filter(|_| self.active_term().is_some()) else {
+        let Some(records) = self.bootstrap_records.lock().clone() else { return Ok(()) };
+        if self.active_term().is_none() {
             return Ok(());
-        };
+        }
 
         let decide = move |image: &MetadataImage| {
             let is_new = *image == MetadataImage::default();
             Ok(((), if is_new { records } else { Vec::new() }))
         };
         self.commit_change(decide).await?;
-        *self.bootstrap.lock() = None;
+        *self.bootstrap_records.lock() = None;
         Ok(())
     }
 
@@ -221,7 +236,7 @@ fn log_change(node: NodeId, previous: &QuorumLeadership, seen: &QuorumLeadership
 /// Watches the quorum until the controller stops: publishes the leader, and triggers snapshots that are due.
 pub(super) async fn watch_quorum(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
-    let mut applied = core.state.applied.subscribe();
+    let mut applied = core.state.last_applied.subscribe();
     let mut metrics = core.raft().server_metrics();
 
     loop {
@@ -264,7 +279,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
     let mut stalled_ticks = 0u32;
     // The number of heartbeats without a majority response. Counting ticks excludes time when this process is paused.
     let mut unanswered_ticks = 0u32;
-    let quorum_timeout = core.timing.election.1 * 2;
+    let quorum_timeout = core.timeouts.election * 2;
 
     loop {
         metrics.mark_unchanged();
@@ -277,15 +292,15 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
 
         tokio::select! {
             _ = raft_restarted.changed() => metrics = core.raft().server_metrics(),
-            () = async { core.clock.sleep(core.timing.heartbeat).await }, if is_leader => {
-                let operation = core.store.awaited.load(Ordering::Relaxed);
+            () = async { core.clock.sleep(core.timeouts.heartbeat).await }, if is_leader => {
+                let operation = core.store.awaited_operation.load(Ordering::Relaxed);
                 stalled_ticks = if operation == pending_operation { stalled_ticks + 1 } else { 0 };
                 pending_operation = operation;
-                let is_disk_stalled = operation != 0 && core.timing.heartbeat * stalled_ticks >= DISK_STALL_TIMEOUT;
+                let is_disk_stalled = operation != 0 && core.timeouts.heartbeat * stalled_ticks >= DISK_STALL_TIMEOUT;
 
                 let is_reachable = core.quorum_reachable_within(quorum_timeout);
                 unanswered_ticks = if is_reachable { 0 } else { unanswered_ticks.saturating_add(1) };
-                let is_isolated = core.timing.heartbeat * unanswered_ticks > quorum_timeout;
+                let is_isolated = core.timeouts.heartbeat * unanswered_ticks > quorum_timeout;
 
                 let is_unreachable = core.reachability.lock().has_resigned(core.clock.monotonic());
                 let is_slow = core.reachability.lock().has_resigned_as_slow(operation != 0, core.clock.monotonic());
@@ -308,7 +323,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
                         core.spawn(send_keepalives_if_responsive(core.clone()));
                     }
                 } else {
-                    core.send_keepalives(true);
+                    core.send_keepalives(KeepaliveTargets::AllFollowers);
                 }
             }
             changed = metrics.changed(), if !is_leader => if changed.is_err() {
@@ -323,8 +338,10 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
 async fn send_keepalives_if_responsive(core: Arc<ControllerCore>) {
     let raft = core.raft();
     tokio::select! {
-        alive = raft.with_raft_state(|_| ()) => if alive.is_ok() { core.send_keepalives(false) },
-        () = core.clock.sleep(core.timing.election.1) => {}
+        alive = raft.with_raft_state(|_| ()) => if alive.is_ok() {
+            core.send_keepalives(KeepaliveTargets::SilentFollowers);
+        },
+        () = core.clock.sleep(core.timeouts.election) => {}
     }
 }
 

@@ -36,10 +36,11 @@ pub struct QuorumTimeouts {
     pub heartbeat: Duration,
     /// How long a leader waits for a response before resending a request. The quorum cannot make progress if round
     /// trips take longer.
-    pub answer: Duration,
-    /// The maximum jitter and the election timeout. Once a leader has been silent for the election timeout, each voter
-    /// starts an election after a random delay of up to the maximum jitter.
-    pub election: (Duration, Duration),
+    pub response: Duration,
+    /// How long a leader may be silent before the voters start an election.
+    pub election: Duration,
+    /// The longest random delay between the election timeout and a voter's election.
+    pub max_election_jitter: Duration,
     /// The timeout for a proposed change, and for a request on a connection.
     pub request: Duration,
     /// The seed for the election jitter, or `None` for a random seed. Simulations set it to make runs reproducible.
@@ -54,13 +55,13 @@ impl QuorumTimeouts {
         let mut timing = QuorumTimeouts::default();
         let millis = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0)).max(MIN_ELECTION_TIMEOUT);
         if values.is_set(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS) {
-            timing.election.0 = millis(values.get(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS));
+            timing.max_election_jitter = millis(values.get(key::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS));
         }
         if values.is_set(key::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS) {
-            timing.election.1 = millis(values.get(key::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS));
+            timing.election = millis(values.get(key::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS));
         }
-        timing.heartbeat = timing.heartbeat.min(timing.election.1 / 4);
-        timing.answer = timing.answer.max(timing.election.1 * 2 / 3);
+        timing.heartbeat = timing.heartbeat.min(timing.election / 4);
+        timing.response = timing.response.max(timing.election * 2 / 3);
         timing
     }
 
@@ -73,8 +74,8 @@ impl QuorumTimeouts {
             enable_heartbeat: false,
             heartbeat_interval: 1,
             // openraft waits for votes for the minimum timeout, and rejects other candidates for the maximum timeout.
-            election_timeout_min: millis(self.election.1 - Duration::from_millis(1)),
-            election_timeout_max: millis(self.election.1),
+            election_timeout_min: millis(self.election - Duration::from_millis(1)),
+            election_timeout_max: millis(self.election),
             install_snapshot_timeout: millis(self.request),
             snapshot_policy: SnapshotPolicy::Never,
             // `election::run_election_timer` starts elections instead. openraft picks each node's random timeout only
@@ -86,7 +87,7 @@ impl QuorumTimeouts {
         let config = config.validate().map_err(|error| ControllerError::Ended(error.to_string()))?;
         // openraft also uses this interval as its request timeout. It may exceed the election timeout, because
         // followers receive keepalives while a response is pending.
-        Ok(Arc::new(Config { heartbeat_interval: millis(self.answer), ..config }))
+        Ok(Arc::new(Config { heartbeat_interval: millis(self.response), ..config }))
     }
 }
 
@@ -95,8 +96,9 @@ impl Default for QuorumTimeouts {
     fn default() -> QuorumTimeouts {
         QuorumTimeouts {
             heartbeat: Duration::from_millis(75),
-            answer: Duration::from_secs(1),
-            election: (Duration::from_millis(150), Duration::from_millis(300)),
+            response: Duration::from_secs(1),
+            election: Duration::from_millis(300),
+            max_election_jitter: Duration::from_millis(150),
             request: Duration::from_secs(30),
             seed: None,
         }
@@ -120,7 +122,7 @@ pub struct ControllerOptions {
     /// (`controller.quorum.auto.join.enable`).
     pub wants_vote: bool,
     /// Whether this node has no controller listener and fetches the log from the leader.
-    pub fetches: bool,
+    pub fetches_log: bool,
     /// How to connect to other nodes.
     pub dialer: NodeDialer,
     /// A network to use instead of `dialer`'s connections.
@@ -128,11 +130,11 @@ pub struct ControllerOptions {
     /// The clock for the timestamps in records and snapshots.
     pub clock: SharedClock,
     /// Whether an entry must be synced to disk before it is acknowledged.
-    pub durable: bool,
+    pub sync_writes: bool,
     /// The thresholds that trigger a snapshot.
-    pub limits: SnapshotThresholds,
+    pub snapshot_thresholds: SnapshotThresholds,
     /// The timeouts of the quorum.
-    pub timing: QuorumTimeouts,
+    pub timeouts: QuorumTimeouts,
     /// How long a node with damaged metadata waits for a peer that has a copy.
     pub repair_timeout: Duration,
 }
@@ -150,8 +152,8 @@ mod tests {
         let fetch = "controller.quorum.fetch.timeout.ms";
         let election = "controller.quorum.election.timeout.ms";
         let slow = timing(&[(fetch, "2000"), (election, "1000")]);
-        assert_eq!(slow.election, (Duration::from_secs(1), Duration::from_secs(2)));
-        assert_eq!((slow.heartbeat, slow.answer), (Duration::from_millis(75), Duration::from_secs(4) / 3));
+        assert_eq!((slow.max_election_jitter, slow.election), (Duration::from_secs(1), Duration::from_secs(2)));
+        assert_eq!((slow.heartbeat, slow.response), (Duration::from_millis(75), Duration::from_secs(4) / 3));
         for (fetch_ms, election_ms) in [("0", "0"), ("100", "3000"), ("2147483647", "0")] {
             timing(&[(fetch, fetch_ms), (election, election_ms)]).openraft(false).unwrap();
         }

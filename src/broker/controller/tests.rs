@@ -85,8 +85,9 @@ impl Net {
         travel().await;
         let is_cut = |from, to| self.cut.lock().contains(&(from, to));
         let node = self.nodes.lock().get(&to).and_then(Weak::upgrade);
-        let Some(node) = node.filter(|_| !is_cut(from, to)) else {
-            return Err(format!("{to} is not there"));
+        let node = match node {
+            Some(node) if !is_cut(from, to) => node,
+            _ => return Err(format!("{to} is not there")),
         };
         let request = R::from_bytes(request.to_bytes(0).unwrap(), 0).unwrap();
         let response = handler(node, request).await;
@@ -153,11 +154,11 @@ fn voter(id: NodeId) -> QuorumNode {
 async fn start(
     fs: &MemoryFs,
     clock: &Arc<ManualClock>,
-    limits: SnapshotThresholds,
+    snapshot_thresholds: SnapshotThresholds,
     (net, id, voters): (&Arc<Net>, NodeId, &[NodeId]),
 ) -> Result<Arc<Controller>, ControllerError> {
     let options = ControllerOptions { voters: voters.iter().map(|id| voter(*id)).collect(), ..options(net, voter(id)) };
-    start_with(fs, net, ControllerOptions { clock: clock.clone(), limits, ..options }).await
+    start_with(fs, net, ControllerOptions { clock: clock.clone(), snapshot_thresholds, ..options }).await
 }
 
 /// Returns the options for a controller with no configured peers.
@@ -176,14 +177,14 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
         voters: Vec::new(),
         bootstrap_servers: Vec::new(),
         wants_vote: false,
-        fetches: false,
+        fetches_log: false,
         dialer: NodeDialer::new(connector, None),
         network: Some(net.clone()),
         clock: ManualClock::new(NOW),
-        durable: true,
-        limits: NEVER,
+        sync_writes: true,
+        snapshot_thresholds: NEVER,
         repair_timeout: Duration::from_secs(60),
-        timing: QuorumTimeouts { seed: Some(1), ..QuorumTimeouts::default() },
+        timeouts: QuorumTimeouts { seed: Some(1), ..QuorumTimeouts::default() },
     }
 }
 

@@ -29,7 +29,7 @@ impl World {
     pub(super) fn run_maintenance(&mut self, id: NodeId) {
         let now = self.wall(id);
         let which = self.one_of(5);
-        let wrong = self.wrong;
+        let wrong = self.injected_bug;
         let Some(partition) = self.partition(id) else { return };
         let manager = &self.up(id).unwrap().manager;
 
@@ -77,8 +77,8 @@ impl World {
 
         let to = from + 1 + self.one_of(usize::try_from(to - from).unwrap()) as Offset;
         let start = partition.delete_records(to).unwrap();
-        self.deleted = self.deleted.max(start);
-        self.seen.deleted += 1;
+        self.deleted_to = self.deleted_to.max(start);
+        self.stats.deleted += 1;
         self.trace(|| format!("{id} deletes the records before {start}"));
     }
 
@@ -90,7 +90,9 @@ impl World {
         let mut counts: BTreeMap<ProducerId, usize> = producers.map(|producer| (producer.id, 0)).collect();
         for (offset, value) in self.acknowledged.iter().rev() {
             let (producer, sequence) = parse_value(value);
-            if let Some(count) = counts.get_mut(&producer).filter(|_| sequence % batch_len(producer) == 0) {
+            if let Some(count) = counts.get_mut(&producer)
+                && sequence % batch_len(producer) == 0
+            {
                 *count += 1;
             }
             if counts.values().all(|count| *count > 2 * IN_FLIGHT) {

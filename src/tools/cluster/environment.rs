@@ -148,7 +148,7 @@ impl BrokerSettings {
                 let keys = keys.of_mechanism(&mechanism);
                 let module = modules.iter().find(|(name, text)| name == section && is_module_of(text, &mechanism));
                 if let Some((_, text)) = module
-                    && keys.own(key::SASL_JAAS_CONFIG).flatten().is_none()
+                    && keys.prefixed_value(key::SASL_JAAS_CONFIG).flatten().is_none()
                 {
                     self.set(&keys.name_of(key::SASL_JAAS_CONFIG), text);
                 }

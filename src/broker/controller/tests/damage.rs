@@ -164,7 +164,9 @@ async fn last_copy_of_damaged_metadata_is_never_modified() {
         assert!(error.contains("__cluster_metadata-0") && error.contains("from a backup"), "{name}: {error}");
         assert!(contents(&quorum.disks[&1], METADATA_DIR) == damaged, "{name}");
 
-        if let Some((_, advice)) = error.split_once("remove ").filter(|_| voters == 1) {
+        if let Some((_, advice)) = error.split_once("remove ")
+            && voters == 1
+        {
             quorum.disks[&1].remove_file(Path::new(advice.split(' ').next().unwrap())).unwrap();
             quorum.run(1).await;
             assert!(has_topic(&quorum.nodes[&1], "in the snapshot"), "{name}");
@@ -208,8 +210,8 @@ async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
         quorum.disks.insert(2, crashed.clone());
         quorum.run(2).await;
         let core = &quorum.nodes[&2].core;
-        let has_entries =
-            core.store.journal.lock().end() >= RaftCommitPosition::read(&crashed, Path::new(&strays(&crashed)[0])).end;
+        let has_entries = core.store.journal.lock().end()
+            >= RaftCommitPosition::read(&crashed, Path::new(&strays(&crashed)[0])).end_offset;
         assert!(has_entries || core.peers.staleness.is_stale(), "at {at}");
         assert_eq!(strays(&crashed).len(), 1, "at {at}");
 

@@ -107,7 +107,7 @@ impl CommitOffsetsReply {
     }
 
     /// Replaces all successful results with an error.
-    pub(crate) fn failed(mut self, error: ErrorCode) -> CommitOffsetsReply {
+    pub(crate) fn with_error(mut self, error: ErrorCode) -> CommitOffsetsReply {
         for (_, partition) in self.topics.iter_mut().flat_map(|(_, partitions)| partitions).map(|p| ((), &mut p.1)) {
             if *partition == ErrorCode::NONE {
                 *partition = error;
@@ -137,6 +137,13 @@ pub enum OffsetFetchSelection {
 
 /// A topic's name and committed offsets by partition. An offset is `None` if nothing was committed.
 pub type FetchedTopicOffsets = (String, Vec<(i32, Option<CommittedOffset>)>);
+
+/// The result of checking a group's offsets for expiration.
+pub(crate) struct ExpiredOffsets {
+    pub(crate) tombstones: Vec<GroupRecord>,
+    /// Whether the group has no offsets left once the tombstones are applied.
+    pub(crate) is_nothing_left: bool,
+}
 
 /// All committed offsets, by group, topic and partition.
 #[derive(Debug, Default, Clone, PartialEq)]
@@ -169,16 +176,22 @@ impl OffsetStore {
     }
 
     /// Keeps an offset's current value visible to readers until the write `changed_by` is replicated.
-    pub(crate) fn keep(&mut self, group_id: &str, topic: &str, partition: i32, changed_by: CoordinatorWriteId) {
+    pub(crate) fn keep_replicated_value(
+        &mut self,
+        group_id: &str,
+        topic: &str,
+        partition: i32,
+        changed_by: CoordinatorWriteId,
+    ) {
         let current = self.groups.get(group_id).and_then(|topics| topics.get(topic)?.get(&partition));
-        self.replicated.keep(group_id, topic, partition, current, changed_by);
+        self.replicated.save_previous(group_id, topic, partition, current, changed_by);
     }
 
     /// Makes the offsets of a replicated write visible to readers.
-    pub(crate) fn advance(&mut self, records: &[GroupRecord], changed_by: CoordinatorWriteId) {
+    pub(crate) fn mark_replicated(&mut self, records: &[GroupRecord], changed_by: CoordinatorWriteId) {
         for record in records {
             if let GroupRecord::Offset { group_id, topic, partition, value } = record {
-                self.replicated.advance(group_id, topic, *partition, value.as_ref(), changed_by);
+                self.replicated.mark_replicated(group_id, topic, *partition, value.as_ref(), changed_by);
             }
         }
     }
@@ -313,19 +326,21 @@ impl OffsetStore {
         (reply, records)
     }
 
-    /// Returns tombstones for a group's expired offsets, and whether the group has no offsets left afterwards.
+    /// Returns tombstones for a group's expired offsets.
     pub(crate) fn expire(
         &self,
         group: &dyn GroupOperations,
         now: Timestamp,
         retention_ms: i64,
         pending: &PendingTxnOffsets,
-    ) -> (Vec<GroupRecord>, bool) {
+    ) -> ExpiredOffsets {
         let has_pending = pending.of_group(group.id()).next().is_some();
-        let Some(topics) = self.groups.get(group.id()) else { return (Vec::new(), !has_pending) };
+        let Some(topics) = self.groups.get(group.id()) else {
+            return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: !has_pending };
+        };
         let expiry = group.expiry();
         if expiry == OffsetExpirationCondition::Never {
-            return (Vec::new(), false);
+            return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: false };
         }
 
         let mut records = Vec::new();
@@ -349,7 +364,7 @@ impl OffsetStore {
                 }
             }
         }
-        (records, is_nothing_left)
+        ExpiredOffsets { tombstones: records, is_nothing_left }
     }
 }
 

@@ -28,8 +28,10 @@ pub enum ElectionType {
 /// A leader's request to change the ISR (AlterPartition).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterIsr {
-    /// The leader, and its broker epoch.
-    pub leader: (NodeId, i64),
+    /// The leader that sent the request.
+    pub leader: NodeId,
+    /// The leader's broker epoch.
+    pub broker_epoch: i64,
     /// The topic id.
     pub topic_id: Uuid,
     /// The partition.
@@ -42,11 +44,11 @@ pub struct AlterIsr {
     pub isr: Vec<(NodeId, i64)>,
 }
 
-/// Fences a broker, and gives up its leaderships and ISR memberships as [`leave`] does.
+/// Fences a broker, and gives up its leaderships and ISR memberships as [`leave_isrs`] does.
 pub fn fence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, 1)];
-    records.extend(leave(image, id));
+    records.extend(leave_isrs(image, id));
     records
 }
 
@@ -62,7 +64,7 @@ pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> 
 
 /// Removes a broker from its ISRs and moves its leaderships to other replicas. Without ELR, the last in-sync replica
 /// stays in the ISR. Also used for a controlled shutdown.
-pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
+pub fn leave_isrs(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
     each_change(image, is_affected, move |change| {
         change.departing_broker = Some(id);
@@ -70,18 +72,22 @@ pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = Metadata
     })
 }
 
-/// Like [`leave`], for a broker that restarted after an unclean shutdown. It may have lost records, so it also stops
-/// being an eligible leader replica. If it has lost its disk (`emptied`), it no longer counts as the last leader
+/// Like [`leave_isrs`], for a broker that restarted after an unclean shutdown. It may have lost records, so it also
+/// stops being an eligible leader replica. If it has lost its disk (`emptied`), it no longer counts as the last leader
 /// either.
-pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Iterator<Item = MetadataRecord> {
+pub(super) fn leave_isrs_after_data_loss(
+    image: &MetadataImage,
+    id: NodeId,
+    emptied: bool,
+) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |partition: &PartitionImage| {
         let is_last = emptied && partition.last_known_eligible.contains(&id);
         partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
     };
     each_change(image, is_affected, move |change| {
         change.departing_broker = Some(id);
-        change.lost = true;
-        change.emptied = emptied;
+        change.may_have_lost_records = true;
+        change.has_lost_logs = emptied;
         change.isr.retain(|node| *node != id);
     })
 }
@@ -98,9 +104,12 @@ pub fn elect_unclean(
     let partitions = topics.flat_map(partition_indexes);
 
     let changes = partitions.filter_map(|(topic, index)| {
-        let mut change =
-            PartitionChangeBuilder::new(image, topic, index).filter(|_| topic.partitions[index].leader == NO_LEADER)?;
-        change.unclean = true;
+        if topic.partitions[index].leader != NO_LEADER {
+            return None;
+        }
+
+        let mut change = PartitionChangeBuilder::new(image, topic, index)?;
+        change.allows_unclean_election = true;
         change.finish()
     });
     changes.take(max_partitions).map(MetadataRecord::PartitionChange).collect()
@@ -113,7 +122,7 @@ pub fn elect_unclean(
 /// leader has newer metadata than this controller, FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, INELIGIBLE_REPLICA for
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
 pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsResult {
-    let (leader, broker_epoch) = request.leader;
+    let AlterIsr { leader, broker_epoch, .. } = *request;
     check_broker_epoch(image, leader, broker_epoch)?;
 
     let Some(topic) = image.topic_by_id(request.topic_id) else {
@@ -130,7 +139,7 @@ pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsRe
     let mut change = PartitionChangeBuilder::new(image, topic, index).ok_or_else(unknown)?;
     change.isr = isr;
     // An ISR request implies that the leader has finished recovering its log.
-    change.recovered = true;
+    change.has_leader_recovered = true;
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
 }
 
@@ -163,7 +172,7 @@ fn check_leadership(name: &str, partition: &PartitionImage, request: &AlterIsr) 
         return Err(epoch_error(ErrorCode::FENCED_LEADER_EPOCH));
     }
 
-    let (leader, _) = request.leader;
+    let leader = request.leader;
     if partition.leader != leader {
         let message = format!("{name} is led by {}, not by {leader}", partition.leader);
         return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
@@ -181,7 +190,7 @@ fn validated_isr(
     partition: &PartitionImage,
     request: &AlterIsr,
 ) -> Result<Vec<NodeId>, ApiError> {
-    let (leader, _) = request.leader;
+    let leader = request.leader;
     let isr: Vec<NodeId> = request.isr.iter().map(|(node, _)| *node).collect();
 
     let are_replicas = isr.iter().all(|node| partition.replicas.contains(node));
@@ -248,8 +257,8 @@ pub fn elect_leader(
         ElectionType::Unclean => {
             // Records held only by the other replicas are lost.
             let changed = PartitionChangeBuilder::new(image, topic, index).and_then(|mut change| {
-                change.unclean = true;
-                change.longest = ends.longest(image, topic, index);
+                change.allows_unclean_election = true;
+                change.longest_log_replica = ends.longest(image, topic, index);
                 change.finish()
             });
             let record = changed.filter(|record| record.leader >= 0);
@@ -285,7 +294,7 @@ fn each_change(
 }
 
 /// Runs `change` on an empty change record for each affected partition, and returns the records that change something.
-pub(super) fn each(
+pub(super) fn change_partitions(
     image: &MetadataImage,
     is_affected: impl Fn(&PartitionImage) -> bool,
     change: impl Fn(&mut PartitionChangeRecord, &PartitionImage),
@@ -382,7 +391,8 @@ pub(super) mod tests {
         let partition = &topic.partitions[0];
         let epoch = |id| image.broker(id).map_or(-1, |broker| broker.epoch);
         AlterIsr {
-            leader: (partition.leader, epoch(partition.leader)),
+            leader: partition.leader,
+            broker_epoch: epoch(partition.leader),
             topic_id: topic.id,
             partition: 0,
             leader_epoch: partition.leader_epoch,
@@ -418,15 +428,15 @@ pub(super) mod tests {
         let good = isr_request(&image, &[1, 2]);
         let code = |image: &MetadataImage, isr_request: &AlterIsr| alter_isr(image, isr_request).unwrap_err().code;
         for (wrong, expected) in [
-            (AlterIsr { leader: (1, 7), ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
-            (AlterIsr { leader: (9, 0), ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
+            (AlterIsr { leader: 1, broker_epoch: 7, ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
+            (AlterIsr { leader: 9, broker_epoch: 0, ..good.clone() }, ErrorCode::STALE_BROKER_EPOCH),
             (AlterIsr { topic_id: Uuid::random(), ..good.clone() }, ErrorCode::UNKNOWN_TOPIC_ID),
             (AlterIsr { partition: 7, ..good.clone() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             (AlterIsr { leader_epoch: 1, ..good.clone() }, ErrorCode::NOT_CONTROLLER),
             (AlterIsr { partition_epoch: 1, ..good.clone() }, ErrorCode::NOT_CONTROLLER),
             (AlterIsr { leader_epoch: -1, ..good.clone() }, ErrorCode::FENCED_LEADER_EPOCH),
             (AlterIsr { partition_epoch: -1, ..good.clone() }, ErrorCode::INVALID_UPDATE_VERSION),
-            (AlterIsr { leader: (2, 2), ..good.clone() }, ErrorCode::INVALID_REQUEST),
+            (AlterIsr { leader: 2, broker_epoch: 2, ..good.clone() }, ErrorCode::INVALID_REQUEST),
             (isr_request(&image, &[2, 3]), ErrorCode::INVALID_REQUEST),
             (isr_request(&image, &[1, 1]), ErrorCode::INVALID_REQUEST),
             (isr_request(&image, &[1, 4]), ErrorCode::INVALID_REQUEST),

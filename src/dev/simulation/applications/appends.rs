@@ -63,7 +63,10 @@ impl Simulation {
             let is_late = simulation.now() >= deadline;
             waiting.retain(|((topic, index), (at, epoch), replication)| {
                 let broker = &simulation.cluster.brokers[*at];
-                let partition = broker.partition().filter(|_| broker.epoch() == *epoch);
+                let partition = match broker.partition() {
+                    Some(partition) if broker.epoch() == *epoch => Some(partition),
+                    _ => None,
+                };
                 let done = partition.map_or(Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)), |leader| {
                     leader.replication_result(*replication)
                 });
@@ -95,7 +98,7 @@ impl Simulation {
         }
         // Brokers before 3.6 accept a late batch after its transaction has ended, which leaves a hanging transaction.
         // No client can prevent that, so the simulation drops such batches.
-        if self.is_late && transactional_id.is_some() && !self.release.verifies {
+        if self.is_late && transactional_id.is_some() && !self.release.verifies_transactions {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
