@@ -44,7 +44,7 @@ pub(super) struct DiskStallMonitor {
 struct InFlightAppendCounter {
     in_progress: AtomicUsize,
     /// Set when the monitor is dropped, to stop the watchdog.
-    completed: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 /// Counts an append until it is dropped.
@@ -151,7 +151,7 @@ impl DiskStallMonitor {
 
 impl Drop for DiskStallMonitor {
     fn drop(&mut self) {
-        self.appends.completed.store(true, Ordering::SeqCst);
+        self.appends.is_stopped.store(true, Ordering::SeqCst);
         if let Some(Some(watchdog)) = self.watchdog.get() {
             watchdog.unpark();
         }
@@ -176,7 +176,7 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
         return None;
     }
     let run = move || {
-        while !appends.completed.load(Ordering::SeqCst) {
+        while !appends.is_stopped.load(Ordering::SeqCst) {
             // Do not use the broker's clock: its timers depend on the stalled worker.
             thread::sleep(TICK);
             match appends.in_progress.load(Ordering::SeqCst) {

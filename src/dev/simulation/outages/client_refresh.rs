@@ -94,7 +94,7 @@ fn no_connection_is_closed_after_a_clean_stop_or_a_kill() {
                 faulty.kill().await;
             }
 
-            assert_eq!(cluster.disconnects_from_survivors().await, []);
+            assert!(cluster.disconnects_from_survivors().await.is_empty());
             cluster
         });
     }
@@ -105,7 +105,7 @@ fn no_connection_is_closed_without_slow_broker_detection() {
     simulate(async {
         let cluster = Cluster::start_healed(&[("slow.broker.detection.enable", "false")]).await;
         cluster.wires.paused.set(&[FAULTY]);
-        assert_eq!(cluster.disconnects_from_survivors().await, []);
+        assert!(cluster.disconnects_from_survivors().await.is_empty());
         cluster.wires.paused.set(&[]);
         cluster
     });
