@@ -56,7 +56,7 @@ def test_producers_leave_a_frozen_leader_without_disturbing_healthy_partitions()
         cluster.broker(SILENT).pause()
         # librdkafka itself gives up on a request after 60 s. Its metadata requests go to random brokers, so one
         # producer in 250 is not freed.
-        until(lambda: count_resumed_producers() >= PRODUCERS // 2, "the producers to resume", seconds=45)
+        until("the producers resume", lambda: count_resumed_producers() >= PRODUCERS // 2, seconds=45)
         cluster.broker(SILENT).resume()
 
         for producer in producers:
