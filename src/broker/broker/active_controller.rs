@@ -128,6 +128,7 @@ impl ActiveController {
 
     /// Runs the active controller's background tasks until the future is dropped.
     async fn run_while_active(self: &Arc<Self>) {
+        // State from this node's previous term as the active controller is stale.
         *self.corrupt_replicas.lock() = CorruptReplicaReports::default();
         self.heartbeat_sources.lock().clear();
         *self.refresh_schedule.lock() = RefreshSchedule::default();
@@ -201,6 +202,7 @@ impl ActiveController {
             Some(_) => log_ends.lock().elect(image, id, max_wait, now),
             None => plan::elect_last_leader(image, id),
         };
+        // Most heartbeats elect nothing, so they need not queue behind other metadata changes.
         if self.metadata.read(|image| elect(image).is_empty()) {
             return;
         }
@@ -224,15 +226,16 @@ impl ActiveController {
         id: NodeId,
         reports: Vec<CorruptReplicaReport>,
     ) -> Vec<ReplicaRepairAction> {
-        let damage = self.corrupt_replicas.clone();
-        damage.lock().update(id, &reports);
+        let corrupt_replicas = self.corrupt_replicas.clone();
+        corrupt_replicas.lock().update(id, &reports);
 
-        let (actions, records) = self.metadata.read(|image| damage.lock().plan(image, id, &reports));
+        let (actions, records) = self.metadata.read(|image| corrupt_replicas.lock().plan(image, id, &reports));
         if records.is_empty() {
             return actions;
         }
 
-        let decide = move |image: &MetadataImage| Ok(damage.lock().plan(image, id, &reports));
+        // Plan again, because the metadata may change before this change gets its turn.
+        let decide = move |image: &MetadataImage| Ok(corrupt_replicas.lock().plan(image, id, &reports));
         self.metadata.change(decide).await.unwrap_or_else(|refusal| {
             // The next heartbeat tries again.
             tracing::debug!(broker = id, %refusal, "could not take damaged replicas out of service");
@@ -301,6 +304,7 @@ impl ActiveController {
         {
             let mut sessions = self.sessions.lock();
             sessions.reset(timeouts, now);
+            // The previous active controller's session is shortened by the time for which it has already been silent.
             if let Some((id, silent)) = predecessor {
                 sessions.silent_for(id, silent);
             }
@@ -330,6 +334,7 @@ impl ActiveController {
                 continue;
             }
 
+            // Heartbeats that have arrived but are still queued get a chance to renew their sessions.
             self.node.socket_clock.sleep(EXPIRY_GRACE_PERIOD).await;
             self.record_wakeup(Some(now + EXPIRY_GRACE_PERIOD));
             let expired = self.sessions.lock().take_expired(now);
@@ -449,7 +454,8 @@ impl ActiveController {
         self.node.shutdown.unless_begun(probing).await.unwrap_or(false)
     }
 
-    /// Fences a broker whose session has expired, and schedules the [turns](crate::client_refresh) that tell its clients.
+    /// Fences a broker whose session has expired, and schedules the [turns](crate::client_refresh) that tell its
+    /// clients.
     async fn fence_silent_broker(&self, id: NodeId) {
         let is_live = || self.metadata.read(|image| image.broker(id).is_some_and(|broker| !broker.fenced));
         let was_live = is_live();
@@ -482,6 +488,7 @@ impl ActiveController {
                 () = self.node.shutdown.begun() => return,
             }
 
+            // Stop if fencing has become another controller's job, or if the broker has a new session.
             if !self.metadata.is_active_controller()
                 || self.sessions.lock().is_alive(id, self.node.socket_clock.monotonic())
             {

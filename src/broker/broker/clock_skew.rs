@@ -11,8 +11,8 @@ use strandline_common::ids::{NodeId, Timestamp};
 
 /// The largest tolerated skew, in milliseconds. A heartbeat that is retried can carry a reading this old.
 pub(crate) const MAX_SKEW_MS: i64 = 30_000;
-/// The broker epoch in a controller-only node's heartbeats, which only exchange times. No registration has this epoch, so an
-/// older controller rejects them without side effects.
+/// The broker epoch in a controller-only node's heartbeats, which only exchange times. No registration has this epoch,
+/// so an older controller rejects them without side effects.
 pub(crate) const CLOCK_ONLY_EPOCH: i64 = -2;
 /// How long a node's reading counts towards the median.
 const MAX_READING_AGE: Duration = Duration::from_secs(30);

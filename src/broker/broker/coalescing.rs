@@ -71,7 +71,8 @@ impl ProduceCoalescer {
         }
     }
 
-    /// Stores the results of [`CoalescedAppendAction::AppendCoalesced`] for later requests, and returns the caller's own.
+    /// Stores the results of [`CoalescedAppendAction::AppendCoalesced`] for later requests, and returns the caller's
+    /// own.
     pub(super) fn store_results(
         &mut self,
         partition: &ProducePartitionKey,

@@ -90,7 +90,8 @@ pub struct Connection {
     pub(super) fetch_lock: tokio::sync::Mutex<()>,
     pub(super) fetch_config: FetchConfigCache,
     pub(super) queued_lookups: QueuedLookups,
-    /// Whether an injected fault has held or delayed a request on this connection. Later requests then wait for `hold_lock`.
+    /// Whether an injected fault has held or delayed a request on this connection. Later requests then wait for
+    /// `hold_lock`.
     pub(super) was_held: AtomicBool,
     /// Locked by a held or delayed request, so that later requests cannot overtake it.
     pub(super) hold_lock: tokio::sync::Mutex<()>,

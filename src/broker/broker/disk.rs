@@ -65,6 +65,8 @@ pub(super) async fn monitor_disk_space(
         let failures = failures.clone();
         node.shutdown.blocking(move || check_disk_space(&working, &failures)).await;
 
+        // Before the first report, let the followers replicate the last records. Otherwise, this broker would have to
+        // truncate them as a follower, which needs disk space.
         if disk_space.was_full() && !lifecycle.reports_full() {
             node.shutdown.unless_begun(node.socket_clock.sleep(FULL_DISK_REPORT_DELAY)).await;
         }
@@ -176,7 +178,10 @@ impl Broker {
                     if has_active_peers {
                         return Some(failure);
                     }
-                    tracing::error!(%failure, "a disk failed: this broker keeps running, because no other broker can lead");
+                    tracing::error!(
+                        %failure,
+                        "a disk failed: this broker keeps running, because no other broker can lead"
+                    );
                 }
 
                 tokio::select! {

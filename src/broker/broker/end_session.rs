@@ -27,6 +27,7 @@ impl Broker {
     }
 }
 
+/// Removes a member from a group of any type, by sending the request with which the member itself would leave.
 async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<(), ErrorCode> {
     let kind = |shard: &GroupCoordinatorShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
     let group_id = id.to_owned();

@@ -57,6 +57,8 @@ async fn watch_for_damage(partitions: Arc<LocalPartitions>, lifecycle: Arc<Broke
     }
 }
 
+/// Periodically verifies the checksums of the local logs. A pass advances by one rate-limited step per tick, and `pass`
+/// is `None` between passes.
 async fn scrub(partitions: Arc<LocalPartitions>) {
     let node = &partitions.node;
     let started_at = node.socket_clock.monotonic();

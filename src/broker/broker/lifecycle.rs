@@ -150,7 +150,7 @@ impl BrokerLifecycle {
         // A broker joins only once, so the endpoints are never replaced.
         let _ = self.node.endpoints.set(endpoints);
         let timeout_ms = self.node.values().get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS);
-        let within = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
 
         let joining = async {
             self.register().await?;
@@ -161,9 +161,10 @@ impl BrokerLifecycle {
 
         tokio::select! {
             joined = joining => joined,
-            () = self.node.socket_clock.sleep(within) => {
-                let cause = self.controller_channel.last_failure().map(|error| format!(" ({error})")).unwrap_or_default();
-                let message = format!("no controller registered broker {} within {within:?}: check whether a majority \
+            () = self.node.socket_clock.sleep(timeout) => {
+                let cause =
+                    self.controller_channel.last_failure().map(|error| format!(" ({error})")).unwrap_or_default();
+                let message = format!("no controller registered broker {} within {timeout:?}: check whether a majority \
                                         of the voters is running and reachable{cause}", self.node.id);
                 Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, message))
             }
@@ -221,6 +222,7 @@ impl BrokerLifecycle {
             min_supported_version: feature.min_supported_version,
             max_supported_version: feature.max_supported_version,
         });
+        // Before this process has registered (epoch -1), the previous epoch comes from the data directory.
         let previous_broker_epoch = match self.node.epoch() {
             -1 => self.replicas.dir().previous_broker_epoch().unwrap_or(-1),
             epoch => epoch,
@@ -268,6 +270,7 @@ impl BrokerLifecycle {
             let registration = self.metadata.read(|image| image.broker(id).map(|broker| (broker.epoch, broker.fenced)));
             match registration.filter(|(epoch, _)| *epoch == self.node.epoch()) {
                 Some((_, false)) if !is_fenced => return Ok(()),
+                // The image lacks this registration, and a heartbeat would ask to be fenced, so wait briefly for it.
                 None if self.node.socket_clock.monotonic() < first_heartbeat_at => {}
                 _ => is_fenced = self.heartbeat().await?.is_fenced,
             }
@@ -292,6 +295,7 @@ impl BrokerLifecycle {
             broker_id: id,
             broker_epoch: epoch,
             current_metadata_offset: self.metadata.published_offset(),
+            // A broker cannot lead with outdated metadata, a stalled disk, or a full disk that keeps it behind.
             want_fence: !has_own_registration || self.is_disk_hung() || self.reports_full() && self.is_behind(),
             is_full: self.reports_full(),
             want_shut_down,
@@ -310,6 +314,7 @@ impl BrokerLifecycle {
             ..Default::default()
         };
 
+        // Give up the lease first, because the controller may elect other leaders as soon as it gets the request.
         if request.want_fence {
             self.node.lease.revoke();
         }
@@ -358,8 +363,8 @@ impl BrokerLifecycle {
         });
     }
 
-    /// Returns the timers of this broker's session. A cluster's only broker cannot be replaced, so it gains nothing from
-    /// frequent heartbeats.
+    /// Returns the timers of this broker's session. A cluster's only broker cannot be replaced, so it gains nothing
+    /// from frequent heartbeats.
     fn timers(&self) -> BrokerTimers {
         let values = self.node.values();
         if self.metadata.has_other_brokers() {
@@ -491,6 +496,7 @@ impl BrokerLifecycle {
         let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
 
         let mut awaited = self.awaited_write.lock();
+        // Writes are numbered, so seeing the same number again means that the write is still pending.
         *awaited = write.map(|number| match *awaited {
             Some(known) if known.number == number => known,
             _ => AwaitedWrite { number, first_seen_at: now },
@@ -574,7 +580,9 @@ impl BrokerLifecycle {
         tokio::select! {
             () = self.request_shutdown() => {}
             () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {
-                tracing::warn!("no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership");
+                tracing::warn!(
+                    "no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership"
+                );
             }
         }
     }

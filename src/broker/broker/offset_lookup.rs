@@ -139,6 +139,8 @@ impl PartitionOffsets {
         Ok(TimestampLookup { record: self.record_if_visible(found.record, end, isolation)?, ..found })
     }
 
+    /// Finds the first record at or after `timestamp`. The object store is searched first, because its records are
+    /// older.
     async fn search(&self, timestamp: Timestamp, deadline: Duration) -> Result<TimestampLookup, OffsetLookupError> {
         loop {
             let local_start = self.partition.local_log_start_offset();

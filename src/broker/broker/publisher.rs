@@ -107,6 +107,8 @@ impl MetadataPublisher {
         self.node.shutdown.clone().spawn(self.run(applied, waiting));
     }
 
+    /// Applies metadata updates in order until shutdown. A sender from `waiting` is signaled once all earlier updates
+    /// have been applied.
     async fn run(
         self,
         mut applied: mpsc::UnboundedReceiver<MetadataUpdate>,
@@ -127,6 +129,7 @@ impl MetadataPublisher {
                 // Changes made before this request are in `applied`, which this biased select drains first.
                 waiter = waiting.recv() => match waiter {
                     Some(waiter) => {
+                        // Until the broker has joined, its image may be stale, so this work is postponed until then.
                         if !has_reconciled && self.metadata.has_joined() {
                             self.remove_reassigned_replicas().await;
                             self.open_deferred().await;
@@ -166,6 +169,7 @@ impl MetadataPublisher {
         self.publish_partitions(partitions).await;
     }
 
+    /// Applies one metadata update to this broker's replicas, coordinators and configs.
     async fn publish(&self, update: MetadataUpdate, known: &mut AppliedTopicMetadata) {
         let (offset, delta) = match update {
             MetadataUpdate::Snapshot => return self.publish_all(known).await,
@@ -179,6 +183,7 @@ impl MetadataPublisher {
             self.note_full_disks();
         }
 
+        // Changes apply only to open partitions, so a partition that is being opened would miss this one.
         self.partitions.until_opened().await;
         if !delta.removed_topics.is_empty() {
             self.topics_removed(delta.removed_topics, known).await;
@@ -214,8 +219,8 @@ impl MetadataPublisher {
     async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
         let image_offset = self.metadata.controller.last_applied();
         self.note_full_disks();
+        // Changes apply only to open partitions, so a partition that is being opened would miss them.
         self.partitions.until_opened().await;
-
         let open_topic_ids: Vec<Uuid> =
             self.partitions.replicas.all_open().iter().map(|partition| partition.topic_id()).collect();
         let (removed_ids, partitions) = self.metadata.read(|image| {
@@ -231,6 +236,7 @@ impl MetadataPublisher {
         self.configure_mirror_topics().await;
         self.publish_partitions(partitions).await;
 
+        // An empty name stands for the cluster-wide broker configs. This also reconfigures every open partition.
         self.configs_changed(ResourceType::Broker, "").await;
         self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
@@ -240,13 +246,14 @@ impl MetadataPublisher {
     /// Applies the configs of topics that have stopped mirroring. This must happen before a replica becomes the leader.
     /// Otherwise, a mirror could append beyond the end offset that a failover read from the previous leader.
     async fn configure_mirror_topics(&self) {
-        let has_left = |image: &MetadataImage, name: &str| {
+        let has_stopped_mirroring = |image: &MetadataImage, name: &str| {
             let state = image.topic_config(name, topic::MIRROR_STATE.name());
             state.is_some_and(|state| state != strandline_config::mirror::MIRRORING)
         };
 
         let mut open = self.partitions.replicas.all_open();
-        self.metadata.read(|image| open.retain(|partition| has_left(image, &partition.id().topic)));
+        self.metadata.read(|image| open.retain(|partition| has_stopped_mirroring(image, &partition.id().topic)));
+        // Only partitions that are still configured as mirrors need the update.
         open.retain(|partition| partition.mirror_refusal().is_some());
 
         let topics: BTreeSet<&str> = open.iter().map(|partition| partition.id().topic.as_str()).collect();
@@ -258,7 +265,7 @@ impl MetadataPublisher {
     /// Applies the image's state of these partitions to the replicas.
     async fn publish_partitions(&self, partitions: BTreeSet<(Uuid, i32)>) {
         let has_joined = self.metadata.has_joined();
-        let mut coordinated: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+        let mut coordinator_partitions: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         let mut needs_heartbeat = false;
 
         let specs: Vec<PartitionSpec> = self.metadata.read(|image| {
@@ -269,7 +276,7 @@ impl MetadataPublisher {
                     continue;
                 };
                 if let Some(internal) = InternalTopic::find_by_name(&topic.name) {
-                    coordinated.entry(internal.name).or_default().push(index);
+                    coordinator_partitions.entry(internal.name).or_default().push(index);
                 }
 
                 let replicas = &self.partitions.replicas;
@@ -306,7 +313,7 @@ impl MetadataPublisher {
             self.lifecycle.trigger_heartbeat();
         }
 
-        for (topic, indexes) in coordinated {
+        for (topic, indexes) in coordinator_partitions {
             self.coordinators.leaders_changed(topic, &indexes);
         }
     }
@@ -332,7 +339,8 @@ impl MetadataPublisher {
         }
     }
 
-    /// Removes the committed offsets, partitions and files of deleted topics. Each checkpoint file is rewritten only once.
+    /// Removes the committed offsets, partitions and files of deleted topics. Each checkpoint file is rewritten only
+    /// once.
     async fn remove_topics(&self, topics: AppliedTopicMetadata) {
         let names: Vec<&str> = topics.values().map(|(name, _)| name.as_str()).collect();
         self.coordinators.topics_deleted(&names);

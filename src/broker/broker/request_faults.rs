@@ -172,6 +172,7 @@ impl RequestFaults {
                 if !selection.matches(fault.topic.as_deref(), parts) {
                     continue;
                 }
+                // Every matching fault counts the request towards its `skip`, but at most one fault is triggered.
                 if selection.skip > 0 {
                     selection.skip -= 1;
                 } else if triggered.is_none() {

@@ -86,6 +86,7 @@ impl RequestLogEntry {
             records.extend(partitions.map(|partition| partition.records.as_ref()));
         }
 
+        // The partition entries were collected in message order, so they line up with `records`.
         for (part, records) in entry.parts.iter_mut().filter(|part| part.partition.is_some()).zip(records) {
             part.records = Some(records.map_or(0, count));
         }
@@ -153,6 +154,7 @@ impl RequestLogEntry {
             });
         }
 
+        // Only the innermost struct that names a topic or a partition gets an entry.
         let has_nested_parts = self.parts.len() != part_count;
         let is_named = part.topic.is_some() || part.partition.is_some();
         if !has_nested_parts && part != outer && is_named {

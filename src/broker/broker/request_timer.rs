@@ -69,6 +69,7 @@ impl RequestTimer<'_> {
     pub(crate) async fn wait_until(&mut self, deadline: Duration) -> WaitEnd {
         loop {
             let timer = match &mut self.running {
+                // Reuse a timer that fires no later than the deadline. If it fires early, the loop starts another.
                 Some(timer) if timer.deadline <= deadline => timer,
                 slot => slot.insert(RunningTimer::start(self.clock, self.shutdown, deadline)),
             };
@@ -137,7 +138,9 @@ mod tests {
             let began_at = clock.monotonic();
             let mut timer = spare.lend(&clock, &shutdown);
             tokio::select! {
-                end = timer.wait_until(began_at + Duration::from_millis(timeout_ms)) => assert_eq!(end, WaitEnd::Deadline),
+                end = timer.wait_until(began_at + Duration::from_millis(timeout_ms)) => {
+                    assert_eq!(end, WaitEnd::Deadline)
+                }
                 () = clock.sleep(Duration::from_millis(cancel_after_ms)) => {}
             }
             assert_eq!(clock.monotonic() - began_at, Duration::from_millis(timeout_ms.min(cancel_after_ms)));

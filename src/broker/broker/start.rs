@@ -145,11 +145,13 @@ impl Broker {
 
             let (cancel, _cancel_on_drop) = Shutdown::scoped();
             let claim_options = options.clone();
+            // The data directory is in an object store, so claim it first. Dropping this future cancels the claim.
             let bucket = blocking(move || takeover::claim(&url, &claim_options, cancel)).await?;
 
             let options = BrokerOptions { file_system: bucket.clone(), sync_metadata: true, ..options };
             let broker = Broker::open_in(options, config, Some(bucket.clone())).await.map_err(|error| {
                 bucket.kill();
+                // A failure of the store is the more likely root cause, so it takes precedence.
                 bucket.failure().map_or(error, BrokerStartError::Bucket)
             })?;
 
@@ -317,8 +319,8 @@ impl Broker {
         })
     }
 
-    /// Commits Iceberg tables and uploads closed segments ahead of a shutdown, because a short-lived cluster may never reach
-    /// their intervals. Only the first call has an effect.
+    /// Commits Iceberg tables and uploads closed segments ahead of a shutdown, because a short-lived cluster may never
+    /// reach their intervals. Only the first call has an effect.
     pub fn drain(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if !self.metadata.has_joined() || self.is_drained.swap(true, Ordering::Relaxed) {
@@ -344,7 +346,8 @@ impl Broker {
                 () = draining => {}
                 () = self.node.socket_clock.sleep(DRAIN_TIMEOUT) => tracing::warn!(
                     node = self.node.id,
-                    "Iceberg commits or segment uploads did not finish within {DRAIN_TIMEOUT:?}: they resume after a restart"
+                    "Iceberg commits or segment uploads did not finish within {DRAIN_TIMEOUT:?}: they resume \
+                     after a restart"
                 ),
             }
         })
@@ -406,7 +409,9 @@ impl Broker {
                     tracing::error!(node, "shutdown timed out: giving up waiting for {what}");
                     return Err(BrokerStartError::StopTimedOut(what));
                 }
-                () = clock.sleep(SLOW_SHUTDOWN_LOG_INTERVAL) => tracing::warn!(node, "shutdown is slow: still waiting for {what}"),
+                () = clock.sleep(SLOW_SHUTDOWN_LOG_INTERVAL) => {
+                    tracing::warn!(node, "shutdown is slow: still waiting for {what}")
+                }
             }
         }
     }
@@ -563,6 +568,8 @@ async fn open_replicas(
     let opening = blocking(move || {
         disk_space.measure();
         let mut replicas = ReplicaManager::with_metrics(dir, clock, socket_clock, metrics)?;
+        // Both steps matter only in a multi-node cluster. The second postpones work that needs current
+        // metadata until the broker has joined.
         if !is_single_node {
             replicas.find_short_logs();
             replicas.begin_deferring();

@@ -92,7 +92,11 @@ impl ObjectStoreCheckpoint {
     ) -> ObjectStoreCheckpoint {
         let path = root.join(STORE_CHECKPOINT);
         let text = read_file(fs.as_ref(), &path, MAX_LEN).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "could not read what this broker has seen in the object store"
+            );
             None
         });
 
@@ -139,6 +143,7 @@ impl ObjectStoreCheckpoint {
         if let Some(known) = known {
             self.compare(directory, known, number)?;
         }
+        // An empty directory may mean that this is the wrong store, so also check the most recently changed one.
         if number.is_none() || !self.is_confirmed.load(Ordering::Relaxed) {
             self.confirm_except(Some(directory)).await?;
         }
@@ -186,8 +191,9 @@ impl ObjectStoreCheckpoint {
         }
         self.is_confirmed.store(false, Ordering::Relaxed);
         Err(RemoteStorageError::Behind(format!(
-            "{} is missing data that this broker has seen there, because {directory} lacks its file number {known}: mount the \
-             store's volume, or correct object.store.url. If the rest is permanently lost, stop the broker and remove {}",
+            "{} is missing data that this broker has seen there, because {directory} lacks its file number \
+             {known}: mount the store's volume, or correct object.store.url. If the rest is permanently lost, stop \
+             the broker and remove {}",
             self.files.url(),
             self.path.display()
         )))
@@ -205,6 +211,7 @@ impl ObjectStoreCheckpoint {
             seen.directories.retain(|_, known| image.topic_by_id(known.topic_id).is_some());
             (seen.change_count, seen.directories.clone().into_iter().collect::<Vec<_>>())
         });
+        // The most recently changed directory goes last, so that it is still known after a restart.
         directories.sort_unstable_by_key(|(_, known)| known.seen_at_change);
         let line = |(directory, known): &(String, LatestRemoteFileVersion)| {
             format!("{} {} {directory}\n", known.topic_id, known.file_number)

@@ -34,6 +34,7 @@ pub(super) fn claim(
     .map_err(|error| BrokerStartError::Unsupported(error.to_string()))?;
     let bucket_options = BucketOptions { cancel, ..bucket_options };
 
+    // Validate before claiming, so that a misconfigured broker does not take the directory from a running one.
     if let Some(preview) = ObjectStoreFs::preview_takeover(bucket_options.clone())? {
         check_stored_state(options, &preview)?;
     }
@@ -57,6 +58,7 @@ fn check_stored_state(options: &BrokerOptions, preview: &Arc<ObjectStoreFs>) -> 
     }
 
     let check_certificates = |values: &ConfigValues| nodes::check(&nodes::between(values)?.1);
+    // Either the static configs or the stored dynamic configs may provide valid certificates.
     let checked = check_certificates(properties).or_else(|_| check_certificates(&values));
     checked.map_err(|error| BrokerStartError::Unsupported(error.0))
 }

@@ -109,6 +109,8 @@ impl ControllerMutationQuota {
         let Some(ControllerMutationLimit { quotas, client, now }) = &self.limit else { return Ok(()) };
 
         let outcome = quotas.with_bucket(client, *now, |bucket| {
+            // A strict quota rejects the change while the client is over its limit. Otherwise, the change is always
+            // accepted, and the client is throttled afterwards.
             let wait = bucket.wait_time(*now);
             if self.is_strict && !wait.is_zero() {
                 return Err(wait);
@@ -156,6 +158,8 @@ impl AccessControl {
             if key == CONTROLLER_MUTATION_RATE { self.burst_windows.mutations } else { self.burst_windows.traffic };
         self.metadata.read(|image| {
             let (entity, rate) = image.quotas().find(key, &principal.name, client_id)?;
+            // The matching entity determines who shares the bucket. A quota for a user alone, for example, is shared by
+            // all of that user's client ids.
             let user = entity.contains_key(USER).then(|| principal.name.clone());
             let bucket_key = (key, user, entity.contains_key(CLIENT_ID).then(|| client_id.to_owned()));
             Some(ClientQuotaLimit { bucket_key, rate, burst_seconds })

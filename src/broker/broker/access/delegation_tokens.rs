@@ -98,18 +98,20 @@ impl ClusterMetadata {
 
     /// Periodically deletes expired tokens. Runs on the active controller.
     pub(crate) async fn remove_expired_tokens(&self) {
+        // Delegation tokens are disabled.
         if self.token_rules().is_err() {
             return;
         }
 
         let interval_ms = self.node.values().get(key::DELEGATION_TOKEN_EXPIRY_CHECK_INTERVAL_MS);
         let interval = Duration::from_millis(u64::try_from(interval_ms).unwrap_or(u64::MAX));
-        // Keeps the clock busy until the next wait.
-        let mut turn = self.node.clock.busy();
+        // A test's manual clock does not advance while this guard is held. It is released only after the next timer is
+        // set, so that no check is skipped.
+        let mut clock_guard = self.node.clock.busy();
         loop {
-            let next_turn = self.node.clock.turn(interval);
-            drop(turn);
-            turn = next_turn.await;
+            let next_check = self.node.clock.turn(interval);
+            drop(clock_guard);
+            clock_guard = next_check.await;
 
             let now = self.node.clock.now();
             if self.read(|image| plan::remove_expired_tokens(image, now).is_empty()) {

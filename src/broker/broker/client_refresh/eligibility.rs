@@ -63,7 +63,8 @@ fn drops_unlisted_brokers(software_name: &str, software_version: &str) -> bool {
 
 /// Returns the major and minor version of the librdkafka in a client library, or `None` for any other library.
 fn librdkafka_version(software_name: &str, software_version: &str) -> Option<(u32, u32)> {
-    // Some bindings report both versions, as in `2.3.0-rdkafka-2.10.1`. Confluent's others are numbered like librdkafka.
+    // Some bindings report both versions, as in `2.3.0-rdkafka-2.10.1`. Confluent's others are numbered like
+    // librdkafka.
     let version = match software_version.split_once("rdkafka-") {
         Some((_, version)) => version,
         None if software_name == "librdkafka" || software_name.starts_with("confluent-kafka-") => software_version,

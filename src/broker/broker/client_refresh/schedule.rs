@@ -40,6 +40,7 @@ impl RefreshSchedule {
         live: &[NodeId],
         now: Duration,
     ) -> Option<Offset> {
+        // The fenced broker is back, so clients have no reason to refresh their metadata.
         if live.contains(&self.silent_broker) {
             self.remaining_turns = 0;
         }
@@ -48,6 +49,7 @@ impl RefreshSchedule {
             return None;
         }
 
+        // Brokers take turns in rounds: none gets a second turn until every live broker has had one.
         if live.iter().all(|id| self.finished_brokers.contains(id)) {
             self.finished_brokers.clear();
         }

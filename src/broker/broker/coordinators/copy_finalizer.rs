@@ -139,6 +139,8 @@ impl PointInTimeRestore {
             .map_err(|error| SnapshotRecoveryError::Load { partition: partition.clone(), problem: error.to_string() })
     }
 
+    /// Scans a `__consumer_offsets` log for each group's highest commits, and for its last commits after `cut`, the
+    /// offset at which the restore truncates this log.
     fn read_offsets(&mut self, reader: &LogReader, cut: Offset) -> Result<(), CoordinatorLoadError> {
         let mut batches = reader.batches(reader.log_start_offset()..Offset::MAX);
         while let Some(batch) = batches.next_batch().map_err(FetchError::from)? {
@@ -160,6 +162,8 @@ impl PointInTimeRestore {
                     let highest = self.highest_commits.entry(key.clone()).or_default();
                     *highest = value.as_ref().map_or(*highest, |committed| committed.offset.max(*highest));
                     if batch.next_offset() > cut {
+                        // A transactional commit is unusable, because the restore removes the transaction's records
+                        // too.
                         let committed = if batch.is_transactional() { None } else { value };
                         self.later_commits.insert(key, committed);
                     }
@@ -332,6 +336,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         Ok(())
     }
 
+    /// Drives a coordinator without a broker: performs its writes and calls, and expires its clients' timeouts until no
+    /// session or transaction is left.
     fn run<C: Coordinator>(
         &mut self,
         partition: &TopicPartition,
@@ -393,6 +399,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 self.next_producer_id += 1;
                 TxnCoordinatorRpcResult::ProducerId(Ok(producer_id))
             }
+            // A request to back off before a retry, which completes immediately here.
             TxnCoordinatorRpc::Rest(id) => TxnCoordinatorRpcResult::Rested(id),
             TxnCoordinatorRpc::WriteMarker(marker) => {
                 let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
@@ -416,7 +423,9 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         for (id, entry) in log.producers().describe() {
             let Some(first_offset) = entry.current_txn_first_offset else { continue };
 
-            let first_timestamp = || match log.reader().read(first_offset, 1, Offset::MAX, true) {
+            let max_bytes = 1;
+            let min_one_batch = true;
+            let first_timestamp = || match log.reader().read(first_offset, max_bytes, Offset::MAX, min_one_batch) {
                 Ok(read) => Ok(Batch::parse(&read.records).ok().map(|batch| batch.base_timestamp())),
                 Err(strandline_log::ReadError::OffsetOutOfRange { .. }) => Ok(None),
                 Err(error) => {
@@ -424,6 +433,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 }
             };
 
+            // The producer's first marker after the restore time in this partition, as (is a commit, epoch).
             let outcome = as_of.and_then(|as_of| as_of.txn_outcomes.get(&(partition.clone(), id)));
             let last_commit = as_of.and_then(|as_of| as_of.committed_txns.get(&id));
             let committed = match (outcome, last_commit) {

@@ -80,6 +80,7 @@ impl GroupCoordinator {
 
     /// Waits briefly if a group is forming and other members may join it. See the module documentation.
     pub(crate) async fn gather_members(&self, group_id: &str) {
+        // With a configured delay, the coordinator has already waited for more members.
         if self.metadata.node.values().get(key::GROUP_INITIAL_REBALANCE_DELAY_MS) > 0 {
             return;
         }
@@ -92,9 +93,10 @@ impl GroupCoordinator {
             });
             let Ok(Some(members)) = forming.await else { return };
 
-            let is_expected =
+            // A client that has looked up this group's coordinator, but is not a member yet, is probably about to join.
+            let expects_more_members =
                 self.recent_lookups.count_clients(group_id, started_at.saturating_sub(LOOKUP_WINDOW)) > members;
-            let max_delay = if is_expected { EXPECTED_MEMBER_DELAY } else { DEFAULT_DELAY };
+            let max_delay = if expects_more_members { EXPECTED_MEMBER_DELAY } else { DEFAULT_DELAY };
             if clock.monotonic() >= started_at + max_delay {
                 return;
             }

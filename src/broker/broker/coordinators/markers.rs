@@ -81,6 +81,7 @@ impl TxnMarkerWriter {
                 Some(state.leader)
             });
             let code = match leader {
+                // The partition was deleted, so it needs no marker.
                 None => return,
                 Some(..0) => ErrorCode::LEADER_NOT_AVAILABLE,
                 Some(id) if id == self.node.id => self.write(&partition, end).await,
@@ -90,7 +91,12 @@ impl TxnMarkerWriter {
             match code {
                 ErrorCode::NONE => return,
                 ErrorCode::INVALID_PRODUCER_EPOCH | ErrorCode::TRANSACTION_COORDINATOR_FENCED => {
-                    tracing::warn!(%partition, %code, producer_id = producer.id, "a newer marker has already ended a transaction");
+                    tracing::warn!(
+                        %partition,
+                        %code,
+                        producer_id = producer.id,
+                        "a newer marker has already ended a transaction"
+                    );
                     return;
                 }
                 code => tracing::debug!(%partition, %code, "could not write a transaction marker: retrying"),
@@ -118,6 +124,7 @@ impl TxnMarkerWriter {
         }
     }
 
+    /// Appends a marker to a partition that this broker leads, and waits until it is replicated.
     async fn append(&self, partition: &TopicPartition, end: CoordinatorEndTxnMarker) -> Result<(), ErrorCode> {
         let leader = self.partitions.find(&partition.topic, partition.partition).await?;
 

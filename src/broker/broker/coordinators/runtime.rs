@@ -80,11 +80,11 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     pub(super) async fn send_request<T: TryFrom<C::Reply>>(
         &self,
         index: i32,
-        ask: impl FnOnce(&mut C, TypedPendingRequestId<T>, Timestamp) -> CoordinatorResultOf<C>,
+        submit: impl FnOnce(&mut C, TypedPendingRequestId<T>, Timestamp) -> CoordinatorResultOf<C>,
     ) -> Result<T, ErrorCode> {
         let shard = self.shard(index).await?;
         let token = PendingRequestId(self.next_request_id.fetch_add(1, Ordering::Relaxed));
-        let reply = shard.send_request(token, |machine, token, now| ask(machine, token.into(), now));
+        let reply = shard.send_request(token, |machine, token, now| submit(machine, token.into(), now));
 
         let reply = tokio::select! {
             reply = reply => reply.map_err(|_| ErrorCode::NOT_COORDINATOR)?,
@@ -107,6 +107,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
 
         slot.loaded.get_or_try_init(|| self.load(index, &slot)).await?;
         let shard = slot.shard.get().ok_or(ErrorCode::NOT_COORDINATOR)?;
+        // Leadership may have changed while the shard was loading.
         if self.leader_term(index) != Some(slot.leader_term) {
             shard.end();
             return Err(ErrorCode::NOT_COORDINATOR);
@@ -242,6 +243,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         })
     }
 
+    /// Replays a partition's log into a new coordinator, starts the shard and stores it in `slot`.
     async fn load(&self, index: i32, slot: &CoordinatorShardEntry<C>) -> Result<(), ErrorCode> {
         let now = self.partitions.node.clock.now();
         let partition = self.open(index, slot.leader_term).await?;
@@ -287,6 +289,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
 
         let spec = self.partitions.metadata.read(|image| self.partitions.spec(image, self.topic.name, index));
         let spec = spec.filter(|spec| spec.leader == self.partitions.node.id).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        // The topic was deleted and recreated since the election.
         if spec.topic_id != election.topic_id || partition.topic_id() != election.topic_id {
             return Err(ErrorCode::NOT_COORDINATOR);
         }

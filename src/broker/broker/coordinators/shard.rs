@@ -129,7 +129,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
     pub fn send_request(
         &self,
         token: PendingRequestId,
-        ask: impl FnOnce(&mut C, PendingRequestId, Timestamp) -> CoordinatorResultOf<C>,
+        submit: impl FnOnce(&mut C, PendingRequestId, Timestamp) -> CoordinatorResultOf<C>,
     ) -> oneshot::Receiver<C::Reply> {
         let (sender, receiver) = oneshot::channel();
         self.run(self.clock.now(), |state, now| {
@@ -138,7 +138,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                 return CoordinatorResultOf::<C>::default();
             }
             state.pending_replies.insert(token, sender);
-            ask(&mut state.machine, token, now)
+            submit(&mut state.machine, token, now)
         });
         receiver
     }
@@ -173,6 +173,8 @@ impl<C: Coordinator> CoordinatorShard<C> {
         state.pending_replies.clear();
     }
 
+    /// Runs `work` under the shard's lock, then sends the resulting replies and calls and appends the writes. Each
+    /// write's outcome goes back to the coordinator, which may produce further results.
     fn run(
         &self,
         now: Timestamp,
@@ -197,6 +199,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                 let id = write.id;
                 let appended = self.append(&state.machine, write, now);
                 match appended {
+                    // Writes complete in log order, so one that needs no replication still waits for earlier ones.
                     Ok(None) if state.unreplicated_writes == 0 => {
                         results.push(state.machine.on_written(id, Ok(()), now))
                     }
@@ -211,6 +214,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
             }
         }
 
+        // The timer task releases the guard once it waits for the new deadline.
         if state.machine.next_deadline() != previous_deadline {
             state.clock_guard = Some(turn);
             self.deadline.notify_one();
@@ -254,6 +258,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
 
         let append_options = AppendOptions { origin: AppendOrigin::Coordinator, guard, transaction_version };
         let appended = self.partition.append_as_leader(batch, append_options, now, RequiredAcks::All);
+        // Only the first of a series of failures is logged.
         let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
 
         appended.map(|(_, replication)| replication).map_err(|error| {
@@ -371,29 +376,31 @@ impl<C: Coordinator> CoordinatorShard<C> {
 
     /// The timer task: calls the coordinator whenever its next deadline passes.
     async fn run_timer(self: Arc<Self>, shutdown: Shutdown) {
-        let mut turn = None;
+        // A test's manual clock does not advance while a guard is held. Each guard is released only after the next
+        // timer is set, so that no deadline is skipped.
+        let mut work_guard = None;
         loop {
-            let next_turn = {
+            let next_timer = {
                 let mut state = self.state.lock();
-                let next_turn = state.machine.next_deadline().map(|deadline| {
+                let next_timer = state.machine.next_deadline().map(|deadline| {
                     let remaining_ms = u64::try_from(deadline - self.clock.now()).unwrap_or(0);
                     self.clock.turn(Duration::from_millis(remaining_ms))
                 });
                 state.clock_guard = None;
-                next_turn
+                next_timer
             };
-            drop(turn);
+            drop(work_guard);
 
             let due = async {
-                match next_turn {
-                    Some(next_turn) => next_turn.await,
+                match next_timer {
+                    Some(next_timer) => next_timer.await,
                     None => std::future::pending().await,
                 }
             };
-            turn = tokio::select! {
-                turn = due => {
+            work_guard = tokio::select! {
+                work_guard = due => {
                     self.step(self.clock.now(), C::on_time);
-                    Some(turn)
+                    Some(work_guard)
                 }
                 () = self.deadline.notified() => None,
                 () = self.unload_signal.begun() => return,

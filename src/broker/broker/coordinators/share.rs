@@ -60,15 +60,16 @@ pub(crate) struct ShareStateSummary {
 impl CoordinatorRpcDispatcher for ShareCoordinatorShard {
     type Caller = LocalPartitions;
 
+    /// Returns the end offset of the share state log that stores a key, or deletes that log's records before an offset.
     async fn call(partitions: Arc<LocalPartitions>, call: ShareStateLogRequest) -> ShareStateLogResponse {
-        let (key, cut) = match &call {
+        let (key, delete_before) = match &call {
             ShareStateLogRequest::End(key) => (key, None),
             ShareStateLogRequest::Cut(key, offset) => (key, Some(*offset)),
         };
 
         let Ok(index) = state_partition_for(&partitions.metadata, key) else { return ShareStateLogResponse::End(None) };
         let opened = partitions.find(SHARE_STATE.name, index).await;
-        match (opened, cut) {
+        match (opened, delete_before) {
             (Ok(partition), None) => ShareStateLogResponse::End(Some(partition.log_end_offset())),
             (Ok(partition), Some(offset)) => {
                 if let Err(code) = partition.delete_records(offset) {

@@ -39,6 +39,7 @@ pub struct ShareGroupRpcDispatcher {
 impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
     type Caller = ShareGroupRpcDispatcher;
 
+    /// Creates or deletes share partition states on behalf of the group coordinator.
     async fn call(caller: Arc<ShareGroupRpcDispatcher>, call: ShareCoordinatorRpc) -> ShareCoordinatorRpcResult {
         match call {
             ShareCoordinatorRpc::Create { group_id, epoch, partitions } => {
@@ -73,7 +74,12 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
                     let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
                     let delete = || caller.persister.delete(&key);
                     if let Err(code) = caller.persister.with_retries(usize::MAX, delete).await {
-                        tracing::warn!(%code, group = group_id, partition, "could not delete the state of a share group");
+                        tracing::warn!(
+                            %code,
+                            group = group_id,
+                            partition,
+                            "could not delete the state of a share group"
+                        );
                     }
                 }
                 ShareCoordinatorRpcResult::Deleted { group_id, topics }

@@ -133,6 +133,7 @@ impl InternalTopic {
     /// Fills in the settings that a request to create the topic omits. `brokers` is the number of brokers that can host
     /// replicas.
     pub(crate) fn fill_defaults(&self, topic: &mut CreateTopic, values: &ConfigValues, brokers: usize) {
+        // Explicit assignments determine both counts. Otherwise, -1 requests the default.
         if topic.assignments.is_empty() {
             if topic.partitions == -1 {
                 topic.partitions = (self.partitions)(values);
@@ -291,6 +292,7 @@ impl ClusterMetadata {
         }
     }
 
+    /// Adds replicas to internal topics that were created with fewer than their configured replication factor.
     async fn add_missing_replicas(&self) -> Result<(), ()> {
         let values = self.node.values();
         for topic in ALL.into_iter().chain([&SCHEMAS]) {

@@ -48,6 +48,7 @@ impl CoordinatorRpcDispatcher for TxnCoordinatorShard {
                 caller.markers.deliver(&marker).await;
                 TxnCoordinatorRpcResult::Marked(marker)
             }
+            // The coordinator asks for a backoff before it retries the write that completes a transaction.
             TxnCoordinatorRpc::Rest(id) => {
                 caller.markers.node.socket_clock.sleep(RETRY_BACKOFF).await;
                 TxnCoordinatorRpcResult::Rested(id)

@@ -7,7 +7,8 @@
 //! Produce 11, TxnOffsetCommit 4           verify it            TRANSACTION_ABORTABLE
 //! Produce 12, TxnOffsetCommit 5 and up    add it               it is added
 //! ```
-//! With `transaction.partition.verification.enable=false`, the leader does not ask whether a partition is in a transaction.
+//! With `transaction.partition.verification.enable=false`, the leader does not ask whether a partition is in a
+//! transaction.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -119,19 +120,22 @@ impl TransactionCoordinator {
         let batch = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
         let guards = self.guard_once(transactional_id, mode, &[(partition, batch)]).await;
         guards.into_values().next().unwrap_or(Ok(TxnVerificationGuard::Open)).map_err(|code| match code {
+            // Clients retry this error without looking up the coordinator again.
             ErrorCode::NETWORK_EXCEPTION => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             code => code,
         })
     }
 
+    /// Makes one attempt to verify or add the partitions. Returns each partition's guard, which the append must
+    /// present.
     async fn guard_once(
         &self,
         transactional_id: &str,
         mode: TxnVerificationMode,
         batches: &[(Arc<Partition>, FirstTxnBatch)],
     ) -> HashMap<TopicPartition, TxnVerificationResult> {
-        let is_checked = self.metadata.node.values().get(key::TRANSACTION_PARTITION_VERIFICATION_ENABLE);
-        if mode != TxnVerificationMode::Added && !is_checked {
+        let is_verification_enabled = self.metadata.node.values().get(key::TRANSACTION_PARTITION_VERIFICATION_ENABLE);
+        if mode != TxnVerificationMode::Added && !is_verification_enabled {
             return batches
                 .iter()
                 .map(|(partition, _)| (partition.id().clone(), Ok(TxnVerificationGuard::Unchecked)))
@@ -145,10 +149,12 @@ impl TransactionCoordinator {
         };
         let mut guards: HashMap<TopicPartition, TxnVerificationResult> = batches.iter().map(begin).collect();
 
-        let is_new = |(_, guard): &(&TopicPartition, &TxnVerificationResult)| {
+        // `Noted` means that the transaction is not open in the partition yet, so the coordinator must confirm it.
+        let needs_coordinator = |(_, guard): &(&TopicPartition, &TxnVerificationResult)| {
             matches!(guard, Ok(TxnVerificationGuard::Noted(_)))
         };
-        let partitions: BTreeSet<TopicPartition> = guards.iter().filter(is_new).map(|(id, _)| id.clone()).collect();
+        let partitions: BTreeSet<TopicPartition> =
+            guards.iter().filter(needs_coordinator).map(|(id, _)| id.clone()).collect();
         if partitions.is_empty() {
             return guards;
         }
@@ -158,9 +164,11 @@ impl TransactionCoordinator {
             transactional_id: transactional_id.to_owned(),
             producer: ProducerIdAndEpoch { id: batch.producer_id, epoch: batch.epoch },
             partitions,
+            // Transaction version 2 (KIP-890) adds partitions implicitly.
             version: if mode == TxnVerificationMode::Added { 2 } else { 0 },
         };
-        for (partition, code) in self.verify_with_coordinator(request, mode != TxnVerificationMode::Added).await {
+        let verify_only = mode != TxnVerificationMode::Added;
+        for (partition, code) in self.verify_with_coordinator(request, verify_only).await {
             if code != ErrorCode::NONE {
                 guards.insert(partition, Err(mode.verification_error(code)));
             }

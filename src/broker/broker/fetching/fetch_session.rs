@@ -256,6 +256,8 @@ impl FetchSessions {
         forgotten: &[(FetchTopicKey, i32)],
         now: Duration,
     ) -> Result<FetchContext, ErrorCode> {
+        // A full fetch (KIP-227) closes any existing session. Epoch 0 opens a new one, and -1 does not. Session id 0
+        // means no session.
         if epoch <= 0 {
             if session_id != 0 {
                 self.cache.lock().sessions.remove(&session_id);
@@ -281,6 +283,7 @@ impl FetchSessions {
 
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         session.last_used = now;
+        // This request supersedes the previous one, which may still be waiting for records.
         if let Some(waiter) = std::mem::take(&mut session.waiter).upgrade() {
             waiter.wake();
         }
@@ -331,7 +334,7 @@ impl FetchSessions {
             entry.last_sent = *sent;
         }
 
-        // Move entries with records to the end, preserving their relative order.
+        // Move entries with records to the end, in their order, so that the size limit cannot starve other partitions.
         let mut has_records_by_entry = replies.iter().map(|(_, has_records)| *has_records);
         let (served, mut order): (Vec<FetchSessionPartition>, Vec<FetchSessionPartition>) =
             std::mem::take(&mut session.read_order)
@@ -353,6 +356,7 @@ impl FetchSessions {
         0
     }
 
+    /// Opens a session and returns its id, or 0 (no session) if the cache is full.
     fn open(&self, targets: &[PartitionFetchTarget], now: Duration) -> i32 {
         let mut cache = self.cache.lock();
         let is_full = |cache: &FetchSessionCache| {

@@ -105,6 +105,8 @@ impl FollowerFetchSession {
         }
     }
 
+    /// Removes the `forgotten` partitions, and adds or updates the `listed` ones. Each listed partition is marked as
+    /// due, so that this request reads it. A slot is an index into `entries`.
     fn apply_request(&mut self, listed: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
         for key in forgotten {
             if let Some(slot) = self.slots_by_key.remove(key) {

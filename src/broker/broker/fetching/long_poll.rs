@@ -51,6 +51,7 @@ pub(crate) async fn wait(
 ) {
     let min_bytes = usize::try_from(min_bytes).unwrap_or(0);
     let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
+    // A response is due regardless of its size after an error, or if waiting would not add records.
     let is_enough = |found: &dyn DelayedFetchProgress| found.is_due() || found.bytes() >= min_bytes;
     if is_enough(fetch.found()) || max_wait.is_zero() {
         return;
@@ -61,6 +62,8 @@ pub(crate) async fn wait(
     let mut is_wait_short = max_wait <= OFFSET_UPDATE_WAIT;
 
     while !is_enough(fetch.found()) && !fetch.is_overtaken() {
+        // A new high watermark or log start offset must be reported soon, but records may still arrive to share the
+        // response.
         if fetch.found().has_update() && !is_wait_short {
             deadline = node.socket_clock.monotonic() + OFFSET_UPDATE_WAIT;
             is_wait_short = true;
@@ -72,6 +75,7 @@ pub(crate) async fn wait(
             _ = timer.wait_until(deadline) => return,
         }
 
+        // A later request of the same session has arrived, and the partitions belong to that request.
         if fetch.is_overtaken() {
             return;
         }

@@ -30,6 +30,7 @@ pub(super) async fn handle(
                 transactional_id: request.transactional_id.to_string(),
                 producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
                 partitions: BTreeSet::from([TopicPartition::new(OFFSETS.name, partition)]),
+                // The transaction version: clients that use version 2 (KIP-890) do not send this request.
                 version: 0,
             };
             let verify_only = false;

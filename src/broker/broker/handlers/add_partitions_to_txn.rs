@@ -27,6 +27,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: AddPartitionsToTxnRequest,
 ) -> ApiHandlerOutcome<AddPartitionsToTxnResponse> {
+    // Clients send one transaction, with versions 0-3. Later versions are batched requests from other brokers.
     if context.version < 4 {
         let transaction = AddPartitionsToTxnTransaction {
             transactional_id: request.v3_and_below_transactional_id,
@@ -107,6 +108,7 @@ async fn add_partitions(
         transactional_id: transaction.transactional_id.to_string(),
         producer: ProducerIdAndEpoch { id: transaction.producer_id, epoch: transaction.producer_epoch },
         partitions: partitions.collect(),
+        // The transaction version (KIP-890), not the request's version.
         version: if context.version >= 4 { 2 } else { 0 },
     };
 

@@ -33,6 +33,7 @@ pub(super) async fn handle(
     };
 
     let results = request.entries.into_iter().zip(planned).map(|(entry, planned)| {
+        // An entry fails with its own validation error, or else with the error of the shared metadata write.
         let refusal = planned.map(drop).and(changed.clone()).err();
         EntryResult {
             error_code: refusal.as_ref().map(|refusal| refusal.code).unwrap_or_default(),

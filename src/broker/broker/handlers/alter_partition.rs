@@ -73,6 +73,7 @@ pub(super) async fn handle(
         Err(refusal) => return refuse(refusal.code),
     };
 
+    // The codes are in request order. Each is returned with its partition's state after the change.
     let mut codes = codes.into_iter();
     let topics = metadata.read(|image| {
         let answered = partition_indexes.into_iter().map(|(topic_id, indexes)| {
@@ -105,6 +106,7 @@ fn to_alter_isr(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, w
     let isr = if with_epochs {
         partition.new_isr_with_epochs.iter().map(|replica| (replica.broker_id, replica.broker_epoch)).collect()
     } else {
+        // Before version 3, the replicas' broker epochs are unknown (-1).
         partition.new_isr.iter().map(|id| (*id, -1)).collect()
     };
     let (leader, broker_epoch) = leader;
@@ -130,6 +132,7 @@ fn result(image: &MetadataImage, topic_id: Uuid, index: i32, code: ErrorCode, le
         result.isr = partition.isr.clone();
         result.leader_recovery_state = i8::from(partition.is_leader_recovering);
         result.partition_epoch = partition.partition_epoch;
+        // An ISR change can complete a reassignment, which may move leadership away from the sender.
         if code.is_none() && partition.leader != leader {
             result.error_code = ErrorCode::NEW_LEADER_ELECTED;
         }

@@ -23,6 +23,7 @@ pub(super) async fn handle(
     let log_dir = partitions.absolute_log_dir();
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
     for dir in request.dirs {
+        // A broker has one log directory, so a replica is either already there or cannot be moved.
         let is_known = std::path::Path::new(&*dir.path) == log_dir;
         let error_code = if is_known { ErrorCode::NONE } else { ErrorCode::LOG_DIR_NOT_FOUND };
         for topic in dir.topics {

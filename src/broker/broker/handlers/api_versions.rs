@@ -43,6 +43,7 @@ pub(super) async fn handle(
     }
 
     let node = &metadata.node;
+    // A client may name the cluster and the node that it expects to reach, but must name both or neither.
     match request.cluster_id {
         None if request.node_id == -1 => {}
         Some(cluster_id) if request.node_id != -1 => {
@@ -68,6 +69,7 @@ pub(super) async fn handle(
     });
 
     let mut api_keys = served_versions(context.connection.listener);
+    // Without a subscription, hide the telemetry APIs, because librdkafka would log that it uses them.
     if metadata.read(|image| image.resources_with_configs(ResourceType::ClientMetrics).next().is_none()) {
         api_keys.retain(|api| !TELEMETRY.iter().any(|key| key.spec().key == api.api_key));
     }

@@ -38,6 +38,7 @@ pub(super) async fn handle(
     let id = request.broker_id;
     let node = &active_controller.node;
     let arrived_at = node.socket_clock.monotonic();
+    // A controller-only node has no registration. Its heartbeats only exchange times, to detect clock skew.
     if request.broker_epoch == CLOCK_ONLY_EPOCH {
         active_controller.clock_skew.lock().report(id, request.time_ms, arrived_at);
         let cluster_time_ms = active_controller.cluster_time().unwrap_or(0);
@@ -93,10 +94,13 @@ pub(super) async fn handle(
                 active_controller.record_disk_state(id, request.is_full).await;
             }
 
+            // Broker id -1 means that no slow broker is handing over its partitions.
             let (slow_broker_id, handover_offset) =
                 active_controller.slow_brokers.current_handover().unwrap_or((-1, 0));
             let response = respond(status, active_controller.cluster_time(), repairs);
             let metadata_offset = active_controller.metadata.published_offset();
+            // A nonzero offset tells this broker to make its clients refresh their metadata after another broker's
+            // fencing.
             let fencing_offset = active_controller.take_refresh_turn(id, request.current_metadata_offset).unwrap_or(0);
             ApiHandlerOutcome::Reply(BrokerHeartbeatResponse {
                 fencing_offset,

@@ -55,6 +55,7 @@ pub(super) async fn handle(
         let records = plan::register_broker(image, &registration, is_alive)?;
         let is_new_registration =
             records.iter().any(|record| matches!(record, strandline_metadata::MetadataRecord::RegisterBroker(_)));
+        // A repeated registration keeps its epoch.
         let epoch = match image.broker(id) {
             Some(broker) if !is_new_registration => broker.epoch,
             _ => image.next_broker_epoch(),

@@ -23,7 +23,8 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: CreatePartitionsRequest,
 ) -> ControllerHandlerResult<CreatePartitionsResponse> {
-    let quota = context.mutation_quota(3);
+    let strict_since_version = 3;
+    let quota = context.mutation_quota(strict_since_version);
     let mut results = Vec::with_capacity(request.topics.len());
 
     let mut occurrences: HashMap<&str, usize> = HashMap::with_capacity(request.topics.len());

@@ -40,6 +40,7 @@ pub(super) async fn handle(
     let mut accepted = Vec::new();
     let mut results = Vec::new();
     for topic in request.topics {
+        // A repeated name gets one error. Removing its count makes the next check skip its later occurrences.
         if counts.get(&topic.name).is_some_and(|count| *count > 1) {
             if counts.remove(&topic.name).is_some() {
                 let message = format!("topic '{}' is named more than once in the request", topic.name);
@@ -57,7 +58,8 @@ pub(super) async fn handle(
     }
 
     let names: Vec<Str> = accepted.iter().map(|new_topic| Str::from(new_topic.name.as_str())).collect();
-    let quota = context.mutation_quota(6);
+    let strict_since_version = 6;
+    let quota = context.mutation_quota(strict_since_version);
     let created = match metadata.create_topics(accepted, quota.clone(), request.validate_only).await? {
         Ok(created) => created,
         // Nothing was written, so all topics get the same error.
@@ -68,6 +70,7 @@ pub(super) async fn handle(
     for (name, created) in names.into_iter().zip(created) {
         results.push(match created {
             Err(error) => error_result(name, error),
+            // The topic was created, but the client may not see its configs.
             Ok(created)
                 if context.version >= 5
                     && !context.authorize(Operation::DescribeConfigs, AuthorizerResource::topic(&name)) =>

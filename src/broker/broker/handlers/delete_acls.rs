@@ -43,6 +43,7 @@ pub(super) async fn handle(
         access.metadata.change_for_client(decide).await?
     };
 
+    // There is one list of deleted ACLs for each valid filter, in request order.
     let mut deleted = deleted.map(Vec::into_iter);
     let results = filters.into_iter().map(|filter| {
         let acls = filter.and_then(|_| match &mut deleted {

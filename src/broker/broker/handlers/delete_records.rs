@@ -56,6 +56,7 @@ pub(super) async fn handle(
 
     let wait = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     let mut timeout = pin!(partitions.node.socket_clock.sleep(wait));
+    // Persist the new log start offsets before acknowledging them, so that a crash cannot bring the records back.
     let stored = tokio::select! {
         biased;
         stored = partitions.replicas.store_log_starts() => stored.map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR),
@@ -70,6 +71,8 @@ pub(super) async fn handle(
             let outcome = match outcome {
                 DeleteRecordsOutcome::Known(outcome) => outcome,
                 DeleteRecordsOutcome::Waits(_, start) if stored.is_err() => stored.map(|()| start),
+                // Wait until every live replica has the new log start offset. The waiter is registered before the
+                // check, so that no change is missed.
                 DeleteRecordsOutcome::Waits(partition, start) => loop {
                     let waiter = PartitionWaiter::new();
                     partition.wait_for_low_watermark(&waiter);

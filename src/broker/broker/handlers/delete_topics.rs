@@ -29,7 +29,8 @@ pub(super) async fn handle(
     let requested: Vec<DeleteTopicState> =
         if context.version >= 6 { request.topics } else { request.topic_names.into_iter().map(by_name).collect() };
 
-    let quota = context.mutation_quota(5);
+    let strict_since_version = 5;
+    let quota = context.mutation_quota(strict_since_version);
     let mut responses: Vec<_> = requested.iter().map(|topic| resolve(metadata, context, topic)).collect();
 
     let resolved: Vec<_> = responses.iter_mut().filter(|response| response.error_code == ErrorCode::NONE).collect();
@@ -46,6 +47,7 @@ pub(super) async fn handle(
         }
     }
 
+    // If the data directory is in an object store, wait until the store reflects the deletion.
     if let Some(bucket) = &metadata.node.bucket {
         metadata.wait_until_published().await;
         // The metadata is stored, so the topics are deleted even if this fails.
@@ -59,6 +61,7 @@ pub(super) async fn handle(
 /// Looks up a topic, and returns its result assuming that the deletion itself succeeds.
 fn resolve(metadata: &ClusterMetadata, context: &RequestContext, requested: &DeleteTopicState) -> DeletableTopicResult {
     if !metadata.deletes_topics() {
+        // Clients before version 3 do not know TOPIC_DELETION_DISABLED.
         let code = if context.version < 3 { ErrorCode::INVALID_REQUEST } else { ErrorCode::TOPIC_DELETION_DISABLED };
         return failure(requested, code);
     }

@@ -57,6 +57,7 @@ fn check(components: &[ComponentData]) -> Result<(), ApiError> {
             return Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, message));
         }
 
+        // Match type 0 selects the given name, 1 the default entity, and 2 any entity.
         match (match_type, match_name) {
             (0, Some(_)) | (1 | 2, None) => {}
             (0, None) => return invalid(format!("the filter of {kind} has match type 0: it must have a name")),

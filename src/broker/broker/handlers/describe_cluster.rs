@@ -37,11 +37,11 @@ pub(super) async fn handle(
     request: DescribeClusterRequest,
 ) -> ApiHandlerOutcome<DescribeClusterResponse> {
     let node = &partitions.node;
-    let served = match context.connection.listener {
+    let served_endpoint_type = match context.connection.listener {
         Listener::Client => BROKERS,
         Listener::Controller => CONTROLLERS,
     };
-    if context.version >= 1 && request.endpoint_type != served {
+    if context.version >= 1 && request.endpoint_type != served_endpoint_type {
         let code = match request.endpoint_type {
             BROKERS | CONTROLLERS => ErrorCode::MISMATCHED_ENDPOINT_TYPE,
             _ => ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
@@ -54,7 +54,7 @@ pub(super) async fn handle(
         });
     }
 
-    if served == CONTROLLERS {
+    if served_endpoint_type == CONTROLLERS {
         return ApiHandlerOutcome::Reply(respond_as_controller(partitions, context, request.include_health));
     }
 
@@ -74,6 +74,8 @@ pub(super) async fn handle(
         (brokers.collect(), partitions.controller_for_clients(image))
     });
 
+    // Health reports are a Strandline extension. A request for fenced brokers also gets the health of controller-only
+    // voters.
     let mut reports = Vec::new();
     if request.include_health && context.may(Operation::Describe, AuthorizerResource::CLUSTER) {
         let broker: &Arc<Broker> = context.component();

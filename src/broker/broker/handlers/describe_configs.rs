@@ -49,6 +49,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<DescribeConfigsResponse> {
     let include = IncludedDetails { synonyms: request.include_synonyms, documentation: request.include_documentation };
     let mut seen = HashSet::with_capacity(request.resources.len());
+    // A repeated resource is returned once, so that a small request cannot produce a huge response.
     let unique = request.resources.iter().filter(|resource| {
         seen.insert((resource.resource_type, &resource.resource_name, &resource.configuration_keys))
     });
@@ -80,6 +81,7 @@ fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> R
     let name = &resource.resource_name;
     let mut described = match ResourceType::from_code(resource.resource_type) {
         Some(ResourceType::Topic) => metadata.topic_values(name)?.describe_all(),
+        // An empty name requests the cluster-wide dynamic defaults.
         Some(ResourceType::Broker) if name.is_empty() => {
             metadata.node.values().describe_all().into_iter().filter_map(cluster_default).collect()
         }
@@ -151,6 +153,7 @@ fn unknown_configs(
     let is_shown = |source| !resource.resource_name.is_empty() || source == ConfigSource::DynamicDefaultBroker;
     let values = metadata.node.values();
     let foreign = values.unknown_configs().filter(|(name, source)| is_requested(resource, name) && is_shown(*source));
+    // These configs belong to plug-ins and may contain secrets, so their values are withheld.
     let result = |(name, source): (&str, ConfigSource)| DescribeConfigsResourceResult {
         name: Str::from(name),
         read_only: true,

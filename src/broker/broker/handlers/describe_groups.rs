@@ -46,6 +46,7 @@ pub(super) async fn handle(
 }
 
 fn describe(group: Group, version: i16) -> DescribedGroup {
+    // Before version 6, an unknown group is reported as a Dead group without an error.
     let error_code = if version >= 6 { group.error } else { ErrorCode::NONE };
     let message = || Str::from(format!("Group {} not found.", group.group_id));
     let members = group.members.iter().map(|member| DescribedGroupMember {

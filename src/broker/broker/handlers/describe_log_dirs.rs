@@ -56,6 +56,7 @@ pub(super) async fn handle(
                 partition_size: partition.size() as i64,
                 offset_lag: 0,
                 remote_size,
+                // The lag of the topic's table applies to the whole topic, so only partition 0 reports it.
                 table_lag_ms: if index == 0 { table_lag_ms.unwrap_or(-1) } else { -1 },
                 ..Default::default()
             });

@@ -53,6 +53,7 @@ async fn describe(
     context: &RequestContext,
     group: DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribeShareGroupOffsetsResponseGroup {
+    // A Strandline extension: the client asks a partition leader for record counts, not the coordinator for offsets.
     if group.is_for_leader {
         return count(context.component(), context, group);
     }
@@ -185,7 +186,8 @@ async fn progress(
     states: &ShareStatePersister,
     key: &SharePartitionKey,
 ) -> Result<(i64, i32, i64), ErrorCode> {
-    let summary = states.with_retries(5, || states.summary(key)).await?;
+    let max_attempts = 5;
+    let summary = states.with_retries(max_attempts, || states.summary(key)).await?;
     let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;
     let log_start = groups.share_calls.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
 

@@ -35,9 +35,11 @@ pub(super) async fn handle(
     } else {
         request.topics.into_iter().map(|topic| topic.name).collect()
     };
+    // A listing omits unauthorized topics, whereas a topic that the request names gets an error below.
     if is_for_all {
         names.retain(|name| context.may(Operation::Describe, AuthorizerResource::topic(name)));
     }
+    // The pagination cursor relies on this order.
     names.sort_unstable();
     names.dedup();
 

@@ -55,6 +55,7 @@ pub(super) async fn handle(
                     results.push(ReplicaElectionResult { topic: topic.topic, partition_result });
                 }
             }
+            // A request for all partitions reports only those that needed an election.
             None => {
                 for topic in image.topics() {
                     let elected = (0..).zip(&topic.partitions).map(|(index, _)| (index, elect(&topic.name, index)));

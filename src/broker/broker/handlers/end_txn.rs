@@ -24,11 +24,13 @@ pub(super) async fn handle(
         transactional_id: request.transactional_id.to_string(),
         producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
         committed: request.committed,
+        // Transaction version 2 (KIP-890) bumps the producer epoch at the end of every transaction.
         version: if context.version >= 5 { 2 } else { 0 },
     };
 
     let ending = transactions.send_request(&request.transactional_id, |shard, token, now| shard.end(token, end, now));
     let reply = match ending.await.and_then(|reply| reply) {
+        // Wait for the markers, so that a read after the commit sees the records.
         Ok(ended) => transactions.wait_for_markers(&request.transactional_id).await.map(|()| ended),
         error => error,
     };

@@ -38,6 +38,8 @@ pub(super) async fn handle(
         },
     };
 
+    // The request runs on a stand-in connection with the original client's address and principal, so that ACLs and
+    // quotas apply to that client.
     let client = broker.connect(SocketAddr::new(address, 0), crate::Listener::Client, Str::default());
     if let Some(principal) = request.request_principal {
         match PrincipalData::from_bytes_with_version(principal) {

@@ -89,8 +89,8 @@ pub(super) async fn handle(
 
     // Join the connection's read queue now, but await the lock only after the session update has woken the previous
     // fetch.
-    let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.fetch_lock.lock())));
-    poll_immediate(turn.as_mut()).await;
+    let mut read_lock = pin!(maybe_done(tokio::task::unconstrained(context.connection.fetch_lock.lock())));
+    poll_immediate(read_lock.as_mut()).await;
 
     let sessions: &FetchSessions = context.component();
     let config = context.connection.fetch_config.get(&partitions.node.values());
@@ -100,20 +100,22 @@ pub(super) async fn handle(
         _ => (request.replica_id, -1),
     };
 
-    if node >= 0 {
+    let is_follower = node >= 0;
+    if is_follower {
         context.mark_as_follower();
     }
-    let is_denied = node >= 0 && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
-    if node >= 0 && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
+    let is_denied = is_follower && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
+    // A follower's fetches show that it still accepts this broker as its leader.
+    if is_follower && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
         request.max_wait_ms = request.max_wait_ms.min(config.max_follower_wait_ms);
         stale_leader::note_follower(&partitions.node, node, config.follower_presence(request.max_wait_ms));
     }
 
     if by_id
-        && node >= 0
+        && is_follower
         && !is_denied
         && let Some(outcome) =
-            fetch_replica::handle(partitions, context, &request, config, node, broker_epoch, turn.as_mut()).await
+            fetch_replica::handle(partitions, context, &request, config, node, broker_epoch, read_lock.as_mut()).await
     {
         return outcome;
     }
@@ -129,10 +131,11 @@ pub(super) async fn handle(
     let read_committed = request.isolation_level == 1;
     let found = find_readable(partitions, context, &fetch_context.targets, node, is_denied, read_committed).await;
 
-    turn.as_mut().await;
-    let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
+    read_lock.as_mut().await;
+    let quota = if is_follower { None } else { context.limit(CONSUMER_BYTE_RATE) };
     let requester = match node {
         0.. => FetchRequester::Replica { node, broker_epoch, noted: false },
+        // Since version 11, a consumer may fetch from a follower (KIP-392).
         _ => FetchRequester::Consumer { nearby: context.version >= 11 },
     };
     // Cap the response at the quota's burst size.
@@ -171,6 +174,7 @@ async fn find_readable(
             }
         }
     }
+    // Without a lease from the controller, this broker may have been replaced as the leader.
     if node < 0 && !partitions.node.has_lease() {
         reject_stale_reads(context, targets, &mut found, read_committed);
     }
@@ -344,6 +348,7 @@ impl DelayedFetch for ConsumerFetch<'_> {
         self.reread_partitions();
     }
 
+    /// Reads again after a wakeup. A consumer's earlier result can be reused if the partition's version is unchanged.
     fn reread_partitions(&mut self) {
         let previous = std::mem::take(&mut self.results.partitions);
         let partitions = self.partitions.iter().zip(&mut self.commit_versions);
@@ -430,8 +435,8 @@ impl FetchReadParams<'_> {
         }
     }
 
-    /// Reads the partitions in order. `unchanged` yields a partition's previous result if the partition has not changed since.
-    /// That result is reused if the consumer is at the high watermark, where the size limits cannot affect it.
+    /// Reads the partitions in order. `unchanged` yields a partition's previous result if the partition has not changed
+    /// since. That result is reused if the consumer is at the high watermark, where the size limits cannot affect it.
     fn read_all(
         &self,
         targets: &[PartitionFetchTarget],
@@ -455,6 +460,7 @@ impl FetchReadParams<'_> {
                 // As in Apache Kafka, the list of aborted transactions is empty here and not null.
                 (Err(code), _) => PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) },
             };
+            // The client must act on an error, a diverging log or a redirect, so the response does not wait.
             read.is_due |= data.error_code != ErrorCode::NONE
                 || data.diverging_epoch.end_offset >= 0
                 || data.preferred_read_replica >= 0;
@@ -463,6 +469,8 @@ impl FetchReadParams<'_> {
         read
     }
 
+    /// Reads one partition within the response's remaining size limit, and updates the totals in `read`. Records that
+    /// exist only in the object store are queued in `read.remote_fetches`.
     fn read_one(
         &self,
         target: &PartitionFetchTarget,
@@ -474,6 +482,7 @@ impl FetchReadParams<'_> {
             current_leader_epoch: target.current_leader_epoch,
             last_fetched_epoch: target.last_fetched_epoch,
             max_bytes: (target.max_bytes.max(0) as usize).min(self.max_bytes.saturating_sub(read.bytes)),
+            // The response's first batch may exceed the limits. Otherwise, a large batch would block the reader.
             min_one: read.bytes == 0,
             read_committed: self.read_committed,
         };
@@ -494,6 +503,7 @@ impl FetchReadParams<'_> {
         let fetched = match self.requester {
             FetchRequester::Consumer { nearby: false } => partition.fetch(params),
             FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(params),
+            // The first read of this request has already recorded the follower's position.
             FetchRequester::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, params),
             FetchRequester::Replica { node, broker_epoch, .. } => {
                 let replica =
@@ -533,6 +543,7 @@ impl FetchReadParams<'_> {
             FetchRequester::Consumer { .. } => false,
         };
         read.bytes += data.records.as_ref().map_or(0, |records| records.len());
+        // If a size limit or a segment boundary cut the read short, waiting would not add records.
         read.is_due |= has_more && !withheld;
 
         if data.error_code == ErrorCode::NONE {
@@ -596,6 +607,7 @@ pub(super) fn refuse(target: &PartitionFetchTarget, code: ErrorCode) -> Partitio
     }
 }
 
+/// Builds the response, grouped by topic. Within a fetch session, unchanged partitions are omitted.
 fn respond(
     read_params: &FetchReadParams<'_>,
     context: &RequestContext,

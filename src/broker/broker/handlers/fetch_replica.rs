@@ -44,6 +44,7 @@ pub(super) async fn handle(
     let session_id = request.session_id;
     let epoch = request.session_epoch;
     let is_known = session_id != 0 && sessions.has(session_id);
+    // A negative epoch closes the session (KIP-227), 0 opens a new one, and a positive epoch continues it.
     if epoch < 0 || (epoch > 0 && !is_known) {
         if is_known {
             sessions.end(session_id);
@@ -51,7 +52,7 @@ pub(super) async fn handle(
         return None;
     }
 
-    let requested = name(partitions, request).await;
+    let requested = find_listed_partitions(partitions, request).await;
     let now = partitions.node.clock.monotonic();
     let fetch_context = if epoch == 0 {
         sessions.end(session_id);
@@ -87,7 +88,7 @@ pub(super) async fn handle(
 }
 
 /// Looks up the partitions that a request lists.
-async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerFetchPartitions {
+async fn find_listed_partitions(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerFetchPartitions {
     let mut requested = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
@@ -201,13 +202,15 @@ impl DelayedFetch for FollowerReadParams<'_> {
     }
 }
 
+/// Reads one partition of a follower's session into `found`, and decides whether the next request must read it again.
+/// Only a request's first read of a partition records the follower's position.
 fn examine_partition(
     entry: &FollowerSessionPartition,
     replica: FetchRequestReplicaState,
     requested_at: Duration,
     now: Duration,
     limit: usize,
-    noted: &mut HashSet<PartitionKey, RandomState>,
+    recorded_positions: &mut HashSet<PartitionKey, RandomState>,
     found: &mut FollowerReadResults,
 ) {
     entry.begin();
@@ -232,7 +235,7 @@ fn examine_partition(
         read_committed: false,
     };
 
-    let is_first_read = noted.insert(entry.key);
+    let is_first_read = recorded_positions.insert(entry.key);
     let fetched = if is_first_read {
         let replica = FetchRequestReplicaState { log_start_offset: target.log_start_offset, ..replica };
         partition.fetch_as_replica(replica, read_params, requested_at)

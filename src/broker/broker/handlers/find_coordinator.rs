@@ -32,6 +32,7 @@ pub(super) async fn handle(
     let is_denied = keys.iter().all(|(refusal, _)| refusal.is_some());
 
     let topic = match InternalTopic::with_key_type(request.key_type) {
+        // An unauthorized client must not cause the internal topic to be created.
         Some(topic) if is_denied => Ok(topic),
         Some(topic) => to_controller.ensure_internal_topic(topic).await.map(|()| topic).map_err(with_message),
         None => {
@@ -50,9 +51,11 @@ pub(super) async fn handle(
         }
 
         if request.key_type == OFFSETS.key_type {
+            // A forming group briefly waits for the clients that have looked up its coordinator.
             context.component::<GroupCoordinator>().note_lookup(&key, context.connection.id);
         }
 
+        // If this broker may have been replaced as the coordinator, it names another replica instead.
         let find = |topic| match stale_leader::redirect_coordinator(context, topic, &key) {
             Some(successor) => Ok(successor),
             None => to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(with_message),

@@ -30,6 +30,7 @@ pub(super) async fn answer_on_controller(
 
     let reply = forward(broker, connection, frame, &mut attempts).await;
     match deletion {
+        // An earlier attempt may have deleted the topics, which the retry then reports as unknown.
         Some(deletion) if attempts > 1 => deletion.correct(reply),
         _ => reply,
     }
@@ -92,7 +93,9 @@ pub(super) async fn forward(
 
     tokio::select! {
         reply = forwarding => reply,
-        () = broker.node.socket_clock.sleep(timeout) => ResponseAction::Close("no controller responded within request.timeout.ms".into()),
+        () = broker.node.socket_clock.sleep(timeout) => {
+            ResponseAction::Close("no controller responded within request.timeout.ms".into())
+        }
         () = broker.node.shutdown.begun() => ResponseAction::Close("the broker is stopping".to_owned()),
     }
 }

@@ -43,6 +43,7 @@ pub(super) async fn handle(
         _ => {}
     }
 
+    // The current producer id and epoch must be sent together. -1 means absent.
     let producer = match (request.transactional_id, request.producer_id, request.producer_epoch) {
         (_, -1, epoch) if epoch != -1 => Err(ErrorCode::INVALID_REQUEST),
         (_, id, -1) if id != -1 => Err(ErrorCode::INVALID_REQUEST),

@@ -37,6 +37,8 @@ pub(super) fn try_intercept(
     if is_used && connection.listener == Listener::Client { intercept(broker, connection, frame) } else { None }
 }
 
+/// Logs a client's request and applies any injected transport fault. Returns `None` for a request that takes the normal
+/// path: one from another broker, or one that cannot be decoded.
 fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) -> Option<ResponseActionFuture> {
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     let api = header.api_key;
@@ -90,21 +92,23 @@ struct InterceptedRequest {
 }
 
 impl InterceptedRequest {
+    /// Executes the request once no injected fault holds it, and then applies any fault to the response.
     async fn answer(mut self, frame: Bytes) -> ResponseAction {
         let broker = self.broker.clone();
         let connection = self.connection.clone();
         let stopping = || ResponseAction::Close("the broker stops while a fault holds a request".to_owned());
 
-        let turn =
+        // Once a request on this connection has been held, later requests queue on a lock so that none overtakes it.
+        let order_guard =
             if connection.was_held.load(Ordering::Relaxed) { Some(connection.hold_lock.lock().await) } else { None };
-        if turn.is_some() && broker.node.shutdown.unless_begun(self.until_released()).await.is_none() {
+        if order_guard.is_some() && broker.node.shutdown.unless_begun(self.until_released()).await.is_none() {
             return stopping();
         }
 
         let mut executing = self.begin(frame);
         // The first poll reserves the request's position in its connection's append order.
         let first_poll = std::future::poll_fn(|context| Poll::Ready(executing.as_mut().poll(context))).await;
-        drop(turn);
+        drop(order_guard);
         let reply = match first_poll {
             Poll::Ready(reply) => reply,
             Poll::Pending => executing.await,

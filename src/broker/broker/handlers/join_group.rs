@@ -31,7 +31,7 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(to_client(reply, context.version))
 }
 
-/// Converts the request to the coordinator's type. `fresh_id` is a random id for a new member.
+/// Converts the request to the coordinator's type. `new_member_id` is a random id for a new member.
 pub fn to_coordinator(
     request: JoinGroupRequest,
     version: i16,

@@ -28,6 +28,7 @@ pub(super) async fn handle(
     request: ListConfigResourcesRequest,
 ) -> ApiHandlerOutcome<ListConfigResourcesResponse> {
     let requested = match (context.version, request.resource_types.is_empty()) {
+        // Version 0 is ListClientMetricsResources, which has no type filter.
         (0, _) => vec![CLIENT_METRICS],
         (_, true) => KNOWN.to_vec(),
         (_, false) => request.resource_types,

@@ -67,6 +67,7 @@ pub(super) async fn handle(
     request: ListOffsetsRequest,
 ) -> ApiHandlerOutcome<ListOffsetsResponse> {
     let isolation = match request.replica_id {
+        // Followers and debugging clients also see records above the high watermark.
         0.. | DEBUGGING => FetchIsolation::LogEnd,
         _ => FetchIsolation::for_consumer(request.isolation_level == 1),
     };
@@ -81,6 +82,7 @@ pub(super) async fn handle(
         deadline: partitions.node.socket_clock.monotonic() + Duration::from_millis(timeout_ms.unsigned_abs()),
     };
 
+    // Only object store lookups are slow enough to benefit from concurrency.
     let concurrency = if partitions.remote_segments.is_some() { MAX_CONCURRENT_LOOKUPS } else { 1 };
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {

@@ -77,6 +77,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<MetadataResponse> {
     let partitions: &LocalPartitions = context.component();
     let disk_hangs = *partitions.node.is_disk_hung.borrow();
+    // With a stalled disk, this broker cannot apply new metadata. Closing makes the client ask another broker.
     if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
         return ApiHandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
@@ -102,8 +103,8 @@ pub(super) async fn handle(
 
     context.connection.usage.note_metadata(partitions.metadata.published_offset());
 
-    // The other brokers list this one until it is fenced. If responses disagree, librdkafka repeatedly removes and adds the
-    // broker, which can stall a consumer permanently.
+    // The other brokers list this one until it is fenced. If responses disagree, librdkafka repeatedly removes and adds
+    // the broker, which can stall a consumer permanently.
     let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
@@ -115,6 +116,7 @@ pub(super) async fn handle(
         (brokers, partitions.controller_for_clients(image))
     });
 
+    // An empty broker list would make librdkafka forget all addresses.
     if brokers.is_empty() {
         return ApiHandlerOutcome::Close(format!(
             "no broker with the listener {} has joined the cluster",
@@ -155,6 +157,8 @@ async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestCo
     let has_several_brokers = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
     let is_strandline_client =
         context.connection.client_software.get().is_some_and(|software| &*software.name == "strandline");
+    // A request on a long-lived connection suggests that the client has just lost another broker, which this broker is
+    // about to notice too. librdkafka waits a second after a stale response, but Strandline's client retries quickly.
     if has_several_brokers
         && !is_strandline_client
         && clock.monotonic() >= context.connection.opened_at + LONG_LIVED_CONNECTION_AGE
@@ -162,6 +166,7 @@ async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestCo
         clock.sleep(FAILURE_DETECTION_LAG).await;
     }
 
+    // Wait for the controller to fence an unreachable broker, so that the response names the new leaders.
     let deadline = clock.monotonic() + MAX_FENCING_WAIT;
     let has_unfenced_lost_broker = || {
         partitions.metadata.read(|image| image.live_brokers().any(|other| partitions.is_leader_unreachable(other.id)))
@@ -210,6 +215,7 @@ async fn describe_or_create_topic(
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
     let now = || to_controller.node.socket_clock.monotonic();
+    // A topic that was just created automatically may be hidden briefly: see below.
     if may_create && to_controller.hidden_topics.lock().get(&name).is_some_and(|until| now() < *until) {
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
@@ -244,6 +250,7 @@ async fn describe_or_create_topic(
         Err(refusal) => return refuse(requested, refusal.code),
     }
 
+    // Emulate Apache Kafka, which creates the topic asynchronously and reports it as unknown in the meantime.
     if !to_controller.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
         let mut hidden_topics = to_controller.hidden_topics.lock();
         let now = now();
@@ -290,6 +297,7 @@ fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Opt
 
 fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext) -> MetadataResponseTopic {
     let node: &LocalNode = context.component();
+    // A broker with a stalled disk reports itself as offline.
     let omitted = node.is_disk_hung.borrow().then_some(node.id);
     let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != omitted);
     let is_live = |id: NodeId| live(id).is_some();
@@ -302,6 +310,7 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
     };
 
     let describe_partition = |(index, partition): (i32, &PartitionImage)| {
+        // If this broker may have been replaced as the leader, it names another replica instead.
         let leader = stale_leader::redirect_leader(context, (topic.id, index), partition).unwrap_or(partition.leader);
         MetadataResponsePartition {
             partition_index: index,

@@ -59,7 +59,9 @@ macro_rules! handlers {
                         Err(reply) => return reply,
                     };
                     let (outcome, denied) = match check_request(&context, header.api_key, &mut request) {
-                        Ok(denied) => (any_outcome($file::handle(context.component(), &context, request).await), denied),
+                        Ok(denied) => {
+                            (any_outcome($file::handle(context.component(), &context, request).await), denied)
+                        }
                         Err(outcome) => (outcome, None),
                     };
                     reply(&context, &header, outcome, denied)
@@ -179,6 +181,7 @@ pub(super) fn handle_locally(broker: &Arc<Broker>, connection: &Arc<Connection>,
         ));
     }
     if !key.spec().served.contains(version) {
+        // A version 0 response with the supported range lets a newer client retry.
         if key == ApiKey::ApiVersions {
             let response = api_versions::unsupported_version_response(connection.listener);
             let reply = encode_response::<ApiVersionsRequest>(&response, 0, header.correlation_id);
@@ -190,17 +193,17 @@ pub(super) fn handle_locally(broker: &Arc<Broker>, connection: &Arc<Connection>,
         return close(format!("{key} must be sent to a broker: this is a controller's listener"));
     }
 
-    let meter = RequestMetricsRecorder::new(&broker.node, connection, key, version);
-    let busy = RequestQuotaTimer::new(&broker.access, connection, key, header.client_id.as_deref());
-    let context = RequestContext::new(broker, connection, &header, meter.clone(), busy.clone());
+    let metrics_recorder = RequestMetricsRecorder::new(&broker.node, connection, key, version);
+    let quota_timer = RequestQuotaTimer::new(&broker.access, connection, key, header.client_id.as_deref());
+    let context = RequestContext::new(broker, connection, &header, metrics_recorder.clone(), quota_timer.clone());
 
     let action = dispatch(context, header, body);
-    let action = match busy {
-        Some(busy) => busy.measure(action),
+    let action = match quota_timer {
+        Some(quota_timer) => quota_timer.measure(action),
         None => action,
     };
-    match meter {
-        Some(meter) => meter.measure(action),
+    match metrics_recorder {
+        Some(metrics_recorder) => metrics_recorder.measure(action),
         None => action,
     }
 }

@@ -26,12 +26,14 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: OffsetCommitRequest,
 ) -> ApiHandlerOutcome<OffsetCommitResponse> {
+    // Commits on one connection must be appended in request order.
     let append_guard = context.connection.append_lock.lock().await;
     let by_id = context.version >= 10;
 
     // The response topics, in request order. The coordinator's results are filled in later.
     let mut response_topics: Vec<OffsetCommitResponseTopic> = Vec::with_capacity(request.topics.len());
     let mut topics = Vec::new();
+    // Maps each accepted partition to its topic index and partition index in `response_topics`.
     let mut positions: HashMap<(String, i32), (usize, usize)> = HashMap::new();
     for topic in &request.topics {
         let (committed, response_topic) = known_partitions(groups, topic, by_id);

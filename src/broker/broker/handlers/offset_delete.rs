@@ -43,6 +43,7 @@ pub(super) async fn handle(
         }
         Err(code) => code,
     };
+    // A group-level error has no per-partition results.
     if error_code != ErrorCode::NONE {
         topics.clear();
     }

@@ -73,11 +73,12 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
     let is_this_broker =
         |item: &RequestedResourceId| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
     let mut local_frames = Vec::new();
-    for is_own in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this_broker] {
-        let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_own(item));
-        let Some((part, is_all)) = part else { continue };
+    for is_local in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this_broker] {
+        // Moves the matching resources out of `request` into a request of their own.
+        let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_local(item));
+        let Some((part, is_whole_request)) = part else { continue };
         local_frames.push(frame_of(&*part, &header)?);
-        if is_all {
+        if is_whole_request {
             return Some(SplitAlterConfigsRequest { header, local_frames, remaining_frame: None });
         }
     }

@@ -39,6 +39,7 @@ pub(super) fn check(
     }
 
     for required in api.spec().required_permissions {
+        // A permission on the cluster can replace the permissions on the individual resources.
         if required.cluster_alternative.is_some_and(|operation| context.may(operation, AuthorizerResource::CLUSTER)) {
             continue;
         }
@@ -56,6 +57,7 @@ pub(super) fn check(
                     _ => ("transactional_id", "transactional_id", ResourceKind::TransactionalId),
                 };
                 let code = refusal_code(kind);
+                // A request names either one resource in a top-level field, or several in a list that `deny` filters.
                 if let Some(name) = error_response::text(request, context.version, field)
                     && !context.authorize(required.operation, AuthorizerResource { kind, name: &name })
                 {
@@ -154,6 +156,7 @@ fn deny_configs(
                 Some(GROUP) => AuthorizerResource::group(name),
                 _ => AuthorizerResource::CLUSTER,
             };
+            // Each pass checks one kind of resource and keeps the others, because each kind has its own error code.
             resource.kind != kind || context.authorize(need.operation, resource)
         });
 

@@ -117,6 +117,7 @@ pub(super) async fn handle(
     if !pending.is_empty() {
         wait_for_replicas(&partitions.metadata, context.timer(), pending, timeout, &mut responses).await;
     }
+    // Without a lease from the controller, this broker may have been replaced as the leader.
     if !partitions.node.has_lease() {
         reject_if_replaced(context, acks, &mut responses);
     }
@@ -153,6 +154,7 @@ async fn append_request(
     context: &RequestContext,
     request: ProduceRequest,
 ) -> (Vec<TopicProduceResponse>, Vec<PendingProduceResponse>) {
+    // Requests that arrive together form a burst, which shares one write per partition.
     let burst = context.connection.join_burst(|| coalescible_batches(context, &request)).await;
     let mut refused_batches = context.connection.append_lock.lock().await;
 
@@ -570,6 +572,7 @@ fn success_response(
         ..Default::default()
     };
 
+    // If the data directory is in an object store, acks=1 waits like acks=all (-1).
     let must_wait = |_: &PendingProduceAck| acks == -1 || acks == 1 && partition.is_in_bucket();
     (response, replication.filter(must_wait).map(|replication| (partition, replication)))
 }

@@ -49,6 +49,7 @@ pub(super) fn fault_response(
     match refuse(&header, body, code) {
         Some(reply) => Some(Box::pin(std::future::ready(reply))),
         None => {
+            // No error response could be built, so this request does not use up the fault.
             broker.request_faults().give_back(id);
             None
         }

@@ -55,6 +55,8 @@ impl PendingDeletion {
         }
     }
 
+    /// Reports an unknown topic as deleted if it existed when the request arrived: an earlier attempt may have deleted
+    /// it.
     fn correct_frame(&self, frame: Frame) -> ResponseAction {
         let mut response = match decode_response::<DeleteTopicsRequest>(without_size(frame), self.header.api_version) {
             Ok((_, response)) => response,

@@ -37,6 +37,7 @@ pub(super) async fn handle(
         Err(SaslHandshakeError::Changed) => ErrorCode::SASL_AUTHENTICATION_FAILED,
     };
 
+    // A rejected handshake is delayed like any failed login, and then closes the connection.
     node.socket_clock.sleep(login.logins().failed_authentication_delay).await;
     let reason = format!("authentication with {} was rejected: {error_code}", request.mechanism);
     ApiHandlerOutcome::Last(SaslHandshakeResponse { error_code, mechanisms }, reason)

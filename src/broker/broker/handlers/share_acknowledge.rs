@@ -55,6 +55,7 @@ pub(super) async fn handle(
     });
     let batches = batches.collect();
     let results = acknowledge(shares, context, &group_id, &member_id, request.is_renew_ack, batches).await;
+    // This ends the session only if `epoch` marks the member's final request.
     shares.close(&group_id, &member_id, epoch);
 
     let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();

@@ -62,6 +62,7 @@ pub(super) async fn handle(
         match shares.sessions.fetch(&group_id, &member_id, epoch, changes, context.connection.id, max_sessions) {
             Ok(session) => session,
             Err(code) => {
+                // Delay the error, so that the client does not retry in a tight loop.
                 if code == ErrorCode::SHARE_SESSION_LIMIT_REACHED {
                     shares.node.socket_clock.sleep(max_wait).await;
                 }
@@ -74,6 +75,7 @@ pub(super) async fn handle(
         shared::acknowledge(shares, context, &group_id, &member_id, request.is_renew_ack, acknowledgements);
 
     let quota = context.limit(CONSUMER_BYTE_RATE);
+    // Charging zero bytes tests whether the client is already over its quota. If so, it acquires no records.
     let pause = quota.as_ref().and_then(|quota| context.allow_bytes(quota, 0).err());
     let fetch = ShareFetch {
         group_id: &group_id,
@@ -108,6 +110,7 @@ pub(super) async fn handle(
         deliveries.push(ShareFetchPartitionResult { partition, result: Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
     }
 
+    // This ends the session only if `epoch` marks the member's final request.
     shares.close(&group_id, &member_id, epoch);
     if let Some(pause) = pause {
         context.mute(pause);
@@ -119,6 +122,7 @@ pub(super) async fn handle(
         context.count_bytes(CONSUMER_BYTE_RATE, bytes);
     }
 
+    // The first response of a session lists all of its partitions.
     let opened = if epoch == 0 { session.partitions.as_slice() } else { &[] };
     ApiHandlerOutcome::Reply(respond(shares, context, &group_id, opened, deliveries, acknowledged))
 }

@@ -37,7 +37,8 @@ pub(crate) fn find_lease_loss(
     without_lease(metadata, topic, index, |partition, now| metadata.node.lease.loss_reason(partition, now))
 }
 
-/// Like [`find_lease_loss`], for a write. The image can name a new leader while this broker's replica still accepts appends.
+/// Like [`find_lease_loss`], for a write. The image can name a new leader while this broker's replica still accepts
+/// appends.
 pub(super) fn find_lease_loss_for_write(metadata: &ClusterMetadata, topic: TopicRef<'_>, index: i32) -> Option<Uuid> {
     let node = &metadata.node;
     let is_in_doubt = |partition: &PartitionImage, now| {
@@ -128,6 +129,7 @@ pub(super) fn rejects_fetch(
     }
 
     let end = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
+    // Committed records are safe to serve even if this broker has been replaced.
     if offset < end {
         return false;
     }

@@ -66,7 +66,7 @@ pub(super) async fn handle(
     };
     create_missing(groups, context, &mut reply);
 
-    let saturating_i32 = |saturating_i32: i64| i32::try_from(saturating_i32).unwrap_or(i32::MAX);
+    let saturating_i32 = |value: i64| i32::try_from(value).unwrap_or(i32::MAX);
     let (active_tasks, standby_tasks, warmup_tasks) = match &reply.tasks {
         Some(tasks) => (Some(tasks.active.ids()), Some(tasks.standby.ids()), Some(tasks.warmup.ids())),
         None => (None, None, None),
@@ -192,6 +192,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
         let topics = std::mem::take(&mut reply.missing_topics).into_iter().map(|topic| CreateTopic {
             name: topic.name.into(),
             partitions: topic.partitions,
+            // The broker's default is 0 in a topology, but -1 in CreateTopics.
             replication_factor: if topic.replication_factor == 0 { -1 } else { topic.replication_factor },
             configs: records::from_key_values(topic.topic_configs).into_iter().collect(),
             ..CreateTopic::default()

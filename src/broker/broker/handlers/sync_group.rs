@@ -25,6 +25,7 @@ pub(super) async fn handle(
         Err(code) => return ApiHandlerOutcome::Reply(to_client(SyncGroupReply::error(code))),
     };
 
+    // Only the group leader sends assignments. Delaying them lets more members join a forming group.
     if !sync.assignments.is_empty() {
         groups.gather_members(&group_id).await;
     }

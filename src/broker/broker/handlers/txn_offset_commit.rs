@@ -1,8 +1,8 @@
-//! TxnOffsetCommit (key 28): stores the offsets up to which a group has read, as part of a transaction. They take effect
-//! when the transaction is committed.
+//! TxnOffsetCommit (key 28): stores the offsets up to which a group has read, as part of a transaction. They take
+//! effect when the transaction is committed.
 //!
 //! Versions 0-6 are served.
-//!   2  leader epochs     3  flexible, members     4  TRANSACTION_ABORTABLE     5  joins the transaction     6  topic ids
+//!   2  leader epochs     3  flexible, members   4  TRANSACTION_ABORTABLE   5  joins the transaction   6  topic ids
 //!
 //! Rules
 //!   unknown topics       UNKNOWN_TOPIC_OR_PARTITION or UNKNOWN_TOPIC_ID for those topics only; the rest is committed
@@ -36,7 +36,8 @@ pub(super) async fn handle(
     context: &RequestContext,
     mut request: TxnOffsetCommitRequest,
 ) -> ApiHandlerOutcome<TxnOffsetCommitResponse> {
-    let _turn = context.connection.append_lock.lock().await;
+    // Commits on one connection must be appended in request order.
+    let _append_guard = context.connection.append_lock.lock().await;
     let requested = std::mem::take(&mut request.topics);
     let mut topics = Vec::with_capacity(requested.len());
     let mut response_topics = Vec::with_capacity(requested.len());
@@ -67,6 +68,8 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(TxnOffsetCommitResponse { topics: response_topics, ..Default::default() })
 }
 
+/// Verifies that the group's `__consumer_offsets` partition is part of the transaction, or since version 5 adds it
+/// (KIP-890), and then commits the offsets.
 async fn commit(
     groups: &GroupCoordinator,
     context: &RequestContext,

@@ -39,7 +39,9 @@ pub(super) async fn handle(
                 // Apache Kafka uses this text.
                 error_message: Some(Str::from_static("NONE")),
             };
-            let results = request.feature_updates.iter().filter(|_| context.version < 2).map(result).collect();
+            // Since version 2, the response has no per-feature results.
+            let results =
+                if context.version < 2 { request.feature_updates.iter().map(result).collect() } else { Vec::new() };
             UpdateFeaturesResponse { results, ..Default::default() }
         }
         Err(refusal) => {

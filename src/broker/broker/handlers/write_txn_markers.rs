@@ -26,6 +26,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<WriteTxnMarkersResponse> {
     // A partition that waits for its replicas must not delay the others.
     let results = join_all(request.markers.into_iter().map(|marker| write(transactions, marker))).await;
+    // The response has one entry per producer.
     let mut markers: Vec<WritableTxnMarkerResult> = Vec::new();
     for result in results {
         match markers.iter_mut().find(|known| known.producer_id == result.producer_id) {

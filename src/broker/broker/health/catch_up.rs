@@ -2,8 +2,8 @@
 //!
 //! A node has caught up once it has joined the quorum and the ISRs of its partitions. Later failures do not undo that.
 //!
-//! An offline partition that waits for a stopped broker does not count, because in a cold start, that broker may be waiting
-//! for this one. The partition counts again when it can be replicated.
+//! An offline partition that waits for a stopped broker does not count, because in a cold start, that broker may be
+//! waiting for this one. The partition counts again when it can be replicated.
 
 use std::fmt;
 
@@ -43,6 +43,7 @@ pub(super) enum CatchUpState {
 impl CatchUpState {
     /// Returns what `node` is still waiting for. `has_joined` means that it is an active member with current metadata.
     pub(super) fn advance(&mut self, node: NodeId, has_joined: bool, image: &MetadataImage) -> Option<Backlog> {
+        // After catching up once, only the partitions that were waiting for a stopped broker are checked again.
         let candidates = match self {
             CatchUpState::Starting if !has_joined => return Some(Backlog::Metadata),
             CatchUpState::Starting => all_partitions(image),

@@ -29,6 +29,7 @@ impl Broker {
     }
 }
 
+/// Periodically exchanges times with the active controller, so that a controller-only node can detect clock skew.
 async fn check_clock(channel: Arc<ControllerChannel>) {
     let node = &channel.node;
     let clock = &node.socket_clock;

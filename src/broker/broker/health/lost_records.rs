@@ -47,7 +47,8 @@ pub(super) fn describe(node: NodeId, losses: &[(TopicPartition, RecordLoss)]) ->
         ),
     };
     Some(format!(
-        "partition {partition} {finding} (affected partitions: {}): restore a backup, or restart node {node} to accept the loss",
+        "partition {partition} {finding} (affected partitions: {}): restore a backup, or restart node {node} to \
+         accept the loss",
         losses.len()
     ))
 }

@@ -156,6 +156,7 @@ impl HealthMonitor {
         let unreadable =
             server_certificates.iter().filter_map(|(_, server_certificates)| server_certificates.reload_error.as_ref());
         let mut lost_logs = replicas.lost_logs();
+        // A lost log is a problem only if this node has the partition's only replica.
         lost_logs.retain(|(id, _)| {
             metadata.read(|image| {
                 let partition = image.partition(&id.topic, id.partition);
@@ -203,9 +204,9 @@ impl HealthMonitor {
             _ if replicas == Some(1) => format!("{id}: {}", damage.with_advice()),
             Some(obstacle) => format!("{id}: {damage}. It cannot be repaired, because {obstacle}"),
             None => format!(
-                "{id}: {damage}. It is repaired automatically once enough healthy replicas are in sync. If all its other \
-                 replicas are damaged or stuck in repair, stop this broker and run `strandline verify` on its data directory, \
-                 with --drop-damaged --force to discard the damaged records"
+                "{id}: {damage}. It is repaired automatically once enough healthy replicas are in sync. If \
+                 all its other replicas are damaged or stuck in repair, stop this broker and run `strandline verify` \
+                 on its data directory, with --drop-damaged --force to discard the damaged records"
             ),
         }
     }

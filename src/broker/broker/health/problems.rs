@@ -170,41 +170,59 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
 
     match cause {
         HealthProblemCause::StoreUnreachable => context.store_error.as_ref().map(|error| {
-            format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and credentials. \
-                     {error}")
+            format!(
+                "node {id} cannot write to {dir}, so it acknowledges nothing: check the network and credentials. \
+                 {error}"
+            )
         }),
         HealthProblemCause::NoQuorum => (!has_contact).then(|| no_quorum(node_health, max_age)),
         HealthProblemCause::MetadataBehind => (has_contact && !node_health.is_current).then(|| {
             let age = node_health.metadata_age_ms / 1000;
             let lag = node_health.metadata_lag;
-            format!("the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
-                     its log")
-        }),
-        HealthProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => context.is_disk_full.then(|| {
-            format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
-        }),
-        HealthProblemCause::DiskFull => context.is_disk_full.then(|| disk_full(node_health)),
-        HealthProblemCause::DiskHangs => context.is_disk_hung.then(|| format!("a write to {dir} on node {id} has stalled: check the disk")),
-        HealthProblemCause::CertificateExpired => certificate.filter(|expiring| expiring.left_ms <= 0).map(|expiring| {
             format!(
-                "the certificate {} of node {id} has expired, so clients reject listener {}: renew it",
-                expiring.subject, expiring.listener
+                "the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
+                 its log"
             )
         }),
-        HealthProblemCause::NotServing => not_serving(id, context),
-        HealthProblemCause::LogDamaged => context.damaged_replicas.first().map(|first| match context.damaged_replicas.len() {
-            1 => format!("node {id} has a damaged replica of {first}"),
-            count => format!("node {id} has {count} damaged replicas, including {first}"),
+        HealthProblemCause::DiskFull if strandline_config::bucket::is_url(dir) => context.is_disk_full.then(|| {
+            format!(
+                "the cache disk of node {id} is full, so it rejects records: free up space, or change \
+                 bucket.cache.dir"
+            )
         }),
+        HealthProblemCause::DiskFull => context.is_disk_full.then(|| disk_full(node_health)),
+        HealthProblemCause::DiskHangs => {
+            context.is_disk_hung.then(|| format!("a write to {dir} on node {id} has stalled: check the disk"))
+        }
+        HealthProblemCause::CertificateExpired => {
+            certificate.filter(|expiring| expiring.left_ms <= 0).map(|expiring| {
+                format!(
+                    "the certificate {} of node {id} has expired, so clients reject listener {}: renew it",
+                    expiring.subject, expiring.listener
+                )
+            })
+        }
+        HealthProblemCause::NotServing => not_serving(id, context),
+        HealthProblemCause::LogDamaged => {
+            context.damaged_replicas.first().map(|first| match context.damaged_replicas.len() {
+                1 => format!("node {id} has a damaged replica of {first}"),
+                count => format!("node {id} has {count} damaged replicas, including {first}"),
+            })
+        }
         HealthProblemCause::LogRepairing => context.repairing_replicas.first().map(|first| {
             let count = context.repairing_replicas.len();
-            format!("node {id} is fetching damaged replicas again ({count} in all, including {first}): check the disk of {dir}")
+            format!(
+                "node {id} is fetching damaged replicas again ({count} in all, including {first}): check \
+                 the disk of {dir}"
+            )
         }),
-        HealthProblemCause::LogLost if context.lost_logs.is_empty() => lost_records::describe(id, &context.record_losses),
+        HealthProblemCause::LogLost if context.lost_logs.is_empty() => {
+            lost_records::describe(id, &context.record_losses)
+        }
         HealthProblemCause::LogLost => context.lost_logs.first().map(|(first, end)| {
             format!(
-                "node {id} has lost the only copy of {first} before offset {end}, because its files are missing from {dir} \
-                 (affected partitions: {}): restore a backup, or restart the node to accept the loss",
+                "node {id} has lost the only copy of {first} before offset {end}, because its files are missing \
+                 from {dir} (affected partitions: {}): restore a backup, or restart the node to accept the loss",
                 context.lost_logs.len()
             )
         }),
@@ -218,17 +236,21 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
             (node_health.is_current && !context.silent_leaders.is_empty()).then(|| cut_links(id, context))
         }
         HealthProblemCause::TwoVoters => (is_controller && node_health.voters.len() == 2).then(|| {
-            "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`), \
-             unless a voter is rejoining after the replacement of its disk"
+            "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster \
+             add-voter`), unless a voter is rejoining after the replacement of its disk"
                 .to_owned()
         }),
         HealthProblemCause::StrayFolders => context.strays.describe(id, dir),
         HealthProblemCause::CertificateExpires => certificate_expires(node_health),
-        HealthProblemCause::CertificateUnusable => match (&context.unreadable_certificate, &context.refused_certificate) {
-            (Some(reason), _) => Some(format!("node {id} is still using its old certificates and would fail to restart: {reason}")),
-            (None, Some(reason)) => Some(format!("node {id}: {reason}")),
-            (None, None) => None,
-        },
+        HealthProblemCause::CertificateUnusable => {
+            match (&context.unreadable_certificate, &context.refused_certificate) {
+                (Some(reason), _) => {
+                    Some(format!("node {id} is still using its old certificates and would fail to restart: {reason}"))
+                }
+                (None, Some(reason)) => Some(format!("node {id}: {reason}")),
+                (None, None) => None,
+            }
+        }
     }
 }
 
@@ -335,7 +357,8 @@ fn clock_skew(id: NodeId, context: &HealthCheckContext) -> Option<String> {
     let seconds = (skew_ms as f64 / 1e3).abs();
     let amount = if seconds < 3600.0 { format!("{seconds:.0} s") } else { format!("{:.1} h", seconds / 3600.0) };
     Some(format!(
-        "the clock of node {id} is {amount} {direction} the cluster's median clock, so {effect}: synchronize all nodes with NTP"
+        "the clock of node {id} is {amount} {direction} the cluster's median clock, so {effect}: synchronize all \
+         nodes with NTP"
     ))
 }
 
@@ -358,8 +381,8 @@ fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
         }
         (false, false) => {
             format!(
-                "it reaches {reached_names}, but gets no response from {silent_names}. Start the stopped nodes, or check \
-                 the network"
+                "it reaches {reached_names}, but gets no response from {silent_names}. Start the stopped \
+                 nodes, or check the network"
             )
         }
     };

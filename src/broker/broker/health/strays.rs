@@ -60,14 +60,15 @@ impl StrayDirectories {
     pub(super) fn describe(&self, id: NodeId, dir: &str) -> Option<String> {
         let mut messages = Vec::new();
         if !self.removable.is_empty() {
+            // Suggest a wildcard only if everything that it matches is safe to remove.
             let paths = if self.has_other_matches {
                 list(self.removable.iter().map(|name| format!("{dir}/{name}")))
             } else {
                 format!("{dir}/*-stray")
             };
             messages.push(format!(
-                "node {id} keeps records that belong to no partition in {paths} ({} in all): remove these directories if \
-                 they are not needed",
+                "node {id} keeps records that belong to no partition in {paths} ({} in all): remove these \
+                 directories if they are not needed",
                 self.removable.len()
             ));
         }

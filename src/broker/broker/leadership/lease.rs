@@ -1,9 +1,9 @@
 //! Decides whether this broker can still trust its metadata about the partitions that it leads.
 //!
-//! The controller replaces a broker only after fencing it, so an acknowledged heartbeat is a lease for one session timeout.
-//! The exception is a slow broker, whose lease is suspended until it has applied its own handover.
-//! An expired lease alone proves nothing, because the controllers may be down. But followers abandon a replaced leader, so
-//! the broker keeps leading each partition whose possible successors still fetch from it, or that has no successor.
+//! The controller replaces a broker only after fencing it, so an acknowledged heartbeat is a lease for one session
+//! timeout. The exception is a slow broker, whose lease is suspended until it has applied its own handover. An expired
+//! lease alone proves nothing, because the controllers may be down. But followers abandon a replaced leader, so the
+//! broker keeps leading each partition whose possible successors still fetch from it, or that has no successor.
 //!
 //! Each request checks the lease. With only a periodic check, a process resuming from a freeze could acknowledge writes
 //! that were queued in its sockets. Callers pass in the monotonic time.
@@ -66,8 +66,8 @@ impl LeaderLease {
         }
     }
 
-    /// Returns whether the active controller may renew its own lease, given the age of its last contact with the quorum.
-    /// After a freeze, responses that were sent long ago make that contact look recent.
+    /// Returns whether the active controller may renew its own lease, given the age of its last contact with the
+    /// quorum. After a freeze, responses that were sent long ago make that contact look recent.
     pub(crate) fn may_renew_itself(&self, contact_age: Duration, now: Duration) -> bool {
         if self.is_unexpired(now) || self.expires_at_ms.load(Ordering::Acquire) == REVOKED {
             return true;

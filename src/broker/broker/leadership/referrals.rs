@@ -56,6 +56,7 @@ impl LeaderRedirects {
 
         let starts_at = now + delay;
         let referral = self.redirects.entry((client, partition)).or_insert(LeaderRedirect { starts_at, attempt: 0 });
+        // The client is still here after its referral has expired, so start another attempt.
         if now >= referral.starts_at + LIFETIME {
             *referral = LeaderRedirect { starts_at, attempt: referral.attempt + 1 };
         }

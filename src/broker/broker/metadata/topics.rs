@@ -88,8 +88,8 @@ impl ClusterMetadata {
         self.change_or_validate_for_client(decide, validate_only).await
     }
 
-    /// Deletes topics in a single metadata write, and returns an error code for each, in order. Every broker removes its
-    /// partitions and files when it applies the change.
+    /// Deletes topics in a single metadata write, and returns an error code for each, in order. Every broker removes
+    /// its partitions and files when it applies the change.
     pub(crate) async fn delete_topics(
         &self,
         ids: Vec<Uuid>,

@@ -11,6 +11,7 @@ impl ClusterMetadata {
     pub(super) fn add_metrics(&self, samples: &mut MetricSamples) {
         let is_controller = self.is_active_controller();
         samples.add(Metric::ActiveController, &[], is_controller);
+        // Only the active controller reports cluster-wide values, so that a sum over all nodes counts them once.
         if !is_controller {
             return;
         }

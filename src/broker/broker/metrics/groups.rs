@@ -63,15 +63,17 @@ impl Broker {
     }
 }
 
+/// Adds each group's state, offsets and lag. For share groups, `complete_counts` contains the number of records after
+/// the start offset whose delivery is complete, which do not count as lag.
 pub(super) fn add(
     groups: &[GroupMetricsSnapshot],
     lags: &GroupLags,
-    done: &ShareDeliveryCompleteCounts,
+    complete_counts: &ShareDeliveryCompleteCounts,
     per_partition: bool,
     samples: &mut MetricSamples,
 ) {
     samples.add(Metric::Groups, &[], groups.len());
-    let committing = groups.iter().filter(|group| !done.contains_key(&group.group_id));
+    let committing = groups.iter().filter(|group| !complete_counts.contains_key(&group.group_id));
     samples.add(Metric::GroupOffsets, &[], committing.map(|group| group.offsets.len()).sum::<usize>());
 
     for GroupMetricsSnapshot { group_id, state, members, offsets } in groups {
@@ -79,8 +81,8 @@ pub(super) fn add(
         samples.add(Metric::GroupState, &[group_id, state], 1);
 
         let progress = offsets.iter().map(|(name, offset)| {
-            let done = done.get(group_id).and_then(|done| done.get(name)).copied().unwrap_or(0);
-            (name, *offset, lags.records(name, *offset).map(|lag| (lag - done).max(0)))
+            let complete = complete_counts.get(group_id).and_then(|counts| counts.get(name)).copied().unwrap_or(0);
+            (name, *offset, lags.records(name, *offset).map(|lag| (lag - complete).max(0)))
         });
         add_progress(group_id, progress, per_partition, samples);
 

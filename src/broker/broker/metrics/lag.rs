@@ -148,6 +148,7 @@ impl GroupLagCalculator<'_> {
         partitions
     }
 
+    /// Fills in each partition's high watermark, from the local replica or with one ListOffsets request per leader.
     async fn find_ends(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let mut requests_by_leader: BTreeMap<NodeId, BTreeMap<&str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
         let mut ends = Vec::new();
@@ -206,7 +207,8 @@ impl GroupLagCalculator<'_> {
                 let offset = offset.max(partition.local_log_start_offset());
                 // Without transactions, reading the first batch is enough.
                 for max_bytes in [0, MARKER_SEARCH_BYTES] {
-                    let Ok(read) = log.read(offset, max_bytes, end, true) else { break };
+                    let min_one_batch = true;
+                    let Ok(read) = log.read(offset, max_bytes, end, min_one_batch) else { break };
                     // Records before the local log are in the object store, so an empty read proves nothing.
                     if read.records.is_empty() {
                         break;

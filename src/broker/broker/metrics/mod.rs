@@ -67,7 +67,7 @@ impl Broker {
 
             let coordinator = self.coordinators.groups.clone();
             let mut groups = self.node.shutdown.blocking(move || coordinator.progress()).await.unwrap_or_default();
-            let done = self.add_share_offsets(&mut groups).await;
+            let complete_counts = self.add_share_offsets(&mut groups).await;
 
             let calculator = GroupLagCalculator { partitions: &self.partitions, broker_channel: &self.broker_channel };
             let lags = Arc::new(calculator.find(&groups, &previous_lags).await);
@@ -90,7 +90,7 @@ impl Broker {
                 }
 
                 let per_partition = partitions.node.values().get(key::METRICS_GROUP_PARTITIONS_ENABLE);
-                groups::add(&groups, &lags, &done, per_partition, &mut samples);
+                groups::add(&groups, &lags, &complete_counts, per_partition, &mut samples);
                 shares.add_metrics(&mut samples);
                 telemetry.add_metrics(&mut samples);
                 samples

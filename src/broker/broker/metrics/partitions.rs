@@ -50,8 +50,7 @@ impl TopicMetricsInput {
         let mirror = config(MIRROR_SOURCE.name()).zip(config(MIRROR_STATE.name()));
 
         TopicMetricsInput {
-            mirror: mirror
-                .map(|(source, partition_input)| (mirror::cluster_of(source).to_owned(), partition_input.to_owned())),
+            mirror: mirror.map(|(source, state)| (mirror::cluster_of(source).to_owned(), state.to_owned())),
             name: topic.name.clone(),
             min_isr: usize::try_from(min_isr.unwrap_or(default_min_isr)).unwrap_or(0),
             partitions: topic.partitions.iter().map(partition_input).collect(),
@@ -73,6 +72,8 @@ struct PartitionCountsByState {
 }
 
 impl LocalPartitions {
+    /// Adds the replica and partition metrics. Unless this node's metadata `is_current`, those that depend on
+    /// leadership are omitted, because other brokers may lead the partitions by now.
     pub(super) fn add_metrics(&self, is_current: bool, samples: &mut MetricSamples) {
         samples.add(Metric::DamagedReplicas, &[], self.replicas.damaged().len());
         samples.add(Metric::ReplicaRepairs, &[], self.replicas.repair_count());

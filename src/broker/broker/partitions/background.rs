@@ -66,6 +66,7 @@ fn start_initial_pass(partitions: &Arc<LocalPartitions>) {
 
     // Skip this for a restored or forked directory, so that its owner has a full interval to raise the retention.
     let dir = partitions.replicas.dir();
+    // Such a directory is marked as clean, but has no broker epoch.
     if dir.was_clean() && dir.previous_broker_epoch().is_none_or(|epoch| epoch < 0) {
         return;
     }
@@ -75,10 +76,10 @@ fn start_initial_pass(partitions: &Arc<LocalPartitions>) {
     let partitions = partitions.clone();
     node.shutdown.spawn(async move {
         let shutdown = partitions.node.shutdown.clone();
-        let Some(turn) = shutdown.unless_begun(due).await else { return };
+        let Some(clock_guard) = shutdown.unless_begun(due).await else { return };
 
         // Until the broker has joined, its topic configs may be outdated. That wait must not block a manual clock.
-        let _turn = partitions.metadata.has_joined().then_some(turn);
+        let _clock_guard = partitions.metadata.has_joined().then_some(clock_guard);
         if partitions.metadata.until_joined().await.is_ok() {
             shutdown.blocking(move || partitions.enforce_initial_retention()).await;
         }
@@ -95,16 +96,17 @@ fn spawn_periodic(
     let partitions = partitions.clone();
     let shutdown = partitions.node.shutdown.clone();
 
-    // Keeps the clock busy until the first wait.
-    let mut turn = partitions.node.clock.busy();
+    // A test's manual clock does not advance while this guard is held. It is released only after the next timer is set,
+    // so that no run is skipped.
+    let mut clock_guard = partitions.node.clock.busy();
     shutdown.clone().spawn(async move {
         loop {
             let millis = interval_ms(&partitions.node.values());
             let interval = Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX));
-            let next_turn = partitions.node.clock.turn(interval.max(Duration::from_millis(1)));
-            drop(turn);
-            turn = tokio::select! {
-                turn = next_turn => turn,
+            let next_run = partitions.node.clock.turn(interval.max(Duration::from_millis(1)));
+            drop(clock_guard);
+            clock_guard = tokio::select! {
+                clock_guard = next_run => clock_guard,
                 () = shutdown.begun() => return,
             };
 

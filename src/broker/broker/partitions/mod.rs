@@ -244,6 +244,7 @@ impl LocalPartitions {
         let metadata = self.metadata.clone();
 
         let cleanup = self.node.shutdown.blocking(move || {
+            // A directory whose name does not match its topic ID is a copy that the user made, and is left untouched.
             let is_copy = |id: &TopicPartition, topic_id| {
                 let Some((name, count)) = metadata.controller.topic_layout(topic_id) else { return false };
                 *id.topic != *name || usize::try_from(id.partition).is_ok_and(|index| index >= count)

@@ -93,8 +93,8 @@ impl LocalPartitions {
     }
 
     /// Returns whether responses to the clients of `listener` include the fenced brokers. They do if every broker is
-    /// fenced, stopping or unreachable, because a client forgets the brokers that are not listed, and any of them may be
-    /// the first to return.
+    /// fenced, stopping or unreachable, because a client forgets the brokers that are not listed, and any of them may
+    /// be the first to return.
     pub(crate) fn lists_fenced_brokers(&self, image: &MetadataImage, listener: &str) -> bool {
         let mut active = image.brokers().filter(|broker| broker.is_active() && broker.endpoint(listener).is_some());
         self.metadata.has_joined() && active.all(|broker| self.is_leader_unreachable(broker.id))
@@ -139,6 +139,7 @@ impl AlterPartitionManager {
         }
     }
 
+    /// Sends ISR changes to the controller in one AlterPartition request, and passes each result to its partition.
     async fn send(&self, requests: Vec<IsrChangeRequest>) {
         let node = &self.controller_channel.node;
         let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
@@ -187,6 +188,7 @@ impl AlterPartitionManager {
             Err(code) => code,
         };
 
+        // Every partition needs a result, because it proposes no further change while it awaits one.
         for ((topic_id, _), id) in unanswered {
             self.replicas.handle_isr_response(&id, topic_id, Err(code));
         }

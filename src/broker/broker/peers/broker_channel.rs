@@ -90,6 +90,8 @@ impl InterBrokerChannel {
         Ok(connection.call_at(request, version, timeout).await?)
     }
 
+    /// Returns the cached connection to a broker, or opens one. Each API has its own connection, because responses
+    /// arrive in request order and a slow API would delay the others.
     async fn connection_to(&self, id: NodeId, api: ApiKey) -> Result<Arc<Connection>, InterBrokerError> {
         let slot = self.connections.lock().entry((id, api)).or_default().clone();
         let mut cached = slot.lock().await;

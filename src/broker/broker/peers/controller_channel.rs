@@ -105,6 +105,7 @@ impl ControllerConnection {
             return Ok(connection);
         }
 
+        // Another request may open a connection while this one waits for the lock, so check again afterwards.
         let _opening = self.connect_lock.lock().await;
         if let Some(connection) = cached() {
             return Ok(connection);
@@ -165,7 +166,8 @@ impl ControllerChannel {
         self.send(request, timeout, RESPONSE_TIMEOUT).await
     }
 
-    /// Like [`ControllerChannel::try_once`], but avoids a connection whose response has been outstanding for `max_delay`.
+    /// Like [`ControllerChannel::try_once`], but avoids a connection whose response has been outstanding for
+    /// `max_delay`.
     async fn send<R: Request>(
         &self,
         request: &R,
@@ -235,7 +237,8 @@ impl ControllerChannel {
             loop {
                 let result = tokio::select! {
                     result = self.try_once(request, timeout) => result,
-                    () = async { self.node.socket_clock.sleep(attempt_timeout).await }, if !self.metadata.is_active_controller() => {
+                    () = async { self.node.socket_clock.sleep(attempt_timeout).await },
+                        if !self.metadata.is_active_controller() => {
                         // The controller may just be slow, so give the next attempt more time.
                         attempt_timeout *= 2;
                         continue;
@@ -258,8 +261,8 @@ impl ControllerChannel {
         }
     }
 
-    /// Like [`ControllerChannel::send_request`], for a heartbeat or a registration. While the response is overdue, this broker
-    /// notifies the other controllers, so that an unreachable active controller resigns.
+    /// Like [`ControllerChannel::send_request`], for a heartbeat or a registration. While the response is overdue, this
+    /// broker notifies the other controllers, so that an unreachable active controller resigns.
     pub(crate) async fn send_or_report<R: Request>(
         &self,
         request: &R,
@@ -271,8 +274,11 @@ impl ControllerChannel {
         tokio::select! {
             biased;
             result = self.send_request(request, &is_not_controller) => result,
+            // A short session cannot wait for the regular retry, so a second copy is sent earlier.
             response = hedged, if hedge_delay < RESPONSE_TIMEOUT => Ok(response),
-            never = self.metadata.controller.report_disconnection((session / 8).min(RESPONSE_TIMEOUT)) => match never {},
+            never = self.metadata.controller.report_disconnection((session / 8).min(RESPONSE_TIMEOUT)) => {
+                match never {}
+            }
         }
     }
 
@@ -302,7 +308,8 @@ impl ControllerChannel {
     /// Sends a request to this node.
     async fn send_to_self<R: Request>(&self, request: &R) -> Result<R::Response, ControllerRequestError> {
         let version = R::KEY.spec().served.max;
-        let frame = encode_request(request, version, 0, Some(&Str::from_static("broker")));
+        let correlation_id = 0;
+        let frame = encode_request(request, version, correlation_id, Some(&Str::from_static("broker")));
         let frame = frame.map_err(|error| ControllerRequestError::Reply(error.to_string()))?.into_bytes();
 
         let response =

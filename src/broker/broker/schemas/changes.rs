@@ -77,12 +77,14 @@ impl SchemaChanges {
     /// Reads the next chunk after `position`. Blocks on the disk.
     pub(super) fn read(partition: &Partition, position: LogPosition) -> Result<SchemaChanges, SchemaTopicReplayError> {
         let high_watermark = partition.high_watermark();
+        // If the position is not part of this log, the reader must rebuild its state from the beginning.
         let is_reset = !position.is_in(partition);
         let start = if is_reset { partition.local_log_start_offset() } else { position.next_offset };
 
         let mut records = Bytes::new();
         if start < high_watermark {
-            let chunk = partition.log_reader().read(start, READ_CHUNK_BYTES, high_watermark, true);
+            let min_one_batch = true;
+            let chunk = partition.log_reader().read(start, READ_CHUNK_BYTES, high_watermark, min_one_batch);
             records = chunk.map_err(FetchError::from)?.records;
         }
 

@@ -45,6 +45,8 @@ impl SchemaRegistry {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
+        // An in-sync follower would know of any successor that has acknowledged a write, so one must confirm this
+        // leader. A request from such a follower is already a confirmation.
         let followers = self.other_in_sync_replicas();
         let is_confirmed = followers.is_empty()
             || requester.is_some_and(|requester| followers.contains(&requester))

@@ -53,7 +53,7 @@ impl SchemaRegistry {
         &self,
         operation: &Operation,
     ) -> Result<Result<RegistryResponse, RegistryApiError>, ErrorCode> {
-        let _turn = self.write_lock.lock().await;
+        let _write_guard = self.write_lock.lock().await;
         let partition = self.partitions.find(SCHEMAS.name, 0).await?;
 
         loop {
@@ -64,6 +64,7 @@ impl SchemaRegistry {
             let epoch = partition.leader_epoch();
             let end = partition.log_end_offset();
             let refusal = partition.mirror_refusal();
+            // The decision must reflect every earlier record, so commit any uncommitted tail by appending a no-op.
             if partition.high_watermark() < end && refusal.is_none() {
                 self.append(&partition, vec![(NOOP_KEY.to_vec(), None)]).await?;
             }
@@ -94,6 +95,7 @@ impl SchemaRegistry {
             if decision.records.is_empty() {
                 return Ok(Ok(decision.response));
             }
+            // A mirror of `_schemas` is read-only. Error 42205 is Confluent's "operation not permitted".
             if let Some(message) = refusal {
                 return Ok(Err(RegistryApiError::new(42205, message)));
             }

@@ -133,6 +133,7 @@ impl SchemaRegistry {
         Box::pin(async move {
             let answering = async {
                 let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
+                // The response does not depend on the registry's contents, so an empty image is enough.
                 if operation.is_static() {
                     return Ok(read_image(&RegistryImage::default(), &operation, &self.environment()).into());
                 }
@@ -205,12 +206,14 @@ impl SchemaRegistry {
         tokio::select! {
             response = self.on_leader(request, operation) => response,
             () = self.node.socket_clock.sleep(timeout) => {
-                Err(RegistryApiError::new(50002, format!("no broker could change _schemas within {} s", timeout.as_secs())))
+                let message = format!("no broker could change _schemas within {} s", timeout.as_secs());
+                Err(RegistryApiError::new(50002, message))
             }
             () = self.node.shutdown.begun() => Err(RegistryApiError::new(50004, "this broker is stopping")),
         }
     }
 
+    /// Executes an operation on the leader of `_schemas`, which may be this broker. Retries until a leader responds.
     async fn on_leader(
         &self,
         request: &SchemaRegistryHttpRequest,
@@ -238,6 +241,7 @@ impl SchemaRegistry {
                             let status = u16::try_from(response.status).unwrap_or(500);
                             return Ok(SchemaRegistryHttpResponse { status, body: response.body });
                         }
+                        // Status 0 means that the other broker is not the leader.
                         Ok(_) => {}
                         // Do not retry a deletion. If the first attempt succeeded, a retry would report "not found".
                         Err(reason) if is_deletion(operation) => {

@@ -153,6 +153,8 @@ impl SchemaRegistry {
         })
     }
 
+    /// Checks the permission on the operation's own target. Reading a schema by id or GUID requires Describe on any one
+    /// of its subjects.
     async fn authorize_operation(
         &self,
         operation: &Operation,
@@ -192,6 +194,7 @@ impl SchemaRegistry {
                         return Ok(());
                     }
                 }
+                // No schema has this GUID, so there is nothing to protect.
                 if ids.is_empty() {
                     return Ok(());
                 }

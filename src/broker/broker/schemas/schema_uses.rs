@@ -24,6 +24,7 @@ type Verdict = Result<(), UnregisteredSchema>;
 impl SchemaRegistry {
     /// Returns a verdict for each use, or `None` if the leader of `_schemas` is needed and unavailable.
     pub(super) async fn check_uses(&self, uses: &[SchemaUse]) -> Option<Vec<Verdict>> {
+        // The local image can accept an ID, but may reject one only after synchronizing, because it may be stale.
         if uses.is_empty() || self.is_cached(|image| uses.iter().all(|used| image.check_use(used).is_ok())).await {
             return Some(vec![Ok(()); uses.len()]);
         }

@@ -65,6 +65,7 @@ impl SchemaRegistry {
             return true;
         }
 
+        // Try briefly to learn of deletions, but keep serving known schemas if the leader is unavailable.
         tokio::select! {
             biased;
             _ = self.await_round() => {}
@@ -128,14 +129,15 @@ impl SchemaRegistry {
         Err(RegistryApiError::new(50003, message))
     }
 
-    /// Waits for a successful round that starts after this call. The waiting calls take turns at running the rounds.
+    /// Waits for a successful round of synchronization with the leader. The round must start after this call, to cover
+    /// every write that was acknowledged before it. Waiting calls share rounds, and take turns at running them.
     async fn await_round(&self) -> Result<ResponseSource, ErrorCode> {
         let SyncRounds { round_lock, schedule, has_warned } = &self.sync_rounds;
         let clock = &self.node.socket_clock;
         let first_round = schedule.lock().next_round();
 
         loop {
-            let _turn = round_lock.lock().await;
+            let _round_guard = round_lock.lock().await;
             if let Some(source) = schedule.lock().result_since(first_round) {
                 return Ok(source);
             }
@@ -172,6 +174,7 @@ impl SchemaRegistry {
         }
     }
 
+    /// Makes one attempt to bring the local image up to date with the leader of `_schemas`, and returns where to read.
     async fn run_round(&self) -> Result<ResponseSource, ErrorCode> {
         if !self.has_topic() {
             self.confirm_topic_is_absent().await?;
@@ -203,6 +206,7 @@ impl SchemaRegistry {
     async fn confirm_topic_is_absent(&self) -> Result<(), ErrorCode> {
         if !self.partitions.metadata.is_active_controller() {
             let name = Str::from(SCHEMAS.name);
+            // A validate-only creation changes nothing, and reveals whether the controller knows the topic.
             let topic = CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
             let request = CreateTopicsRequest { topics: vec![topic], validate_only: true, ..Default::default() };
             let has_error =

@@ -106,6 +106,8 @@ const TOO_MANY_SCHEMAS: &str = "its batch has more than 10000 different schema I
 /// The maximum number of records that one response names, which bounds its size for a highly compressed batch.
 const MAX_REPORTED_RECORDS: usize = 50_000;
 
+/// Collects the distinct schemas of a batch's keys and values. The result is marked incomplete if a schema ID cannot be
+/// read, or if there are too many schemas.
 fn batch_schemas<'a>(
     records: impl Iterator<Item = Result<RecordView<'a>, BatchError>>,
     parts: &[ValidatedPart],
@@ -186,6 +188,7 @@ impl SchemaRegistry {
             return Ok(());
         }
 
+        // The batch is rejected. Scan it again to report which records are at fault.
         let verdicts: Verdicts = schemas.used_schemas.into_iter().zip(verdicts).collect();
         let mut invalid_records = Vec::new();
         for (index, record) in (0..).zip(body.iter()) {

@@ -96,12 +96,20 @@ impl SharePartitionManager {
                 Err(DeadLetterError::Failed(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE))
                     if batch_end > next + 1 || should_copy =>
                 {
+                    // Halve the batch. If it has a single record, retry without that record's key and value.
                     is_too_large = batch_end == next + 1;
                     batch_limit = ((batch_end - next) / 2).max(1);
                     if is_too_large {
                         let group = &leader.key.group_id;
                         let partition = leader.partition.id();
-                        tracing::warn!(group, %partition, offset = next, topic = name, "a dead-letter record lacks the key and value of the original: they exceed max.message.bytes");
+                        tracing::warn!(
+                            group,
+                            %partition,
+                            offset = next,
+                            topic = name,
+                            "a dead-letter record lacks the key and value of the original: they exceed \
+                             max.message.bytes"
+                        );
                     }
                     continue;
                 }
@@ -109,7 +117,14 @@ impl SharePartitionManager {
                     if logged_error.as_ref() != Some(&obstacle) {
                         let group = &leader.key.group_id;
                         let partition = leader.partition.id();
-                        tracing::warn!(group, %partition, offset = next, topic = name, %obstacle, "a dead-letter record could not be written yet");
+                        tracing::warn!(
+                            group,
+                            %partition,
+                            offset = next,
+                            topic = name,
+                            %obstacle,
+                            "a dead-letter record could not be written yet"
+                        );
                     }
                     logged_error = Some(obstacle);
                 }
@@ -167,7 +182,9 @@ impl SharePartitionManager {
             if leader.partition.is_remote(first) { self.partitions.remote_segments.as_ref() } else { None };
         let Some(remote_segments) = remote_segments else {
             // Set no upper offset, because the last record's batch may extend beyond that record.
-            return match leader.partition.log_reader().read(first, FULL_BATCH_BYTES, Offset::MAX, true) {
+            let max_offset = Offset::MAX;
+            let min_one_batch = true;
+            return match leader.partition.log_reader().read(first, FULL_BATCH_BYTES, max_offset, min_one_batch) {
                 Ok(read) => Ok(read.records),
                 Err(ReadError::OffsetOutOfRange { .. }) if first < leader.partition.log_start_offset() => {
                     Ok(Bytes::new())
@@ -203,6 +220,7 @@ impl SharePartitionManager {
 
         let mut builder = BatchBuilder::new(BatchOptions::default());
         let mut next_offset = first;
+        // Appends one dead letter, and returns whether the batch is full.
         let mut add = |offset: Offset, key: Option<&[u8]>, value: Option<&[u8]>| {
             let offset_text = offset.to_string();
             let headers: [(&str, &str); 6] = [

@@ -100,16 +100,17 @@ impl SharePartitionLeader {
         let LoadedShareState { state_epoch, start_offset, batches } =
             states.with_retries(MAX_ATTEMPTS, || states.read(key, leader_epoch)).await?;
 
-        let is_decided = start_offset >= 0;
+        let has_stored_start = start_offset >= 0;
         // If the coordinator has stored no start offset, the leader must choose it.
-        let start_offset = if is_decided { start_offset } else { shares.groups.share_calls.first_offset(key).await? };
+        let start_offset =
+            if has_stored_start { start_offset } else { shares.groups.share_calls.first_offset(key).await? };
 
         let config_version = shares.persister.config_version();
         let values = shares.group_values(&key.group_id);
         let (machine, effects) = SharePartition::load(
             shares.rules(&values),
             start_offset.max(partition.log_start_offset()),
-            is_decided,
+            has_stored_start,
             batches,
         );
 
@@ -244,6 +245,7 @@ impl SharePartitionLeader {
         let previous_deadline = state.machine.next_deadline();
         let mut acquired = None;
 
+        // A read may yield nothing to acquire, such as only markers or aborted records, so several may be needed.
         for _ in 0..MAX_READS {
             let Some(offset) = state.machine.next_offset() else { break };
             let read_params = PartitionReadParams {
@@ -333,6 +335,7 @@ impl SharePartitionLeader {
         }
     }
 
+    /// Runs `work` on the state machine under the lock, and executes the resulting effects after releasing it.
     pub(super) fn run(self: &Arc<Self>, work: impl FnOnce(&mut SharePartition, Timestamp) -> SharePartitionEffects) {
         let Some(shares) = self.manager.upgrade() else { return };
         let now = shares.node.clock.now();
@@ -398,6 +401,7 @@ impl SharePartitionLeader {
         self.state.lock().machine.on_written(result, now)
     }
 
+    /// Writes a state change to the share coordinator. Unloads this share partition if its state has been superseded.
     async fn persist_change(self: Arc<Self>, change: ShareStateChange) -> Result<(), ErrorCode> {
         let Some(shares) = self.manager.upgrade() else { return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
         let ShareStateChange { start_offset, completed_count, batches } = change;
@@ -415,12 +419,22 @@ impl SharePartitionLeader {
                 | ErrorCode::INVALID_REQUEST
                 | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             ) => {
-                tracing::info!(%code, group = self.key.group_id, partition = %self.partition.id(), "a share partition has a new state");
+                tracing::info!(
+                    %code,
+                    group = self.key.group_id,
+                    partition = %self.partition.id(),
+                    "a share partition has a new state"
+                );
                 self.end();
                 Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
             }
             Err(code) => {
-                tracing::warn!(%code, group = self.key.group_id, partition = %self.partition.id(), "could not store the state of a share partition");
+                tracing::warn!(
+                    %code,
+                    group = self.key.group_id,
+                    partition = %self.partition.id(),
+                    "could not store the state of a share partition"
+                );
                 // Back off, because the next write starts immediately and may fail just as fast. After a shutdown, the
                 // next leader resumes from the persisted state.
                 let backoff = shares.node.socket_clock.sleep(FAILED_WRITE_BACKOFF);
@@ -439,7 +453,9 @@ impl SharePartitionLeader {
             let _order = leader.dead_letter_lock.lock().await;
             for letters in letters {
                 tokio::select! {
-                    () = shares.write_dead_letters(&leader, letters) => leader.run(|machine, _| machine.on_dead_letters_written(letters)),
+                    () = shares.write_dead_letters(&leader, letters) => {
+                        leader.run(|machine, _| machine.on_dead_letters_written(letters))
+                    }
                     () = shares.node.shutdown.begun() => return,
                 }
             }
@@ -452,24 +468,26 @@ impl SharePartitionLeader {
         let shutdown = shares.node.shutdown.clone();
         drop(shares);
 
-        let mut turn = None;
+        // A test's manual clock does not advance while a guard is held. Each guard is released only after the next
+        // timer is set, so that no deadline is skipped.
+        let mut clock_guard = None;
         while !self.has_ended() {
-            let next_turn = self.state.lock().machine.next_deadline().map(|deadline| {
+            let next_timer = self.state.lock().machine.next_deadline().map(|deadline| {
                 let remaining_ms = u64::try_from(deadline - clock.now()).unwrap_or(0);
                 clock.turn(Duration::from_millis(remaining_ms))
             });
-            drop(turn);
+            drop(clock_guard);
 
             let due = async {
-                match next_turn {
-                    Some(next_turn) => next_turn.await,
+                match next_timer {
+                    Some(next_timer) => next_timer.await,
                     None => std::future::pending().await,
                 }
             };
-            turn = tokio::select! {
-                turn = due => {
+            clock_guard = tokio::select! {
+                clock_guard = due => {
                     self.run(SharePartition::on_time);
-                    Some(turn)
+                    Some(clock_guard)
                 }
                 () = self.deadline.notified() => None,
                 () = self.ended.notified() => return,

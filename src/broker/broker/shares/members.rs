@@ -27,7 +27,8 @@ pub(super) struct ShareGroupMemberCache {
 }
 
 impl SharePartitionManager {
-    /// Returns whether the member belongs to the share group.
+    /// Returns whether the member belongs to the share group. A remote coordinator's response is cached briefly. If the
+    /// coordinator does not respond, the client is assumed to be a member.
     pub(crate) async fn is_member(&self, group_id: &str, member_id: &str) -> bool {
         let coordinator = self.groups.metadata.read(|image| {
             let partition_count = i32::try_from(image.topic(OFFSETS.name)?.partitions.len()).ok()?;

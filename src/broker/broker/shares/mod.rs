@@ -112,6 +112,7 @@ impl SharePartitionManager {
         slot.leader.get().filter(|led| !led.has_ended()).cloned()
     }
 
+    /// Returns a share partition's cache entry, replacing one that has ended or belongs to another leader epoch.
     fn slot(&self, key: &SharePartitionKey, leader_epoch: LeaderEpoch) -> Arc<SharePartitionCacheEntry> {
         let mut slots = self.leaders.lock();
         let is_current = |slot: &&Arc<SharePartitionCacheEntry>| {

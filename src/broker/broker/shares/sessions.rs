@@ -69,6 +69,7 @@ impl ShareSessions {
         max_sessions: usize,
     ) -> Result<ShareFetchContext, ErrorCode> {
         let mut sessions = self.sessions.lock();
+        // Epoch 0 opens a session, which replaces the member's previous one.
         if epoch == 0 {
             if changes.has_acknowledgements {
                 return Err(ErrorCode::INVALID_REQUEST);

@@ -1,7 +1,7 @@
 //! Moves partitions away from the broker that steps aside. Only the active controller uses it.
 //!
-//! The change is committed in its own task, because heartbeats must not wait for a disk that may be the slow one. For the
-//! same reason, a slow active controller first resigns, and then reports to its successor like any other broker.
+//! The change is committed in its own task, because heartbeats must not wait for a disk that may be the slow one. For
+//! the same reason, a slow active controller first resigns, and then reports to its successor like any other broker.
 
 use std::sync::Arc;
 
@@ -72,6 +72,8 @@ impl SlowBrokerHandover {
             return;
         }
 
+        // This blocks further handovers until the change is committed. The commit runs in its own task, because
+        // heartbeats must not wait for a disk that may be the slow one.
         self.state().offset = UNCOMMITTED;
         let handover = self.clone();
         self.metadata.node.shutdown.spawn(async move {
@@ -113,6 +115,7 @@ impl SlowBrokerHandover {
             return Some(HandoverScope::Leaderships);
         }
 
+        // A slow active controller first resigns, because it would have to write the handover to its own slow disk.
         if id == node.id && !state.resignation_probation.is_active(now) && self.metadata.controller.resign_as_slow() {
             state.resignation_probation.begin(now);
             state.is_resigning = true;

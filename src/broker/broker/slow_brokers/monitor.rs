@@ -24,6 +24,7 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
     if !values.get(key::SLOW_BROKER_DETECTION_ENABLE) {
         return;
     }
+    // If the operator has set `replica.lag.time.max.ms`, that setting alone decides when a follower leaves the ISR.
     let has_explicit_lag = values.is_set(key::REPLICA_LAG_TIME_MAX_MS);
     let policy = if has_explicit_lag { SlowFollowerPolicy::Keep } else { SlowFollowerPolicy::Evict };
 

@@ -1,8 +1,8 @@
 //! Decides which slow broker steps aside. Callers pass in monotonic times.
 //!
 //! A report counts once every other live broker has sent a heartbeat since it began, and none of them is slow too.
-//! Partitions therefore never move to a broker that is silent or slow. Unless a write is stuck, no other disk may be busy
-//! either: saturated disks cross the threshold for slowness at random, and would take turns to step aside.
+//! Partitions therefore never move to a broker that is silent or slow. Unless a write is stuck, no other disk may be
+//! busy either: saturated disks cross the threshold for slowness at random, and would take turns to step aside.
 //!
 //! One broker steps aside at a time. It returns when its probation has ended and it has stopped reporting. All brokers
 //! share that probation, so that even a fault that moves between brokers causes few handovers.

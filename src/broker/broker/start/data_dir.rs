@@ -49,6 +49,7 @@ pub(super) fn open(
         if config.is_single_node {
             return Err(lost_metadata_error(root).into());
         }
+        // A voter that has lost its log and its vote must rejoin the quorum under a new identity.
         replace_directory_id(&mut meta, fs, root)?;
     }
     Ok((dir, meta))

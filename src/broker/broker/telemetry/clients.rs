@@ -98,6 +98,7 @@ impl TelemetryClients {
         let last_request = client.last_get.max(client.last_push);
         let is_early =
             last_request.is_some_and(|last_request| now.saturating_sub(last_request) < client.requested.interval());
+        // After these push errors, a client must fetch its subscription again, so it is not throttled (KIP-714).
         let may_repeat = [ErrorCode::UNKNOWN_SUBSCRIPTION_ID, ErrorCode::UNSUPPORTED_COMPRESSION_TYPE];
         if is_early && !may_repeat.contains(&client.last_error) {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);

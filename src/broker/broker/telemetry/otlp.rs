@@ -48,6 +48,8 @@ pub(super) fn read<'a>(
     on_point: &mut dyn FnMut(OtlpDataPoint<'a>),
 ) -> Result<OtlpAttributes<'a>, OtlpDecodeError> {
     let mut client_attributes = Vec::new();
+    // The numbers are protobuf fields: `MetricsData.resource_metrics` is 1, `ResourceMetrics.resource` 1,
+    // `Resource.attributes` 1, `ResourceMetrics.scope_metrics` 2, and `ScopeMetrics.metrics` 2.
     for resource_metrics in submessages(bytes, 1) {
         for field in fields(resource_metrics?) {
             match field? {
@@ -64,7 +66,9 @@ pub(super) fn read<'a>(
     Ok(client_attributes)
 }
 
+/// Passes each data point of an OTLP `Metric` to `on_point`. Only gauges and sums are supported.
 fn read_metric<'a>(metric: &'a [u8], on_point: &mut dyn FnMut(OtlpDataPoint<'a>)) -> Result<(), OtlpDecodeError> {
+    // The protobuf fields of `Metric`: 1 is the name, 5 a gauge, and 7 a sum.
     let mut name = "";
     let mut data = None;
     for field in fields(metric) {
@@ -76,6 +80,7 @@ fn read_metric<'a>(metric: &'a [u8], on_point: &mut dyn FnMut(OtlpDataPoint<'a>)
     }
     let Some((is_sum, data)) = data else { return Ok(()) };
 
+    // The fields of `Sum`: 1 is a data point (as in `Gauge`), 2 the aggregation temporality, and 3 `is_monotonic`.
     let mut is_delta = false;
     let mut is_monotonic = false;
     for field in fields(data) {
@@ -88,6 +93,7 @@ fn read_metric<'a>(metric: &'a [u8], on_point: &mut dyn FnMut(OtlpDataPoint<'a>)
 
     for point in submessages(data, 1) {
         let point = point?;
+        // The fields of `NumberDataPoint`: 4 is a double value, 6 an integer value, and 7 an attribute.
         let mut value = None;
         for field in fields(point) {
             match field? {
@@ -105,6 +111,7 @@ fn read_metric<'a>(metric: &'a [u8], on_point: &mut dyn FnMut(OtlpDataPoint<'a>)
     Ok(())
 }
 
+/// Reads the repeated `KeyValue` field `number` of a message. In each pair, field 1 is the key and field 2 the value.
 fn attributes<'a>(message: &'a [u8], number: u32) -> Result<OtlpAttributes<'a>, OtlpDecodeError> {
     let mut attributes = Vec::new();
     for pair in submessages(message, number) {

@@ -133,6 +133,8 @@ impl ClientMetricsSubscriptions {
             metrics = vec![ALL.to_owned()];
         }
 
+        // The subscription id combines the settings with the client's instance id, so that it changes with the
+        // settings, and every broker computes the same id without storing it.
         let crc = crc32c::crc32c(format!("{metrics:?}{interval_ms}").as_bytes());
         let id = u128::from_be_bytes(instance.0);
         let hash = (id ^ id >> 32 ^ id >> 64 ^ id >> 96) as u32;

@@ -129,6 +129,7 @@ impl RemoteSegmentCache {
         let task_key = key.clone();
         let loading = loading::spawn(&self.shared.shutdown, async move {
             let loaded = shared.fetch(&task_key.0, range).await;
+            // Failures are not cached, so that the next reader retries.
             if loaded.is_err() {
                 let mut cached = shared.cached_chunks.lock();
                 if let Some(chunk) = cached.chunks.remove(&task_key) {
@@ -148,6 +149,8 @@ impl RemoteSegmentCache {
     /// the range of offsets that the reader just received.
     pub(super) fn prepare_next(&self, segments: &[RemoteSegment], read: Range<Offset>, max_bytes: usize) {
         let [segment, later @ ..] = segments else { return };
+        // A local directory is read ahead by one read. For any other store, the next segment is loaded when the reader
+        // is a few reads away from it.
         if self.shared.files.is_local_dir() {
             let is_sequential = read.start == segment.start || self.position(segment, read.start).is_some();
             if !is_sequential {
@@ -214,6 +217,7 @@ impl SegmentReader for RemoteSegmentCache {
         Box::pin(async move {
             let object = &segment.object;
             let start = range.start - range.start % CHUNK_BYTES;
+            // A local directory's files are in the page cache, so they are normally read without caching a chunk.
             if self.shared.files.is_local_dir()
                 && !self.has(object, start)
                 && let Some(bytes) = self.read_directory(segment, range.clone()).await?
@@ -222,6 +226,7 @@ impl SegmentReader for RemoteSegmentCache {
             }
 
             let chunk_at = |position: u64| position..segment.bytes.min(position + CHUNK_BYTES);
+            // A reader that is well into this chunk, or whose previous chunk is cached, probably needs the next ones.
             let is_sequential =
                 range.start - start > CHUNK_BYTES / 4 || (start > 0 && self.has(object, start - CHUNK_BYTES));
             let loading = self.load(object, chunk_at(start));
@@ -229,6 +234,7 @@ impl SegmentReader for RemoteSegmentCache {
             if is_sequential {
                 let next_starts = (1..=PREFETCH_CHUNKS).map(|index| start + index * CHUNK_BYTES);
                 for position in next_starts.take_while(|position| *position < segment.bytes) {
+                    // The download continues in its own task.
                     drop(self.load(object, chunk_at(position)));
                 }
             }

@@ -41,15 +41,17 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     let partitions = partitions.clone();
     let clock = remote_segments.node.clock.clone();
     let shutdown = remote_segments.node.shutdown.clone();
-    let mut turn = clock.busy();
+    // A test's manual clock does not advance while this guard is held. It is released only after the next timer is set,
+    // so that no round is skipped.
+    let mut clock_guard = clock.busy();
 
     shutdown.clone().spawn(async move {
         loop {
             let interval = remote_segments.node.values().get(key::REMOTE_LOG_MANAGER_TASK_INTERVAL_MS);
             let next = clock.turn(Duration::from_millis(u64::try_from(interval).unwrap_or(1)));
-            drop(turn);
-            turn = tokio::select! {
-                turn = next => turn,
+            drop(clock_guard);
+            clock_guard = tokio::select! {
+                clock_guard = next => clock_guard,
                 () = shutdown.begun() => return,
             };
 
@@ -165,10 +167,10 @@ impl RemoteSegments {
         let mut led = partitions.replicas.all_open();
         led.retain(|partition| partition.is_leader() && partition.with_log(|log| log.config().tiered.is_some()));
 
-        let turn = Mutex::new(None);
+        let clock_guard = Mutex::new(None);
         let mut uploads = Vec::new();
         for partition in &led {
-            uploads.push(self.run_partition_tasks(partitions, partition, &turn, TieringTrigger::Final));
+            uploads.push(self.run_partition_tasks(partitions, partition, &clock_guard, TieringTrigger::Final));
         }
         tokio::join!(futures_util::future::join_all(uploads), self.delete_topics());
     }
@@ -178,13 +180,13 @@ impl RemoteSegments {
         for id in self.unopened_partitions(partitions) {
             let remote_segments = self.clone();
             let partitions = partitions.clone();
-            let turn = Mutex::new(Some(self.node.clock.busy()));
+            let clock_guard = Mutex::new(Some(self.node.clock.busy()));
             self.node.shutdown.spawn(async move {
                 let work = async {
                     // `find` logs its own failures, and the next round retries.
                     if let Ok(partition) = partitions.find(&id.topic, id.partition).await {
                         remote_segments
-                            .run_partition_tasks(&partitions, &partition, &turn, TieringTrigger::Periodic)
+                            .run_partition_tasks(&partitions, &partition, &clock_guard, TieringTrigger::Periodic)
                             .await;
                     }
                 };
@@ -201,10 +203,11 @@ impl RemoteSegments {
 
             let remote_segments = self.clone();
             let partitions = partitions.clone();
-            let turn = Mutex::new(Some(self.node.clock.busy()));
+            let clock_guard = Mutex::new(Some(self.node.clock.busy()));
             self.node.shutdown.spawn(async move {
                 tokio::select! {
-                    () = remote_segments.run_partition_tasks(&partitions, &partition, &turn, TieringTrigger::Periodic) => {}
+                    () = remote_segments
+                        .run_partition_tasks(&partitions, &partition, &clock_guard, TieringTrigger::Periodic) => {}
                     () = remote_segments.node.shutdown.begun() => {}
                 }
             });
@@ -226,6 +229,7 @@ impl RemoteSegments {
 
         let replicas = &partitions.replicas;
         let unopened = led.into_iter().filter(|(id, _)| replicas.get(&id.topic, id.partition).is_none());
+        // A forked or restored topic (one with an origin) may have records in the store without any local log.
         unopened.filter(|(id, has_origin)| *has_origin || replicas.has(id)).map(|(id, _)| id).collect()
     }
 
@@ -239,11 +243,13 @@ impl RemoteSegments {
         })
     }
 
+    /// Runs a partition's due uploads and deletions until none is left or one fails. A follower only checks how much of
+    /// its log has been uploaded.
     async fn run_partition_tasks(
         &self,
         partitions: &LocalPartitions,
         partition: &Arc<Partition>,
-        turn: &Mutex<Option<ClockWorkGuard>>,
+        clock_guard: &Mutex<Option<ClockWorkGuard>>,
         trigger: TieringTrigger,
     ) {
         if !partition.is_leader() {
@@ -268,6 +274,7 @@ impl RemoteSegments {
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
             let local = match self.local_log_state(partition, manager.stored_end(), now).await {
+                // The final round before a shutdown applies no retention.
                 Some(Ok(local)) if trigger == TieringTrigger::Final => {
                     LocalLogState { retention_ms: None, retention_bytes: None, ..local }
                 }
@@ -275,7 +282,11 @@ impl RemoteSegments {
                     LocalLogState { expirable_to: partitions.replicas.removable_end(partition), ..local }
                 }
                 Some(Err(error)) => {
-                    tracing::warn!(partition = %partition.id(), %error, "could not examine the segments of a partition");
+                    tracing::warn!(
+                        partition = %partition.id(),
+                        %error,
+                        "could not examine the segments of a partition"
+                    );
                     return;
                 }
                 None => return,
@@ -289,7 +300,7 @@ impl RemoteSegments {
             }
 
             let Some(task) = manager.next(&local, now) else { return };
-            let outcome = self.run_task(partition, &task, turn).await;
+            let outcome = self.run_task(partition, &task, clock_guard).await;
             let has_failed = matches!(outcome, TieringTaskOutcome::Failed(_) | TieringTaskOutcome::Rejected);
             manager.apply_outcome(&task, outcome);
 
@@ -357,11 +368,12 @@ impl RemoteSegments {
         self.node.shutdown.blocking(move || collect_log_state(&partition, topic, stored_end, now)).await
     }
 
+    /// Executes one task of a partition's remote log manager against the object store, and logs any failure.
     async fn run_task(
         &self,
         partition: &Arc<Partition>,
         task: &TieringTask,
-        turn: &Mutex<Option<ClockWorkGuard>>,
+        clock_guard: &Mutex<Option<ClockWorkGuard>>,
     ) -> TieringTaskOutcome {
         let id = partition.id();
         let name = self.states.name(id, partition.topic_id());
@@ -398,7 +410,7 @@ impl RemoteSegments {
                     Err(error) => failed("delete remote segments", &error),
                 }
             }
-            TieringTask::Copy(from) => match self.copy(partition, *from, turn).await {
+            TieringTask::Copy(from) => match self.copy(partition, *from, clock_guard).await {
                 Ok(segment) => {
                     let start = segment.start;
                     let end = segment.end;
@@ -449,7 +461,7 @@ impl RemoteSegments {
         &self,
         partition: &Arc<Partition>,
         from: Offset,
-        turn: &Mutex<Option<ClockWorkGuard>>,
+        clock_guard: &Mutex<Option<ClockWorkGuard>>,
     ) -> Result<RemoteSegment, (Option<String>, String)> {
         let Some(job) = partition.with_log(|log| log.copy_job(from)) else {
             return Err((None, "the segment is gone".to_owned()));
@@ -470,12 +482,13 @@ impl RemoteSegments {
         let object = reading.await.unwrap_or_else(stopping).map_err(|error| (None, error))?;
 
         let clock = &self.node.clock;
+        // Waits for the upload quota. The guard is released meanwhile, so that a test's manual clock can advance.
         let pace = |bytes: usize| async move {
             while let Some(free_at) = self.traffic.free_at(RemoteTransferDirection::Copy, clock.monotonic()) {
                 let next = clock.turn(free_at.saturating_sub(clock.monotonic()));
-                drop(turn.lock().take());
+                drop(clock_guard.lock().take());
                 let next = next.await;
-                *turn.lock() = Some(next);
+                *clock_guard.lock() = Some(next);
             }
             self.traffic.record(RemoteTransferDirection::Copy, bytes, clock.monotonic());
         };

@@ -85,7 +85,11 @@ impl RemoteSegments {
                     tracing::info!(folder = prefix, objects, "deleted the remote segments of a deleted topic")
                 }
                 Err(error) => {
-                    tracing::warn!(folder = prefix, %error, "could not delete the remote segments of a deleted topic yet");
+                    tracing::warn!(
+                        folder = prefix,
+                        %error,
+                        "could not delete the remote segments of a deleted topic yet"
+                    );
                 }
             }
         }

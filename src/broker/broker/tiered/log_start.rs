@@ -91,6 +91,8 @@ impl RemoteSegments {
         epoch == 0 && !self.topics_at_start.contains(&topic_id)
     }
 
+    /// Returns where an empty log must resume after the store's records. The store is read once per leader epoch, and
+    /// concurrent callers share that read.
     async fn start(
         self: &Arc<Self>,
         id: &TopicPartition,

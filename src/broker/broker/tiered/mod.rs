@@ -97,6 +97,7 @@ pub(super) fn check_topics(image: &MetadataImage, fs: &dyn FileSystem, root: &Pa
     let starts = checkpoint::read(fs, root, checkpoint::LOG_START).unwrap_or_default();
     for topic in tiered {
         let name = topic.name.as_str();
+        // A partition is complete on this disk if its first segment begins at or before its log start offset.
         let is_local = |(index, _)| {
             let id = TopicPartition::new(name, index);
             let files = fs.list(&root.join(id.to_string())).unwrap_or_default();
@@ -110,8 +111,9 @@ pub(super) fn check_topics(image: &MetadataImage, fs: &dyn FileSystem, root: &Pa
         }
 
         tracing::warn!(
-            "topic {name} keeps all records on the brokers without retention, because this cluster has no tiered storage: \
-             {NEEDED}, or give the topic remote.storage.enable=false and remote.log.delete.on.disable=true"
+            "topic {name} keeps all records on the brokers without retention, because this cluster has no \
+             tiered storage: {NEEDED}, or give the topic remote.storage.enable=false and \
+             remote.log.delete.on.disable=true"
         );
     }
     Ok(())

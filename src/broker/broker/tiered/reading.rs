@@ -102,6 +102,7 @@ impl RemoteSegments {
         Ok(state)
     }
 
+    /// Reads records from the store. If an object is missing, reloads the remote log state and retries once.
     async fn read(
         &self,
         partition: &Partition,
@@ -119,6 +120,8 @@ impl RemoteSegments {
         }
     }
 
+    /// Reads from the remote segments that `state` lists, and prefetches what follows. Returns `None` if they do not
+    /// contain the offset.
     async fn read_in(
         &self,
         state: &Arc<RemoteLogState>,
@@ -131,7 +134,8 @@ impl RemoteSegments {
         }
 
         let log = RemoteLog { state, reader: &self.cache };
-        let Some(records) = log.read(offset, max_bytes, true).await? else { return Ok(None) };
+        let min_one_batch = true;
+        let Some(records) = log.read(offset, max_bytes, min_one_batch).await? else { return Ok(None) };
 
         let last_batch = batches(&records).filter_map(Result::ok).last();
         let end_offset = last_batch.map_or(offset, |batch| batch.next_offset());
@@ -152,6 +156,8 @@ impl RemoteSegments {
         Ok(Some(RemoteRecords { records, aborted }))
     }
 
+    /// Runs `lookup` on a partition's remote log state, until at most `deadline`. If an object is missing, reloads the
+    /// state and retries once.
     async fn for_list_offsets<T, F: Future<Output = Result<T, RemoteStorageError>>>(
         &self,
         partition: &Partition,

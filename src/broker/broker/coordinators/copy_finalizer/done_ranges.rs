@@ -12,8 +12,8 @@ const PLAIN: &str = "done:";
 const DEFLATED: &str = "done64:";
 const MAX_INFLATED_BYTES: u64 = 1 << 20;
 
-/// Returns new metadata if `metadata` lists a relative offset at or after `end`, which a new record will reuse. A deflated
-/// list is dropped entirely, so its records are processed again.
+/// Returns new metadata if `metadata` lists a relative offset at or after `end`, which a new record will reuse. A
+/// deflated list is dropped entirely, so its records are processed again.
 pub(super) fn limit(metadata: &str, end: i64) -> Option<String> {
     if let Some(encoded) = metadata.strip_prefix(DEFLATED) {
         return (last_deflated_offset(encoded)? >= end).then(String::new);

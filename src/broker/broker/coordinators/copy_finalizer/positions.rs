@@ -99,19 +99,22 @@ impl ClusterSnapshotRecovery<'_> {
                     && partition_for(&key.0, partition_count) == index
                     && copy.end_offsets.contains_key(&key.1)
             };
-            let later = copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_new(key));
+            let later_commits =
+                copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_new(key));
 
             let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy_partitions.contains(&partition));
-            let mut lost: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+            let mut uncertain_by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             if is_lossy {
-                for ((group, id), _) in later.clone() {
-                    lost.entry(group).or_default().push(id.to_string());
+                for ((group, id), _) in later_commits.clone() {
+                    uncertain_by_group.entry(group).or_default().push(id.to_string());
                 }
             }
 
-            let later = later.filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
+            let later_commits = later_commits.filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
             let mut records = Vec::new();
-            for (key, committed) in committed_offsets.iter().map(|(key, committed)| (key, *committed)).chain(later) {
+            for (key, committed) in
+                committed_offsets.iter().map(|(key, committed)| (key, *committed)).chain(later_commits)
+            {
                 let (group, id) = key;
                 let end = self.end(copy, id);
                 let is_job = job_names::is_offset_tag(&committed.metadata);
@@ -133,10 +136,10 @@ impl ClusterSnapshotRecovery<'_> {
             }
 
             self.append_all::<GroupCoordinatorShard>(&partition, &records)?;
-            self.warnings.extend(lost.into_iter().map(|(group, ids)| {
+            self.warnings.extend(uncertain_by_group.into_iter().map(|(group, ids)| {
                 format!(
-                    "group {group} may skip records of {}, because compaction of {} may have removed its offsets of that \
-                     time: set them before it starts",
+                    "group {group} may skip records of {}, because compaction of {} may have removed its \
+                     offsets of that time: set them before it starts",
                     ids.join(", "),
                     OFFSETS.name
                 )
@@ -158,10 +161,13 @@ impl ClusterSnapshotRecovery<'_> {
                 continue;
             };
 
-            let cut = copy.as_of.and_then(|as_of| as_of.truncation_offsets.get(&partition));
+            let restore_offset = copy.as_of.and_then(|as_of| as_of.truncation_offsets.get(&partition));
+            // An earlier state can be rebuilt only if no prefix of the share state log has been deleted.
             let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
-            let earlier = match cut {
-                Some(cut) if has_history => self.replay_partition::<ShareCoordinatorShard>(&partition, *cut, values)?,
+            let earlier = match restore_offset {
+                Some(restore_offset) if has_history => {
+                    self.replay_partition::<ShareCoordinatorShard>(&partition, *restore_offset, values)?
+                }
                 _ => None,
             };
 
@@ -169,7 +175,7 @@ impl ClusterSnapshotRecovery<'_> {
             for (key, state) in latest.states() {
                 let Some(topic) = self.image.topic_by_id(key.topic_id) else { continue };
                 let id = TopicPartition::new(topic.name.as_str(), key.partition);
-                if cut.is_some() && !has_history {
+                if restore_offset.is_some() && !has_history {
                     let group = &key.group_id;
                     self.warnings.push(format!(
                         "share group {group} keeps its later progress in {id}: its state at that time was deleted"
@@ -178,9 +184,9 @@ impl ClusterSnapshotRecovery<'_> {
 
                 let restored_state = earlier.as_ref().and_then(|earlier| earlier.state(key));
                 let end = self.end(copy, &id);
-                if cut.is_some() || state.reaches_beyond(end) {
+                if restore_offset.is_some() || state.reaches_beyond(end) {
                     let mut snapshot = state.replaced_by(restored_state.unwrap_or(state), end, self.now);
-                    if cut.is_some() && restored_state.is_none() {
+                    if restore_offset.is_some() && restored_state.is_none() {
                         // The state did not exist at the restore time, and the restored group is at an earlier epoch.
                         snapshot.state_epoch = 0;
                     }
@@ -240,6 +246,7 @@ impl ClusterSnapshotRecovery<'_> {
             )?;
         }
 
+        // The group and its target assignment are at epoch 1, with no topic hash and no assignment time.
         let records = [
             ShareGroupRecord::Group(Some((1, 0))),
             ShareGroupRecord::Target(Some((1, 0))),

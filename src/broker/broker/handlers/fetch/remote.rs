@@ -30,6 +30,7 @@ pub(super) async fn read(context: &RequestContext, fetch: &mut ConsumerFetch<'_>
     };
     let mut reads: FuturesUnordered<_> = remote.into_iter().map(read_one).collect();
 
+    // Wait only briefly at first, so that a slow store does not delay the records of other partitions.
     let mut grace_period = partitions.node.socket_clock.sleep(WAIT_WITH_OTHERS);
     loop {
         tokio::select! {
@@ -50,10 +51,12 @@ pub(super) async fn read(context: &RequestContext, fetch: &mut ConsumerFetch<'_>
     // `remote.fetch.max.wait.ms`.
     fetch.read_params.skips_remote = true;
     fetch.results.is_due = false;
+    let min_bytes = 1;
+    let max_wait_ms = i32::MAX;
     let found = tokio::select! {
         biased;
         found = reads.next() => found,
-        () = long_poll::wait(&partitions.node, context.timer(), fetch, 1, i32::MAX) => None,
+        () = long_poll::wait(&partitions.node, context.timer(), fetch, min_bytes, max_wait_ms) => None,
     };
     if let Some((index, found)) = found {
         add(fetch, index, found);

@@ -48,6 +48,7 @@ pub(super) fn fault_response(
     });
     let faults: Vec<InjectedTopicFault> = faults.collect();
 
+    // For these APIs, errors are injected into the normal response. Other requests are split by topic.
     if ALTERED.contains(&header.api_key) {
         let (_, body) = decode_request_header(frame.clone()).ok()?;
         if decode_any(header, body).is_ok_and(|mut request| is_from_replica(&mut *request, header.api_version)) {
