@@ -93,7 +93,13 @@ impl ReplicaManager {
                         counters.cleaner_read.add(bytes_before);
                         counters.cleaner_written.add(bytes_after);
                     }
-                    tracing::info!(partition = %partition.id(), bytes_before, bytes_after, cleaned_to, "compacted a log");
+                    tracing::info!(
+                        partition = %partition.id(),
+                        bytes_before,
+                        bytes_after,
+                        cleaned_to,
+                        "compacted a log"
+                    );
                 }
                 Err(_) if stop() || partition.is_closed() => {}
                 Err(error) if is_damage(&error) => {
@@ -112,8 +118,8 @@ impl ReplicaManager {
         self.cleaner.removal_limit.get_or_init(|| CompactionOffsetLimit(limit));
     }
 
-    /// Suspends time-based retention, compaction and producer expiry whenever `is_trusted` returns `false`. Only the first
-    /// call counts.
+    /// Suspends time-based retention, compaction and producer expiry whenever `is_trusted` returns `false`. Only the
+    /// first call counts.
     pub fn set_clock_check(&self, is_trusted: impl Fn() -> bool + Send + Sync + 'static) {
         self.shared_state.clock_check.get_or_init(|| Box::new(is_trusted));
     }
@@ -170,7 +176,11 @@ impl ReplicaManager {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::error!(partition = %partition.id(), %error, "cannot compact a log: skipping it until the next start");
+                    tracing::error!(
+                        partition = %partition.id(),
+                        %error,
+                        "cannot compact a log: skipping it until the next start"
+                    );
                     self.cleaner.uncleanable.lock().insert(key);
                 }
             }
@@ -178,6 +188,7 @@ impl ReplicaManager {
         dirtiest
     }
 
+    /// Compacts one log and checkpoints its progress. The log is locked only while rewritten segments are swapped in.
     fn compact(
         &self,
         partition: &Partition,
@@ -187,6 +198,8 @@ impl ReplicaManager {
     ) -> Result<CompactionReport, StorageError> {
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let stop = &|| stop() || partition.is_closed();
+        // Keep expired tombstones and markers: a replica outside the ISR may still have the records that they delete or
+        // abort, and would otherwise keep those records forever.
         if !partition.is_fully_replicated() {
             compaction.keep_expired();
         }
@@ -254,6 +267,7 @@ impl ReplicaManager {
             return None;
         }
 
+        // A log with only an active segment needs compaction only once `max.compaction.lag.ms` has passed.
         let mut state = known.unwrap_or(UnopenedLog::ActiveOnly);
         if state == UnopenedLog::ActiveOnly && config.has_compaction_deadline() {
             state = self.dir.first_timestamp(id).ok()?.map_or(UnopenedLog::Skipped, UnopenedLog::ActiveSince);

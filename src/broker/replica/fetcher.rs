@@ -9,8 +9,8 @@
 //! they are still catching up (see [`FollowerCatchUpThrottle`]). If a leader is unreachable or returns an error, its
 //! partitions back off for up to `replica.fetch.backoff.ms`, because the next metadata image may name a new leader.
 //!
-//! The [`LeaderConnector`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests by a
-//! function call.
+//! The [`LeaderConnector`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests
+//! by a function call.
 
 mod in_flight;
 mod leader_offsets;
@@ -276,6 +276,8 @@ impl FetcherTask {
         }
     }
 
+    /// Sends fetch requests to the leader and applies the responses in order. A second request is pipelined if
+    /// partitions change during a long poll, which makes the leader answer the first.
     async fn fetch_loop(&mut self) {
         let link = self.leader_client.clone();
         // The requests in flight, in order.
@@ -492,7 +494,12 @@ impl FetcherTask {
                     self.run_blocking(move || replica.handle_offset_out_of_range(&requested, log, now)).await
                 }
                 Err(reason) => {
-                    tracing::info!(partition = %partition.id(), leader = self.leader, reason, "cannot get the offsets of the leader's log");
+                    tracing::info!(
+                        partition = %partition.id(),
+                        leader = self.leader,
+                        reason,
+                        "cannot get the offsets of the leader's log"
+                    );
                     return self.back_off(key);
                 }
             },
@@ -599,7 +606,11 @@ impl FetcherTask {
             };
 
             if let Err(reason) = restart.await {
-                tracing::warn!(partition = %partition.id(), reason, "cannot begin after the records in the object store yet");
+                tracing::warn!(
+                    partition = %partition.id(),
+                    reason,
+                    "cannot begin after the records in the object store yet"
+                );
             }
 
             // Following again rereads the fetch position from the log.

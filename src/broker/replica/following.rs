@@ -50,8 +50,8 @@ impl Partition {
     /// Returns the position from which this follower fetches.
     ///
     /// # Errors
-    /// [`FollowerAppendError::Overtaken`] if this broker is not a follower; [`FollowerAppendError::Storage`] if its log cannot be
-    /// written.
+    /// [`FollowerAppendError::Overtaken`] if this broker is not a follower; [`FollowerAppendError::Storage`] if its log
+    /// cannot be written.
     pub fn begin_following(&self, now: Timestamp) -> Result<FetchPosition, FollowerAppendError> {
         let lock_if_following = || {
             let inner = self.inner.lock();
@@ -125,6 +125,7 @@ impl Partition {
             self.shared_state.note_log_start();
         }
 
+        // The log may have been truncated above, and the high watermark must never exceed its end.
         let previous_high_watermark = self.high_watermark.fetch_min(log_end, Ordering::AcqRel).min(log_end);
         let high_watermark = data.high_watermark.min(log_end).max(inner.log.log_start_offset());
         if high_watermark > previous_high_watermark {
@@ -192,7 +193,12 @@ impl Partition {
             let id = &self.id;
             let from = log_end;
             let to = leader_log.start;
-            tracing::info!(partition = %id, from, to, "the leader's log starts after ours ends: restarting the log at that offset");
+            tracing::info!(
+                partition = %id,
+                from,
+                to,
+                "the leader's log starts after ours ends: restarting the log at that offset"
+            );
             inner.log.truncate_fully_and_start_at(leader_log.start, now)?;
             self.high_watermark.fetch_max(leader_log.start, Ordering::AcqRel);
         }
@@ -246,7 +252,14 @@ impl Partition {
         let high_watermark = self.high_watermark();
         if to < high_watermark {
             let leader = self.leader_id();
-            tracing::error!(partition = %id, from, to, high_watermark, leader, "truncating below the high watermark: the leader lacks committed records, which are lost");
+            tracing::error!(
+                partition = %id,
+                from,
+                to,
+                high_watermark,
+                leader,
+                "truncating below the high watermark: the leader lacks committed records, which are lost"
+            );
             self.shared_state.record_losses.record(id, RecordLoss::Offsets(to..high_watermark));
         } else if to < from {
             tracing::info!(partition = %id, from, to, "truncating records that the leader lacks");

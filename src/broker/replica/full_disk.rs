@@ -50,14 +50,15 @@ impl DiskStatus {
 }
 
 impl Partition {
-    /// Checks that this broker's disk has space for a produced batch and, with [`RequiredAcks::All`], that enough in-sync
-    /// replicas do too.
+    /// Checks that this broker's disk has space for a produced batch and, with [`RequiredAcks::All`], that enough
+    /// in-sync replicas do too.
     pub(super) fn check_disk_space(
         &self,
         origin: AppendOrigin,
         acks: RequiredAcks,
     ) -> Result<(), PartitionAppendError> {
         let disks = &self.shared_state.disk_status;
+        // Coordinators keep writing on a full disk, so that offsets are committed and transactions can end.
         if origin != AppendOrigin::Client {
             return Ok(());
         }
@@ -140,7 +141,10 @@ impl ReplicaManager {
         match partition.with_log(|log| log.trim_to_retention(high_watermark, usable, now)) {
             Ok(None) => {}
             Ok(Some(removed)) => {
-                tracing::info!(partition = %partition.id(), "the disk is full: deleted the records beyond retention.bytes");
+                tracing::info!(
+                    partition = %partition.id(),
+                    "the disk is full: deleted the records beyond retention.bytes"
+                );
                 self.deletion_queue.schedule(removed, now);
                 self.empty_trash(Timestamp::MAX);
                 self.shared_state.note_log_start();

@@ -21,8 +21,8 @@
 //!   stale, the change may have been applied, so the request stays pending until the next image. After any other error,
 //!   the leader retries after a backoff.
 //!
-//! These rules are Kafka's (its `Partition`). [`slowness`] adds a faster way out of the ISR. Times come from a monotonic
-//! clock.
+//! These rules are Kafka's (its `Partition`). [`slowness`] adds a faster way out of the ISR. Times come from a
+//! monotonic clock.
 
 mod slowness;
 
@@ -299,6 +299,8 @@ impl LeaderState {
             return None;
         }
 
+        // A follower that has reached the log end as of its previous fetch was caught up at that time. Otherwise,
+        // continuous appends would evict a healthy follower.
         let last_caught_up = match follower.last_fetch {
             _ if fetch.offset >= log_end => Some(self.now),
             Some(previous) if fetch.offset >= previous.leader_log_end => Some(previous.time),
@@ -407,6 +409,7 @@ impl LeaderState {
         self.pending_proposal.is_none() && !self.awaiting_response && self.now >= self.backoff_until
     }
 
+    /// Records an ISR change as in flight, and returns it with each replica's broker epoch (-1 if unknown).
     fn propose(&mut self, isr: Vec<NodeId>, joining_replica: Option<NodeId>) -> IsrProposal {
         debug_assert!(self.may_propose(), "ISR changes are proposed one at a time");
         debug_assert!(joining_replica.is_none_or(|node| !self.is_in_sync(node)), "the replica is already in the ISR");
@@ -437,11 +440,13 @@ impl LeaderState {
 
     /// Advances the high watermark as far as possible.
     fn advance_high_watermark(&mut self, eligible: IsrEligibilityFn<'_>) -> IsrUpdateOutcome {
+        // Records count as committed only while at least `min.insync.replicas` are in sync.
         if self.is_under_min_isr() {
             return IsrUpdateOutcome::default();
         }
 
         debug_assert!(!self.is_follower(self.local_id), "the leader is not its own follower");
+        // Also wait for followers that are joining the ISR. Otherwise, a busy leader would always be ahead of them.
         let mut min_log_end = self.log_end;
         for follower in &self.followers {
             if follower.log_end < min_log_end

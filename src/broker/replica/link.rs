@@ -117,6 +117,7 @@ impl LeaderClient for LeaderConnection {
                 return Err(LeaderRequestError(message));
             }
 
+            // Older versions carry the replica id in a top-level field, and have no broker epoch.
             if version < FIRST_VERSION_WITH_BROKER_EPOCH {
                 let state = std::mem::take(&mut request.replica_state);
                 request.replica_id = state.replica_id;

@@ -1,7 +1,7 @@
 //! Unreplicated partitions whose files have disappeared.
 //!
-//! Such a log resumes at its saved high watermark. If it restarted at offset 0, consumer groups would skip the new records
-//! below their committed offsets.
+//! Such a log resumes at its saved high watermark. If it restarted at offset 0, consumer groups would skip the new
+//! records below their committed offsets.
 
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::{Log, StorageError};
@@ -9,8 +9,8 @@ use strandline_log::{Log, StorageError};
 use super::{PartitionSpec, ReplicaManager};
 
 impl ReplicaManager {
-    /// Returns the partitions whose records were missing at startup, each with its saved high watermark. Excludes those that
-    /// are being fetched from another replica.
+    /// Returns the partitions whose records were missing at startup, each with its saved high watermark. Excludes those
+    /// that are being fetched from another replica.
     pub fn lost_logs(&self) -> Vec<(TopicPartition, Offset)> {
         self.lost_logs.lock().clone().into_iter().collect()
     }

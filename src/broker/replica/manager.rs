@@ -127,15 +127,15 @@ impl ReplicaManager {
         metrics: Metrics,
     ) -> Result<ReplicaManager, StorageError> {
         // The controller owns the metadata log.
-        let mut closed: BTreeSet<TopicPartition> = dir.partitions()?.into_iter().collect();
-        closed.retain(|partition| partition.topic != METADATA_TOPIC);
+        let mut unopened: BTreeSet<TopicPartition> = dir.partitions()?.into_iter().collect();
+        unopened.retain(|partition| partition.topic != METADATA_TOPIC);
         for note in dir.take_notes() {
             tracing::warn!("{note}");
         }
 
-        if !dir.was_clean() && !closed.is_empty() {
+        if !dir.was_clean() && !unopened.is_empty() {
             tracing::info!(
-                partitions = closed.len(),
+                partitions = unopened.len(),
                 "the last shutdown was not clean: logs are recovered as they are opened"
             );
         }
@@ -150,8 +150,9 @@ impl ReplicaManager {
         };
 
         let mut lost_logs = checkpoints.high_watermarks.clone();
-        lost_logs.retain(|id, high_watermark| *high_watermark > 0 && !closed.contains(id));
-        let has_lost_logs = log_ends::are_logs_lost(&closed, &lost_logs, dir.was_clean());
+        // A log is lost if its checkpoint shows committed records but its directory is missing.
+        lost_logs.retain(|id, high_watermark| *high_watermark > 0 && !unopened.contains(id));
+        let has_lost_logs = log_ends::are_logs_lost(&unopened, &lost_logs, dir.was_clean());
 
         let dir = Arc::new(dir);
         let checkpoints = Arc::new(Mutex::new(checkpoints));
@@ -172,7 +173,7 @@ impl ReplicaManager {
             clock,
             open_partitions: RwLock::default(),
             openings: PartitionsBeingOpened::default(),
-            unopened_partitions: Mutex::new(closed),
+            unopened_partitions: Mutex::new(unopened),
             checkpoints,
             deletion_queue: FileDeletionQueue::default(),
             cleaner: LogCleaner::default(),
@@ -301,6 +302,7 @@ impl ReplicaManager {
             return Ok(false);
         }
 
+        // The log is deleted through its open partition.
         let partition = self.open_claimed(spec, None)?;
         let delay = partition.with_log(|log| log.config().file_delete_delay_ms);
         let deleted = self.evict(&partition, |log| self.dir.delete_log(log))?;
@@ -372,7 +374,13 @@ impl ReplicaManager {
                     if is_tiered {
                         tracing::info!(%partition, segments, bytes, "deleted the local copies of tiered segments");
                     } else if removed.expired_count() > 0 {
-                        tracing::info!(%partition, segments, bytes, retention_ms, "deleted segments whose records are older than retention.ms");
+                        tracing::info!(
+                            %partition,
+                            segments,
+                            bytes,
+                            retention_ms,
+                            "deleted segments whose records are older than retention.ms"
+                        );
                     } else {
                         tracing::info!(%partition, segments, bytes, "deleted old segments");
                     }
@@ -489,6 +497,7 @@ impl ReplicaManager {
         let mut last_error = None;
         let partitions = self.all_open();
         let unsynced_count = partitions.iter().filter(|partition| partition.with_log(|log| log.is_unsynced())).count();
+        // With many unsynced logs, one sync of the volume is faster than one for each log.
         let sync_whole_volume = unsynced_count > MAX_INDIVIDUAL_SYNCS;
 
         for partition in &partitions {
@@ -517,6 +526,7 @@ impl ReplicaManager {
         self.checkpoint()?;
         match last_error {
             Some(error) => Err(error),
+            // After an unclean shutdown, an unopened log has not been recovered yet, so the directory stays unclean.
             None if self.dir.was_clean() || self.unopened_partitions.lock().is_empty() => {
                 self.dir.mark_clean(self.broker_epoch.load(Ordering::Acquire))
             }

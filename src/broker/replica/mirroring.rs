@@ -75,7 +75,11 @@ impl Partition {
             return Err(PartitionAppendError::Stopping { end: if is_final { end } else { -1 } });
         }
         if end != expected_end {
-            let last_batch = self.reader.read(end - 1, 1, end, true).map(|read| read.records).unwrap_or_default();
+            // A mirrored batch stores its leader epoch on the source cluster in the base sequence field.
+            let max_bytes = 1;
+            let min_one_batch = true;
+            let last_batch =
+                self.reader.read(end - 1, max_bytes, end, min_one_batch).map(|read| read.records).unwrap_or_default();
             let source_epoch = batches(&last_batch).flatten().next().map_or(-1, |batch| batch.base_sequence());
             return Err(PartitionAppendError::OtherEnd { end, source_epoch });
         }

@@ -90,6 +90,8 @@ impl ReplicaManager {
         self.open_current(id, || spec(id).filter(is_due), None)
     }
 
+    /// Opens a partition's log and registers the partition, unless it is already open. The caller must hold the
+    /// partition's claim in `openings`, which excludes concurrent openings.
     pub(super) fn open_claimed(
         &self,
         spec: &PartitionSpec,
@@ -108,6 +110,7 @@ impl ReplicaManager {
         {
             tracing::warn!(partition = %id, %error, "could not rebuild the manifest of a log");
         }
+        // No other replica could restore missing segments at the start of this log.
         if spec.replicas == [spec.local_id] {
             accept_missing_start(&mut log)?;
         }
@@ -126,6 +129,7 @@ impl ReplicaManager {
         Ok(partition)
     }
 
+    /// Opens or creates a partition's log. A directory that may belong to another topic is renamed as a stray first.
     fn open_log(&self, spec: &PartitionSpec, start: Option<&TieredLogStart>) -> Result<Log, StorageError> {
         let now = self.clock.now();
         let mut is_new = !self.unopened_partitions.lock().contains(&spec.id);
@@ -193,7 +197,11 @@ impl ReplicaManager {
         if let Some(start) = start {
             let partition = &spec.id;
             let offset = start.offset;
-            tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
+            tracing::warn!(
+                %partition,
+                offset,
+                "this disk has no log: continuing after the records in the object store"
+            );
             log.restart_after_remote_log(start, now)?;
         }
         if let Some(saved_end) = lost_end {

@@ -127,6 +127,7 @@ impl Partition {
     ) -> Partition {
         // Recovery or retention may have shortened the log since the checkpoint.
         let high_watermark = high_watermark.clamp(log.log_start_offset(), log.log_end_offset());
+        // If the log dir is in an object store, the high watermark also waits for uploads. On a disk, it does not.
         let stored_end = if shared_state.remote().is_some() { log.log_end_offset() } else { ON_DISK };
 
         let partition = Partition {
@@ -253,7 +254,11 @@ impl Partition {
 
         let missing = inner.log.log_end_offset()..std::mem::take(&mut inner.leader_high_watermark);
         if !missing.is_empty() {
-            tracing::error!(partition = %self.id, offsets = ?missing, "the new leader lacks committed records, which are lost");
+            tracing::error!(
+                partition = %self.id,
+                offsets = ?missing,
+                "the new leader lacks committed records, which are lost"
+            );
             self.shared_state.record_losses.record(&self.id, RecordLoss::Offsets(missing));
         }
     }
@@ -442,7 +447,11 @@ impl Partition {
             return Ok(());
         }
 
-        tracing::warn!(partition = %self.id, offset = start.offset, "the leader has no records: continuing after those in the object store");
+        tracing::warn!(
+            partition = %self.id,
+            offset = start.offset,
+            "the leader has no records: continuing after those in the object store"
+        );
         inner.log.restart_after_remote_log(start, now)?;
         inner.log.assign_leader_epoch(self.leader_epoch());
 

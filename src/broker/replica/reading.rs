@@ -140,6 +140,7 @@ impl Partition {
             let offset = params.offset;
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset }.into());
         }
+        // A follower does not replicate records that exist only in the object store. It restarts its log after them.
         if self.is_remote(params.offset) {
             return Err(FetchError::Tiered(params.offset));
         }

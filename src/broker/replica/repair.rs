@@ -173,6 +173,8 @@ impl ReplicaManager {
 
         match action {
             ReplicaRepairAction::Replace(epoch) => {
+                // The replica's report promised not to fetch beyond `max_fetch_epoch`. So it cannot have rejoined the
+                // ISR in a later epoch, and its log can be discarded safely.
                 let has_kept_promise = partition.max_fetch_epoch.lock().is_some_and(|max| max < epoch);
                 let is_current =
                     |spec: &PartitionSpec| spec.topic_id == partition.topic_id() && spec.leader_epoch == epoch;
@@ -206,6 +208,7 @@ impl ReplicaManager {
         }
     }
 
+    /// Quarantines a corrupt log, and starts fetching the partition from the leader into an empty one.
     fn replace(&self, partition: &Partition, spec: &PartitionSpec) -> Result<(), StorageError> {
         debug_assert!(
             spec.leader >= 0 && !spec.isr.contains(&spec.local_id),
@@ -216,7 +219,12 @@ impl ReplicaManager {
         let old = QuarantinedLog::new(&self.dir, partition, QUARANTINE_REASON, partition.high_watermark());
         self.evict(partition, |log| self.dir.move_log(log, old.path.clone()))?;
 
-        tracing::warn!(partition = %id, path = %old.path.display(), "set a damaged log aside: fetching it again from broker {}", spec.leader);
+        tracing::warn!(
+            partition = %id,
+            path = %old.path.display(),
+            "set a damaged log aside: fetching it again from broker {}",
+            spec.leader
+        );
         self.repairs.quarantined.lock().push(old);
         self.repairs.start_times.lock().entry(id.clone()).or_default().push(self.clock.monotonic());
 
@@ -250,6 +258,7 @@ impl ReplicaManager {
                 continue;
             }
 
+            // Make the new log durable before the old one is released.
             let job = partition.with_log(|log| log.flush_job());
             if let Some(result) = job.map(|job| job.run()) {
                 partition
@@ -273,7 +282,8 @@ impl ReplicaManager {
         let kept = old.keep_as_stray(&self.dir)?;
         tracing::warn!(
             partition = %partition.id(),
-            "kept the damaged log as {}, because it may contain records that `verify --drop-damaged` dropped from the leader",
+            "kept the damaged log as {}, because it may contain records that `verify --drop-damaged` dropped \
+             from the leader",
             kept.display()
         );
         Ok(())

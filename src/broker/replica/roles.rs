@@ -71,11 +71,16 @@ impl ReplicaManager {
 
         for topic in removed.chunk_by(|a, b| a.id.topic == b.id.topic) {
             if let Err(error) = self.remove(topic.to_vec()) {
-                tracing::error!(topic = topic[0].id.topic, %error, "could not delete partitions that were reassigned to other brokers");
+                tracing::error!(
+                    topic = topic[0].id.topic,
+                    %error,
+                    "could not delete partitions that were reassigned to other brokers"
+                );
             }
         }
     }
 
+    /// Makes this broker the leader or a follower of one partition, opening or replacing its log if necessary.
     fn apply_one(&self, spec: PartitionSpec) -> Result<(), StorageError> {
         let _roles = self.role_changes.lock();
         let is_leader = spec.leader == spec.local_id;
@@ -148,7 +153,8 @@ impl ReplicaManager {
     }
 
     /// Takes the receiver for the ISR change requests of partitions led by this broker, or returns `None` if it was
-    /// already taken. Each request must be answered exactly once, in order, with [`ReplicaManager::handle_isr_response`].
+    /// already taken. Each request must be answered exactly once, in order, with
+    /// [`ReplicaManager::handle_isr_response`].
     pub fn isr_requests(&self) -> Option<mpsc::UnboundedReceiver<IsrChangeRequest>> {
         self.shared_state.take_isr_requests()
     }

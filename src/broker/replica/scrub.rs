@@ -38,6 +38,7 @@ impl LogScrubProgress {
 
     /// Verifies about `budget` bytes. Blocks on disk I/O.
     pub fn step(&mut self, replicas: &ReplicaManager, budget: u64) {
+        // Bytes that the previous step read beyond its budget count against this one.
         let mut spent = self.excess_bytes;
 
         while spent < budget {

@@ -375,6 +375,7 @@ impl FollowerFetchPlan {
         self.request_sequence += 1;
         let request = FetchRequest {
             replica_state: ReplicaState { replica_id: local, replica_epoch: broker_epoch },
+            // The first request does not long-poll, because no other request can be sent until it is answered.
             max_wait_ms: if self.is_session_negotiated { self.limits.max_wait_ms } else { 0 },
             min_bytes: self.limits.min_bytes,
             max_bytes: self.limits.max_bytes,
@@ -388,14 +389,14 @@ impl FollowerFetchPlan {
     }
 
     fn take_forgotten_topics(&mut self, session_id: i32) -> Vec<ForgottenTopic> {
-        let left = std::mem::take(&mut self.removed);
-        if session_id == 0 || left.is_empty() {
+        let forgotten = std::mem::take(&mut self.removed);
+        if session_id == 0 || forgotten.is_empty() {
             return Vec::new();
         }
 
-        let mut left: Vec<PartitionKey> = left.into_iter().collect();
-        left.sort_unstable();
-        let topics = left.chunk_by(|a, b| a.0 == b.0).map(|topic| ForgottenTopic {
+        let mut forgotten: Vec<PartitionKey> = forgotten.into_iter().collect();
+        forgotten.sort_unstable();
+        let topics = forgotten.chunk_by(|a, b| a.0 == b.0).map(|topic| ForgottenTopic {
             topic_id: topic[0].0,
             partitions: topic.iter().map(|key| key.1).collect(),
             ..Default::default()
@@ -427,6 +428,7 @@ impl FollowerFetchPlan {
             ErrorCode::NONE => {
                 match session_id {
                     id if id == self.session_id => {}
+                    // The leader has closed the session.
                     0 => self.restart(),
                     id => {
                         self.session_id = id;

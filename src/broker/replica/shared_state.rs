@@ -151,21 +151,22 @@ impl SharedReplicaState {
         let _ = self.truncation_hook.set(truncation_hook);
     }
 
-    /// Runs `cut` to truncate a log at `to`, after lowering its checkpoints. Otherwise new records after `to` would be
-    /// treated as synced, committed or compacted after a restart.
+    /// Runs `truncate` to truncate a log at `to`, after lowering its checkpoints. Otherwise new records after `to`
+    /// would be treated as synced, committed or compacted after a restart.
     ///
     /// # Errors
-    /// [`FollowerAppendError::Storage`] if the checkpoint cannot be written, and the errors of `cut`.
+    /// [`FollowerAppendError::Storage`] if the checkpoint cannot be written, and the errors of `truncate`.
     pub(super) fn with_lowered_checkpoints(
         &self,
         id: &TopicPartition,
         to: Offset,
-        cut: impl FnOnce() -> Result<FetchPosition, FollowerAppendError>,
+        truncate: impl FnOnce() -> Result<FetchPosition, FollowerAppendError>,
     ) -> Result<FetchPosition, FollowerAppendError> {
-        let mut cut = Some(cut);
+        let mut truncate = Some(truncate);
         let mut result = None;
+        // The hook takes an `FnMut` that returns the new log end offset, so the full result is passed out separately.
         let mut run_once = || {
-            result = cut.take().map(|cut| cut());
+            result = truncate.take().map(|truncate| truncate());
             Some(result.as_ref()?.as_ref().ok()?.offset)
         };
 
@@ -173,7 +174,7 @@ impl SharedReplicaState {
             Some(truncation_hook) => truncation_hook(id, to, &mut run_once)?,
             None => _ = run_once(),
         }
-        // `cut` did not run, because the broker is shutting down.
+        // `truncate` did not run, because the broker is shutting down.
         result.unwrap_or(Err(FollowerAppendError::Overtaken))
     }
 

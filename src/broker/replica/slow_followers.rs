@@ -1,9 +1,9 @@
 //! Removes slow followers from the ISRs that this broker leads, and keeps them out for a [`Probation`].
 //!
-//! Each partition finds its own slow followers (`isr/slowness.rs`). A probation applies to the follower's broker, so that
-//! one fault causes one decision, however many partitions it affects. A broker on probation neither joins an ISR nor
-//! holds back a high watermark, unless that ISR is below its floor. The same applies to the broker that the controller
-//! has asked to step aside.
+//! Each partition finds its own slow followers (`isr/slowness.rs`). A probation applies to the follower's broker, so
+//! that one fault causes one decision, however many partitions it affects. A broker on probation neither joins an ISR
+//! nor holds back a high watermark, unless that ISR is below its floor. The same applies to the broker that the
+//! controller has asked to step aside.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -84,7 +84,7 @@ impl ReplicaManager {
     pub fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> Option<TopicPartition> {
         self.shared_state.slow_followers.release(|node| self.shared_state.is_eligible(node, -1), now);
 
-        let mut example = None;
+        let mut lagging_partition = None;
         let mut has_unreplicated_acks = false;
         for partition in self.all_open() {
             let high_watermark = partition.high_watermark();
@@ -94,10 +94,10 @@ impl ReplicaManager {
 
             has_unreplicated_acks |= partition.early_ack_end.load(Ordering::Acquire) > high_watermark;
             if partition.check_followers(policy, now) {
-                example.get_or_insert_with(|| partition.id.clone());
+                lagging_partition.get_or_insert_with(|| partition.id.clone());
             }
         }
-        if has_unreplicated_acks { None } else { example }
+        if has_unreplicated_acks { None } else { lagging_partition }
     }
 
     /// Sets the broker that the controller has asked to step aside.

@@ -68,6 +68,7 @@ impl ReplicaManager {
             };
 
             drop(open);
+            // Wait for the busy log without holding any other lock, so that appends to other partitions continue.
             drop(busy.inner.lock());
             attempts += 1;
         }
@@ -89,6 +90,7 @@ impl ReplicaManagerSnapshot {
                     leader_epoch: partition.leader_epoch(),
                     log: inner.log.take_cut(),
                 }),
+                // Leadership moved away before the lock was acquired.
                 ReplicaRole::Following => snapshot.follower_partitions.push(partition.id().clone()),
             }
         }
@@ -99,18 +101,18 @@ impl ReplicaManagerSnapshot {
     }
 }
 
-/// Locks all logs. Unless `is_last` is set, gives up if a log stays busy, releasing all locks and returning that
-/// partition.
+/// Locks all logs. Unless `is_last_attempt` is set, gives up if a log stays busy, releasing all locks and returning
+/// that partition.
 fn lock_all<'a>(
     partitions: &[&'a Arc<Partition>],
-    is_last: bool,
+    is_last_attempt: bool,
 ) -> Result<Vec<MutexGuard<'a, PartitionInner>>, &'a Arc<Partition>> {
     let mut waits = 0;
     let mut locked = Vec::with_capacity(partitions.len());
     for &partition in partitions {
         let inner = match partition.inner.try_lock() {
             Some(inner) => inner,
-            None if is_last => partition.inner.lock(),
+            None if is_last_attempt => partition.inner.lock(),
             None if waits == MAX_WAITS => return Err(partition),
             None => {
                 waits += 1;

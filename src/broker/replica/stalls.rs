@@ -179,6 +179,8 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
         while !appends.is_stopped.load(Ordering::SeqCst) {
             // Do not use the broker's clock: its timers depend on the stalled worker.
             thread::sleep(TICK);
+            // While an append blocks its worker, the others may all be parked, and nothing would poll sockets or
+            // timers.
             match appends.in_progress.load(Ordering::SeqCst) {
                 0 => thread::park(),
                 #[allow(clippy::disallowed_methods, reason = "the empty task only wakes a worker")]

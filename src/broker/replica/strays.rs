@@ -79,7 +79,8 @@ impl ReplicaManager {
     pub(super) fn check_not_copy(&self, id: &TopicPartition) -> Result<(), StorageError> {
         let is_copy = self.user_copies.lock().contains(id);
         if is_copy && self.dir.holds_records(id).unwrap_or(false) {
-            let text = "a new partition needs this name, but it is a copy of another partition: move it out of the data directory";
+            let text = "a new partition needs this name, but it is a copy of another partition: move it out \
+                        of the data directory";
             return Err(StorageError::Foreign { path: self.dir.path_of(id), text: text.to_owned() });
         }
         Ok(())

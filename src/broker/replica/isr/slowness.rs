@@ -1,8 +1,8 @@
 //! Finds the followers that delay a partition's writes, long before `replica.lag.time.max.ms` has passed.
 //!
-//! A follower is *slow* if it has lacked records for 1.5 s that the *ISR floor*, `max(2, min.insync.replicas)` replicas,
-//! already had. It is compared with the other followers and not only with the leader, because a slow leader makes all
-//! its followers lag (KIP-501). Slow followers leave the ISR only if a floor of caught-up replicas remains.
+//! A follower is *slow* if it has lacked records for 1.5 s that the *ISR floor*, `max(2, min.insync.replicas)`
+//! replicas, already had. It is compared with the other followers and not only with the leader, because a slow leader
+//! makes all its followers lag (KIP-501). Slow followers leave the ISR only if a floor of caught-up replicas remains.
 //!
 //! Durations are counted in checks, so neither a pause of the leader nor a jump of a test's clock counts against a
 //! follower.
@@ -61,6 +61,8 @@ impl LeaderState {
         let mut log_ends: Vec<Offset> = self.in_sync_followers().map(|follower| follower.log_end).collect();
         log_ends.push(self.log_end);
         log_ends.sort_unstable_by(|a, b| b.cmp(a));
+        // The ISR floor is `max(2, min.insync.replicas)`, and this is the offset that so many replicas have reached.
+        // Followers are compared with it too, because a slow leader makes all of them lag.
         let floor_end = log_ends.get(self.isr_floor() - 1).copied().unwrap_or(-1);
 
         for index in 0..self.followers.len() {

@@ -113,6 +113,7 @@ impl Partition {
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
         let replication =
             PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
+        // These records are acknowledged before they are replicated, which slow broker detection must consider.
         if acks == RequiredAcks::Leader {
             self.early_ack_end.fetch_max(replication.offset, Ordering::AcqRel);
         }
