@@ -106,20 +106,21 @@ impl ObjectStoreRequestPipeline {
         self.running_by_class.iter().all(|(overlap, count)| *count == 0 || allows(*overlap))
     }
 
+    /// Polls one request with its own waker, and updates the counts of running requests and held bytes.
     fn poll_entry(&mut self, index: usize) {
         let Some(entry) = self.entries.get_mut(index) else { return };
         let InFlightRequest::Working(work) = &mut entry.slot else { return };
-        let overlap = work.concurrency_class;
+        let class = work.concurrency_class;
 
         // Bypass tokio's task budget. A request that exhausted it would not queue for the lock, and a later request
         // could overtake it.
         let polled = pin!(unconstrained(work.reply.as_mut())).poll(&mut Context::from_waker(&entry.waker));
         if let Poll::Ready(reply) = polled {
             entry.slot = InFlightRequest::Done(reply);
-            *self.running_by_class.entry(overlap).or_default() -= 1;
+            *self.running_by_class.entry(class).or_default() -= 1;
         }
         self.held_bytes
-            .update(&mut entry.held_bytes, InFlightRequestBytes::for_request(&entry.slot, shares_round(overlap)));
+            .update(&mut entry.held_bytes, InFlightRequestBytes::for_request(&entry.slot, shares_round(class)));
     }
 }
 
@@ -153,6 +154,7 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
 
     fn push(&mut self, slot: InFlightRequest) {
         let sequence = self.first_sequence + self.entries.len() as u64;
+        // Writes share an upload round to the object store, so they are limited by total size instead of count.
         let is_write = match &slot {
             InFlightRequest::Working(work) if work.has_begun => {
                 *self.running_by_class.entry(work.concurrency_class).or_default() += 1;
@@ -167,7 +169,7 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
             }
             // If writes are waiting, this completed request must be a write, because nothing else could have started.
             InFlightRequest::Done(_) => {
-                self.running_by_class.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap))
+                self.running_by_class.iter().any(|(class, count)| *count > 0 && shares_round(*class))
             }
         };
 
@@ -188,6 +190,7 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
             self.poll_entry((sequence - self.first_sequence) as usize);
         }
 
+        // Deferred requests are at the end of the queue. They start in order, once the running requests allow it.
         while self.deferred_count > 0 {
             let index = self.entries.len() - self.deferred_count;
             match &self.entries[index].slot {

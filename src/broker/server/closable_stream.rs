@@ -1,5 +1,5 @@
-//! A stream that another task can close. Appends run on their connection's task, so a hung disk keeps that task from closing
-//! the connection itself.
+//! A stream that another task can close. Appends run on their connection's task, so a hung disk keeps that task from
+//! closing the connection itself.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -25,7 +25,8 @@ impl StreamHandle {
         self.0.upgrade().and_then(|stream| stream.try_lock()?.take()).is_some()
     }
 
-    /// Calls `operation` with the underlying stream. Only the stream's own task may use this, because it waits for the lock.
+    /// Calls `operation` with the underlying stream. Only the stream's own task may use this, because it waits for the
+    /// lock.
     pub(super) fn with_stream(&self, operation: impl FnOnce(&BoxStream) -> io::Result<()>) -> io::Result<()> {
         let stream = self.0.upgrade().ok_or(io::ErrorKind::ConnectionAborted)?;
         operation(stream.lock().as_ref().ok_or(io::ErrorKind::ConnectionAborted)?)

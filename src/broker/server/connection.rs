@@ -1,15 +1,15 @@
 //! Serves one connection: reads requests sequentially, handles them concurrently where possible, and responds in order.
 //!
 //! Clients pipeline requests but expect Kafka's sequential semantics. A request therefore begins only after the earlier
-//! ones complete, unless the difference is unobservable ([`RequestConcurrencyClass`]). In-flight requests are still polled while a
-//! client reads a response slowly, because one may hold a lock that other connections need.
+//! ones complete, unless the difference is unobservable ([`RequestConcurrencyClass`]). In-flight requests are still
+//! polled while a client reads a response slowly, because one may hold a lock that other connections need.
 //!
 //! Produce requests that arrive together form a burst of up to [`MAX_BURST_BYTES`]: their batches share one log write,
 //! and their responses share one socket write. The connection never waits to fill a burst, so it adds no delay.
 //!
-//! The [`RequestPipeline`] provides backpressure: while it is full, the next request stays in the socket. A client that stops
-//! reading is disconnected after `connections.max.idle.ms`, or at shutdown. An invalid frame closes the connection with
-//! a logged reason, because nothing after it can be trusted.
+//! The [`RequestPipeline`] provides backpressure: while it is full, the next request stays in the socket. A client that
+//! stops reading is disconnected after `connections.max.idle.ms`, or at shutdown. An invalid frame closes the
+//! connection with a logged reason, because nothing after it can be trusted.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -45,7 +45,8 @@ const MAX_BURST_BYTES: usize = 256 << 10;
 const MAX_COALESCED_RESPONSE_BYTES: usize = 4096;
 /// How long a connection may take to send its last responses when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a client may take to disconnect after the broker has ended the stream. This is librdkafka's request timeout.
+/// How long a client may take to disconnect after the broker has ended the stream. This is librdkafka's request
+/// timeout.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,7 +76,8 @@ enum ConnectionCloseReason {
     #[error("idle for {0:?} (connections.max.idle.ms)")]
     Idle(Duration),
     #[error(
-        "least recently used when the connection limit was reached (max.connections), or inactive while the broker was stalled"
+        "least recently used when the connection limit was reached (max.connections), or inactive while the \
+         broker was stalled"
     )]
     Evicted,
     #[error("the client did not read its responses while the broker was stopping")]
@@ -105,6 +107,7 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
     };
 
     let connection = session.broker.connect_as(identity, peer, session.listener, session.name.clone());
+    // If the data directory is in an object store, many writes must be in flight to share each upload.
     let requests: Pin<Box<dyn Future<Output = _> + Send>> = if session.broker.node().bucket.is_some() {
         Box::pin(process_requests::<ObjectStoreRequestPipeline>(&mut session, &connection, &mut stream))
     } else {
@@ -209,6 +212,8 @@ async fn process_requests<P: RequestPipeline>(
             reader.limit(login.largest_frame());
         }
 
+        // Closing makes librdkafka refresh its metadata. Close only between requests, so that a retry cannot duplicate
+        // records.
         let closes_for_refresh = fencing_offset.is_some_and(|offset| {
             connection.needs_refresh(offset) && pipeline.is_empty() && throttle.is_none() && reader.is_between_frames()
         });
@@ -239,6 +244,7 @@ async fn process_requests<P: RequestPipeline>(
                     continue;
                 }
 
+                // Produce requests that arrive together form a burst, whose batches share one log write.
                 let has_more = class == RequestConcurrencyClass::Produce && reader.has_more();
                 let burst = burst.or_else(|| has_more.then(|| (connection.begin_burst(), 0)));
                 let handling = broker.handle(connection, frame);

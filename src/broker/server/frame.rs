@@ -260,7 +260,7 @@ impl FrameReader {
             if let Some(PartialFrame { memory, total_len, permit }) = self.partial_frame.take() {
                 let frame = match memory {
                     FrameBuffer::Small(mut bytes) => {
-                        // Any extra bytes belong to the next frame. If there are any, the stash is empty, so the order
+                        // Any extra bytes belong to the next frame. If there are any, `unparsed` is empty, so the order
                         // is preserved.
                         self.unparsed.extend_from_slice(&bytes[total_len..]);
                         bytes.truncate(total_len);
@@ -280,6 +280,7 @@ impl FrameReader {
                 continue;
             }
 
+            // A frame's first read goes to the stack, so that an idle connection holds no buffer.
             let mut scratch = [const { MaybeUninit::uninit() }; SCRATCH_BYTES];
             let mut scratch = ReadBuf::uninit(&mut scratch);
             ready!(stream.as_mut().poll_read(context, &mut scratch))?;
@@ -289,6 +290,7 @@ impl FrameReader {
                     let length = self.unparsed.first_chunk().map_or(0, |prefix| u32::from_be_bytes(*prefix) as usize);
                     return Poll::Ready(Err(FrameError::Truncated { missing: PREFIX + length - received }));
                 }
+                // Fast path: the read returned exactly one complete frame.
                 (read, 0) if self.is_admitted_frame(read) => {
                     return Poll::Ready(Ok(Some(Bytes::copy_from_slice(&read[PREFIX..]))));
                 }
@@ -309,7 +311,8 @@ impl FrameReader {
         self.max_frame_bytes.unwrap_or(usize::MAX).min(self.memory_pool.limit)
     }
 
-    /// Allocates a buffer for the frame whose length is in the stash, and moves the stashed bytes into it.
+    /// Allocates a buffer for the frame whose length prefix is in `unparsed`, and moves the received bytes into it.
+    /// Returns `false` if more bytes must be read first.
     fn poll_begin(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, FrameError>> {
         let Some(prefix) = self.unparsed.first_chunk::<PREFIX>() else {
             return Poll::Ready(Ok(false));
@@ -322,6 +325,7 @@ impl FrameReader {
             _ => return Poll::Ready(Err(FrameError::Length { length, limit })),
         };
 
+        // The API key selects the memory budget, so it must have arrived too.
         if self.memory_pool.budgets.is_some() && self.unparsed.len() < total_len.min(PREFIX + API_KEY_LEN) {
             return Poll::Ready(Ok(false));
         }
@@ -338,6 +342,7 @@ impl FrameReader {
 
         let filled = total_len.min(self.unparsed.len());
         let memory = if total_len < LARGE_FRAME_BYTES {
+            // Leave room for the next frame's length, so that a busy connection needs only one read per frame.
             let mut bytes = Vec::with_capacity(total_len + PREFIX);
             bytes.extend_from_slice(&self.unparsed[..filled]);
             FrameBuffer::Small(bytes)

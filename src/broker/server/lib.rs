@@ -166,6 +166,8 @@ impl Server {
         shutdown.clone().spawn(self.accept(broker, clock, shutdown));
     }
 
+    /// Accepts connections within the current limits until shutdown, and spawns a task for each. At `max.connections`,
+    /// new connections wait in the kernel's backlog.
     async fn accept(self, broker: Arc<Broker>, clock: SharedClock, shutdown: Shutdown) {
         let mut configs = broker.node().watch_values();
         let mut values = configs.borrow().clone();
@@ -236,6 +238,7 @@ impl Server {
             };
             shutdown.spawn(connection::serve(session, Box::new(stream), peer));
 
+            // Pause accepting if the broker-wide connection creation rate is exceeded.
             let pause = if is_client { broker.access().count_connection() } else { Duration::ZERO };
             if !pause.is_zero() && shutdown.unless_begun(clock.sleep(pause)).await.is_none() {
                 return;

@@ -30,6 +30,8 @@ impl ReceiveLowWatermark {
 
     /// Adjusts the watermark to the number of bytes still missing from the current request.
     pub(super) fn update(&mut self, missing_bytes: usize) -> io::Result<()> {
+        // TLS may have buffered part of a record already. A watermark above the bytes that are still to arrive would
+        // stall the request.
         let bytes = match missing_bytes.saturating_sub(MAX_TLS_RECORD_BYTES) {
             ..MIN_WATERMARK => DEFAULT_WATERMARK,
             expected => expected.min(MAX_WATERMARK),

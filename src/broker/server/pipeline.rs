@@ -12,7 +12,8 @@ pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 /// The size of buffered requests and responses at which a connection stops reading. An empty pipeline accepts a request
 /// of any size.
 pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 20;
-/// The separate limit for unfinished produce requests. A producer's five in-flight requests can then await replication together.
+/// The separate limit for unfinished produce requests. A producer's five in-flight requests can then await replication
+/// together.
 const MAX_PRODUCE_BYTES: usize = 5 << 20;
 
 /// A request's concurrency class, which determines what may begin while it is in flight. A response must never show

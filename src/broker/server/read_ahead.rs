@@ -1,4 +1,5 @@
-//! Read buffering below TLS. rustls reads 4 KiB at a time, so a large request would otherwise cost hundreds of system calls.
+//! Read buffering below TLS. rustls reads 4 KiB at a time, so a large request would otherwise cost hundreds of system
+//! calls.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -34,6 +35,7 @@ impl AsyncRead for ReadAheadStream {
         let len = self.buffer.len().min(to.remaining());
         to.put_slice(&self.buffer[..len]);
         self.buffer.advance(len);
+        // Free the allocation, so that an idle connection holds no buffer.
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
         }
