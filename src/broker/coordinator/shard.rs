@@ -167,6 +167,7 @@ impl GroupCoordinatorShard {
                 self.groups.insert(group_id.clone(), Group::Classic(group));
             }
             GroupRecord::Group { group_id, value: None } => {
+                // This tombstone deletes only a classic group. A group of another type may have taken over the ID.
                 if self.group(group_id).is_some() {
                     self.groups.remove(group_id);
                     self.timers.cancel_group(group_id);

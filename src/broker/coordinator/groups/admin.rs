@@ -89,6 +89,7 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
         };
     };
 
+    // A rebalance may select another protocol, so only a stable group reports one.
     let protocol = if group.state() == ClassicGroupState::Stable { group.protocol_name() } else { None };
     let members = group.members().values().map(|member| DescribedMember {
         member_id: member.member_id.clone(),

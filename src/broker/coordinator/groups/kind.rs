@@ -124,6 +124,7 @@ impl GroupOperations for ClassicGroup {
         if state == ClassicGroupState::Dead {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
+        // Admin clients and consumers with a manual assignment commit without a generation.
         if request.generation_id < 0 && state == ClassicGroupState::Empty {
             return Ok(());
         }
@@ -134,9 +135,12 @@ impl GroupOperations for ClassicGroup {
                 return Err(ErrorCode::ILLEGAL_GENERATION);
             }
         } else if state != ClassicGroupState::Empty && !is_transactional {
+            // A non-member must not overwrite an active group's offsets. Transactional commits are exempt, because
+            // older TxnOffsetCommit versions cannot identify the member.
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
 
+        // In this state, the member knows the new generation but has not received its assignment yet.
         if state == ClassicGroupState::CompletingRebalance && !is_transactional {
             Err(ErrorCode::REBALANCE_IN_PROGRESS)
         } else {

@@ -213,6 +213,7 @@ impl OffsetStore {
             topics.entry(topic).or_default().insert(partition, offset);
         }
 
+        // Where a change is still waiting for replication, use the value from before that change.
         for (topic, partition, offset) in self.replicated.of_group(group_id) {
             let partitions = topics.entry(topic).or_default();
             match offset {
@@ -343,7 +344,7 @@ impl OffsetStore {
             return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: false };
         }
 
-        let mut records = Vec::new();
+        let mut tombstones = Vec::new();
         let mut is_nothing_left = !has_pending;
         for (topic, partitions) in topics {
             let is_subscribed = group.subscribes_to(topic);
@@ -352,19 +353,20 @@ impl OffsetStore {
                     OffsetExpirationCondition::Since(time) => time,
                     _ => offset.commit_timestamp,
                 };
+                // Only a commit that requested its own retention time has an expiry timestamp.
                 let is_expired = match offset.expire_timestamp {
                     Some(time) => now >= time,
                     None => now.saturating_sub(since) >= retention_ms,
                 };
 
                 if is_expired && !is_subscribed && !pending.contains(group.id(), topic, *partition) {
-                    records.push(GroupRecord::offset(group.id(), topic, *partition, None));
+                    tombstones.push(GroupRecord::offset(group.id(), topic, *partition, None));
                 } else {
                     is_nothing_left = false;
                 }
             }
         }
-        ExpiredOffsets { tombstones: records, is_nothing_left }
+        ExpiredOffsets { tombstones, is_nothing_left }
     }
 }
 

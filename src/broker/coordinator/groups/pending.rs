@@ -54,6 +54,8 @@ impl PendingTxnOffsets {
             if !replaced {
                 offsets.remove(&key);
             } else if let Some(offset) = offsets.get_mut(&key) {
+                // Keep the entry but drop its value, so that committing the transaction cannot overwrite the newer
+                // offset.
                 *offset = None;
             }
             !offsets.is_empty()

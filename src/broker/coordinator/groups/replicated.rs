@@ -55,6 +55,7 @@ impl LastReplicatedOffsetCommits {
         let key = offset_key(group_id, topic, partition);
         if let Some(value) = self.offsets.get_mut(&key) {
             value.offset = offset.cloned();
+            // After the latest change is replicated, the current offset is the replicated one and needs no entry here.
             if value.changed_by == changed_by {
                 self.offsets.remove(&key);
             }

@@ -173,6 +173,7 @@ impl GroupCoordinatorShard {
 
         let member = group.members.get(&request.member_id);
         let timeout_ms = member.map_or(0, |member| member.subscription.rebalance_timeout_ms);
+        // The member must rejoin within its rebalance timeout. Further heartbeats do not extend that deadline.
         if error == ErrorCode::REBALANCE_IN_PROGRESS {
             let group_id = request.group_id.clone();
             let member_id = request.member_id.clone();
@@ -297,6 +298,7 @@ impl GroupCoordinatorShard {
         let group_records =
             records.into_iter().map(|record| GroupRecord::Consumer { group_id: group_id.clone(), record });
         let mut records: Vec<GroupRecord> = tombstones.into_iter().chain(group_records).collect();
+        // If only classic members remain, convert the group to a classic group in the same write.
         let changed = match migration::downgrade(&group, &self.config.consumer, self.config.max_size, now) {
             Some(classic) => {
                 tracing::info!(group = group_id, "a consumer group changes to the classic protocol");

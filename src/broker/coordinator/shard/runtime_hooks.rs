@@ -78,6 +78,7 @@ impl Coordinator for GroupCoordinatorShard {
 
         let ids: Vec<String> = self.groups.keys().cloned().collect();
         let mut step = GroupCoordinatorResult::default();
+        // Timers are not persisted, so every member starts with a full session timeout.
         for group_id in ids {
             self.restart_sessions(&group_id, now);
             self.with_group(&group_id, now, &mut step, |group, cx| {
@@ -222,6 +223,7 @@ impl Coordinator for GroupCoordinatorShard {
         step
     }
 
+    /// Fails the requests that wait for a write whose replication is overdue. The write itself may still succeed.
     fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, now: Timestamp) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         match self.writes.get_mut(id) {
@@ -279,6 +281,7 @@ impl Coordinator for GroupCoordinatorShard {
                 return step;
             }
             GroupPostWriteActions::GroupCreated { ref group_id, .. } if result.is_err() => {
+                // The group was created in memory before the write, so fail its waiting requests and remove it.
                 self.with_group(group_id, now, &mut step, rebalance::unload);
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);
@@ -312,6 +315,7 @@ impl GroupCoordinatorShard {
         match action {
             GroupPostWriteActions::ApplyRecords { reply, records } => {
                 for record in &records {
+                    // OffsetFetch must keep returning the old offset until this write is replicated.
                     if let (Some(id), GroupRecord::Offset { group_id, topic, partition, .. }) = (unreplicated, record) {
                         self.offsets.keep_replicated_value(group_id, topic, *partition, id);
                     }

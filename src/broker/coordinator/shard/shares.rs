@@ -174,6 +174,8 @@ impl GroupCoordinatorShard {
         step
     }
 
+    /// Handles an event for a share group. `Move` alters the group's start offsets, `Forget` deletes its offsets for
+    /// some topics, `Gone` reports deleted topics, and `Answer` is a response from the share coordinator.
     fn handle_share(
         &mut self,
         group_id: &str,
@@ -200,6 +202,7 @@ impl GroupCoordinatorShard {
 
                 let member = request.member_id;
                 if request.epoch == 0 && change.group.waits_for_states(&member) {
+                    // Defer the reply until the share state exists, so that it can include the member's assignment.
                     let wait = DeferredShareGroupReply::Assignment(token, member.clone());
                     self.write_share(change, Some(member), None, Some(wait), step, now);
                 } else {
@@ -240,7 +243,10 @@ impl GroupCoordinatorShard {
             }
             ShareGroupEvent::Gone(topics) => {
                 change.forget_topics(|topic| topics.contains(topic));
-                self.write_share(change, None, None, None, step, now);
+                let member_id = None;
+                let reply = None;
+                let deferred_reply = None;
+                self.write_share(change, member_id, reply, deferred_reply, step, now);
             }
             ShareGroupEvent::Time(key) => self.on_share_timer(&group, change, key, step, now),
         }
@@ -269,7 +275,10 @@ impl GroupCoordinatorShard {
                 change.reconcile_member(member);
             }
         }
-        self.write_share(change, None, None, None, step, now);
+        let member_id = None;
+        let reply = None;
+        let deferred_reply = None;
+        self.write_share(change, member_id, reply, deferred_reply, step, now);
     }
 
     /// Handles an expired session or assignment timer.
@@ -296,7 +305,10 @@ impl GroupCoordinatorShard {
             // Rearm the timer, so that the change is retried if the write fails.
             self.timers.set(key, now.saturating_add(RETRY_MS));
         }
-        self.write_share(change, None, None, None, step, now);
+        let member_id = None;
+        let reply = None;
+        let deferred_reply = None;
+        self.write_share(change, member_id, reply, deferred_reply, step, now);
     }
 
     /// Writes a change. `member_id` is the member whose heartbeat caused it.
@@ -361,12 +373,14 @@ impl GroupCoordinatorShard {
         }
 
         step.replies.extend(reply);
+        // Limit how long a joining member waits for the share coordinator.
         if matches!(deferred_reply, Some(DeferredShareGroupReply::Assignment(..))) {
             let key = CoordinatorTimerKey::Assignment { group_id: group_id.clone() };
             self.timers.set_once(key, now.saturating_add(MAX_WAIT_MS));
         }
 
         self.shares.deferred_replies.entry(group_id.clone()).or_default().extend(deferred_reply);
+        // Ask the share coordinator to create or delete any share state that the group has marked as pending.
         self.call_for_states(&group_id, step);
         self.send_ready_share_replies(&group_id, step);
     }

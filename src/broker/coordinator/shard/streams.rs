@@ -180,6 +180,7 @@ impl GroupCoordinatorShard {
         let group_id = group.group_id.clone();
         group.soft_state.changed_by = unreplicated.or(group.soft_state.changed_by);
 
+        // The new group may replace an empty group of another type, whose timers must not fire.
         if self.streams_group(&group_id).is_none() {
             self.timers.cancel_group(&group_id);
         }

@@ -169,6 +169,7 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateReadResult(Err(ErrorCode::FENCED_LEADER_EPOCH)));
             return step;
         }
+        // No write is needed if this leader's epoch is already stored and no change is in flight.
         if leader_epoch == state.leader_epoch && !self.in_flight_counts.contains_key(&key) {
             step.reply(token, ShareStateReadResult(Ok(state.clone())));
             return step;
@@ -291,6 +292,7 @@ impl ShareCoordinatorShard {
             ShareStateRecordValue::Update(_, update) => self.states.entry(key.clone()).or_default().apply(update),
         }
 
+        // Pruning deletes the old log only after every state has been rewritten. `missing` lists those that have not.
         let replaces_state = matches!(value, ShareStateRecordValue::Snapshot(_) | ShareStateRecordValue::Deleted);
         if replaces_state && let ShareStatePruningPhase::Writing { missing, .. } = &mut self.pruning_phase {
             missing.remove(key);

@@ -87,8 +87,10 @@ pub(super) fn decide(
     };
     match transaction.state {
         TransactionState::Ongoing => {}
+        // A retry of a completed EndTxn succeeds again if it asks for the same outcome.
         _ if is_retry && is_same_outcome => return TxnRequestDecision::Reply(Ok(Some(producer))),
         _ if !raises_epoch && is_same_outcome => return TxnRequestDecision::Reply(Ok(None)),
+        // With `transaction.version` 2, a producer may abort without knowing whether its transaction has started.
         _ if raises_epoch && !is_retry && !request.committed => {}
         _ => return reject(ErrorCode::INVALID_TXN_STATE),
     }

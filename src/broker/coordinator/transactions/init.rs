@@ -67,6 +67,7 @@ pub(super) fn decide(
     if !current.is_none_or(is_known) {
         return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED));
     }
+    // Abort the open transaction first. The error makes the client retry until the abort has completed.
     if transaction.state == TransactionState::Ongoing {
         return abort(transaction, context, Err(ErrorCode::CONCURRENT_TRANSACTIONS));
     }
@@ -80,6 +81,7 @@ pub(super) fn decide(
             };
             (next, if requested.is_some() { producer.epoch } else { -1 })
         }
+        // This is a retry of the request that last bumped the epoch, so do not bump it again.
         Some(epoch) if epoch == transaction.last_epoch => (producer, epoch),
         _ => return TxnRequestDecision::Reply(Err(ErrorCode::PRODUCER_FENCED)),
     };

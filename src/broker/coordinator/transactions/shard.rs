@@ -350,6 +350,7 @@ impl TxnCoordinatorShard {
                 }
             }
             TxnRequestDecision::Change(next, reply) => {
+                // If the change uses a preallocated producer ID, remove it so that no other producer gets the same ID.
                 if let Some(spare) = self.spare_ids.last().filter(|id| [next.producer.id, next.next_id].contains(id)) {
                     let spare = *spare;
                     self.spare_ids.retain(|id| *id != spare);
@@ -368,6 +369,7 @@ impl TxnCoordinatorShard {
         changes: Vec<(String, Option<TransactionMetadata>)>,
         reply: Option<(PendingRequestId, Reply)>,
     ) {
+        // Record version 1 is only written once `transaction.version` is enabled, because it adds tagged fields.
         let version = i16::from(self.transaction_version > 0);
         let mut records = Vec::with_capacity(changes.len());
         for (transactional_id, value) in &changes {

@@ -177,6 +177,7 @@ impl TransactionMetadata {
             // This is an abort without any partitions, so no start time has been set.
             next.started_at = now;
         }
+        // Bumping the epoch fences late writes from the transaction that is ending.
         if version >= RAISES_EPOCH || by_coordinator {
             next.producer.epoch = self.producer.epoch.saturating_add(1);
             next.last_epoch = if version >= RAISES_EPOCH { self.producer.epoch } else { -1 };

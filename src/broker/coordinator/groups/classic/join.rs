@@ -131,6 +131,7 @@ pub(crate) fn join(
 ) {
     let is_new = request.member_id.is_empty();
     if !has_room(group, &request.member_id, cx.config.max_size) {
+        // The rejected member may already be in the group. Remove it, so that the rebalance does not wait for it.
         super::rebalance::remove_member(group, cx, &request.member_id);
         cx.reply(token, JoinGroupReply::error("", ErrorCode::GROUP_MAX_SIZE_REACHED));
         return super::rebalance::complete_if_all_joined(group, cx);
@@ -148,6 +149,7 @@ pub(crate) fn join(
     if is_new { join_new(group, cx, token, request) } else { join_known(group, cx, token, request) }
 }
 
+/// Handles a JoinGroup request without a member ID.
 fn join_new(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -163,6 +165,8 @@ fn join_new(
         return replace_static(group, cx, token, request, &predecessor, member_id);
     }
 
+    // Make a dynamic member join again with its ID, so that retries cannot fill the group with members whose clients
+    // never learned their IDs (KIP-394).
     if request.group_instance_id.is_none() && request.requires_known_member_id {
         group.pending_join.insert(member_id.clone());
         cx.expect_within(group, &member_id, i64::from(request.session_timeout_ms));
@@ -173,6 +177,7 @@ fn join_new(
     add_member(group, cx, token, request, member_id);
 }
 
+/// Handles a JoinGroup request that carries a member ID.
 fn join_known(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -248,6 +253,7 @@ pub(super) fn join_reply(group: &ClassicGroup, member_id: &str) -> JoinGroupRepl
     }
 }
 
+/// Adds a member that waits for its JoinGroup response, and starts or advances the rebalance.
 fn add_member(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -255,6 +261,7 @@ fn add_member(
     request: ClassicJoinRequest,
     member_id: String,
 ) {
+    // A new member extends the delay of the group's first rebalance.
     if let Some(wait) = &mut group.initial_wait {
         wait.member_added = true;
     }
@@ -355,6 +362,7 @@ fn replace_static(
 
     match group.state {
         ClassicGroupState::Stable if keeps_assignment => {
+            // No rebalance is needed, but the response must wait until the new member ID is in the log.
             let record = GroupRecord::group(&group.group_id, group.snapshot(None));
             if let Some(member) = group.members.get_mut(&new_id) {
                 member.awaiting_join = None;

@@ -99,12 +99,14 @@ fn leave_one(
     member: &LeavingMember,
 ) -> Result<(), ErrorCode> {
     let instance = member.group_instance_id.as_deref();
+    // An administrator may identify a static member by its instance ID alone.
     if member.member_id.is_empty() {
         let member_id = instance.and_then(|instance| group.static_members.get(instance)).cloned();
         remove_member(group, cx, &member_id.ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?);
         return Ok(());
     }
 
+    // A pending member has been given an ID but is not in the group yet, so it would fail the check.
     if !group.pending_join.contains(&member.member_id) {
         group.check_member(&member.member_id, instance)?;
     }

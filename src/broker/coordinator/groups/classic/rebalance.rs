@@ -29,6 +29,7 @@ pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, cx: &mut ClassicGroupC
     let is_first = group.state == ClassicGroupState::Empty;
     group.transition(ClassicGroupState::PreparingRebalance, cx.now);
     if is_first {
+        // Delay an empty group's rebalance, so that members that start together join the same generation.
         begin_initial_wait(group, cx);
     } else if group.has_all_joined() {
         complete_join(group, cx);
@@ -55,6 +56,7 @@ pub(crate) fn on_join_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
         return;
     }
 
+    // Extend the delay of the first rebalance while members keep arriving, until its time budget is used up.
     if let Some(wait) = &mut group.initial_wait
         && wait.member_added
         && wait.remaining_ms != 0

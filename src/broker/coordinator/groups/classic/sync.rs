@@ -103,6 +103,7 @@ pub(crate) fn sync(
                 cx.reply(superseded, SyncGroupReply::error(ErrorCode::REBALANCE_IN_PROGRESS));
             }
 
+            // Only the leader sends assignments. All members get their responses once the assignments are written.
             if group.is_leader(&request.member_id) {
                 let assignments: BTreeMap<String, Bytes> = request.assignments.into_iter().collect();
                 let record = GroupRecord::group(&group.group_id, group.snapshot(Some(&assignments)));

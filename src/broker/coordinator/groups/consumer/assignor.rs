@@ -66,6 +66,7 @@ impl ServerSideAssignor {
     }
 }
 
+/// Divides each topic into consecutive partition ranges, one per subscriber.
 fn range(
     members: &BTreeMap<String, ConsumerAssignorMember>,
     topics: &BTreeMap<Uuid, i32>,
@@ -131,6 +132,7 @@ impl<'a> MembersByPartitionCount<'a> {
     }
 }
 
+/// Balances the members' partition counts, starting from the previous assignment to limit partition movement.
 fn uniform(
     members: &BTreeMap<String, ConsumerAssignorMember>,
     topics: &BTreeMap<Uuid, i32>,
@@ -173,6 +175,7 @@ fn uniform(
         }
     }
 
+    // Balancing one topic changes the loads that the other topics see, so repeat until nothing moves.
     for _ in 0..ROUNDS {
         let mut has_moved = false;
         for (topic, subscribers) in &order {

@@ -84,6 +84,7 @@ pub fn join(
 ) -> Result<JoinGroupReply, (ErrorCode, String)> {
     let id = &heartbeat.member_id;
     let reject = |code| Err((code, request.member_id.clone()));
+    // A classic member may join a consumer group only if the migration policy allows at least one direction.
     let is_allowed = config.may_upgrade || config.may_downgrade;
     if !is_allowed || !supports(&change.group, id, &request.protocol_type, &request.protocols) {
         return reject(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
@@ -96,6 +97,8 @@ pub fn join(
 
     let predecessor = request.group_instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
     let predecessor = predecessor.map(|(id, member)| (id.clone(), ConsumerGroupMember::clone(member)));
+    // `holder` is the member that currently owns the instance ID. A restarted static member joins without a member ID
+    // and replaces the holder.
     let previous = match predecessor {
         Some((holder, _)) if holder != *id && !has_no_id => return reject(ErrorCode::FENCED_INSTANCE_ID),
         Some((holder, member)) if holder != *id => take_over(change, &holder, member, id),
@@ -235,6 +238,8 @@ pub fn leave(
     for LeavingMember { member_id, group_instance_id, .. } in members {
         let holder = group_instance_id.as_deref().map(|instance| change.group.static_member(instance));
         let holder = holder.map(|found| found.map(|(id, _)| id.clone()));
+        // `holder` is `None` if no instance ID was given, and `Some(None)` if no member has that instance ID. An empty
+        // member ID selects whichever member has it.
         let found = match (holder, &*member_id) {
             (Some(None), _) | (None, "") => Err(ErrorCode::UNKNOWN_MEMBER_ID),
             (Some(Some(holder)), "") => Ok(holder),

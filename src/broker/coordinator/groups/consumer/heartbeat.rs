@@ -264,6 +264,7 @@ pub fn heartbeat(
     config: &ConsumerGroupConfig,
     now: Timestamp,
 ) -> ConsumerHeartbeatResult {
+    // A negative epoch means that the member is leaving, and epoch 0 that it is joining.
     if request.epoch < 0 {
         return leave(change, request, config, now);
     }
@@ -271,11 +272,12 @@ pub fn heartbeat(
     let previous = find(change, request, config)?;
     let current = reconcile_member(change, request, &previous, view, config, now);
 
-    let is_complete = request.rebalance_timeout_ms != -1
+    // A member sends all fields after an error or a timeout, when it may have missed its assignment.
+    let is_full_request = request.rebalance_timeout_ms != -1
         && (request.topics.is_some() || request.topic_regex.is_some())
         && request.owned_partitions.is_some();
     let has_changed = !current.assigned.keys().eq(previous.current.assigned.keys());
-    let assignment = (request.epoch == 0 || is_complete || has_changed).then(|| by_topic(&current));
+    let assignment = (request.epoch == 0 || is_full_request || has_changed).then(|| by_topic(&current));
     Ok(ConsumerHeartbeatReply { epoch: current.epoch, interval_ms: interval(&change.group, config, now), assignment })
 }
 
@@ -295,6 +297,7 @@ pub(super) fn reconcile_member(
         target::assign(change, &config.assignors, now);
     }
 
+    // Defer reconciliation to the next heartbeat, because the subscription may change several times in a row.
     if only_changes_subscription(request, previous) {
         return previous.current.clone();
     }
@@ -439,6 +442,8 @@ fn find(
 
     let epoch = member.current.epoch;
     let is_assigned = |partition: &(Uuid, i32)| member.current.assigned.contains_key(partition);
+    // A member that missed the response with its new epoch still sends the previous one. Accept that unless it claims
+    // partitions that are not assigned to it.
     let has_lost_response = request.epoch == member.current.previous_epoch
         && request.owned_partitions.as_ref().is_some_and(|owned| owned.iter().all(is_assigned));
     if is_joining || request.epoch == epoch || has_lost_response {

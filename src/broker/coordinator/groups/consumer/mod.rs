@@ -21,8 +21,8 @@
 //! | [`migration`] | upgrading or downgrading a non-empty group |
 //! | [`offsets`] | offset commit validation, and the interface shared by all group types |
 //!
-//! A request works on a copy of the group ([`ConsumerGroupChange`]) and produces records. The copy replaces the group when the
-//! records are in the log.
+//! A request works on a copy of the group ([`ConsumerGroupChange`]) and produces records. The copy replaces the group
+//! when the records are in the log.
 
 pub mod assignor;
 pub mod classic;

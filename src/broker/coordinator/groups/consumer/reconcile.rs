@@ -56,6 +56,8 @@ fn has_only_subscribed(group: &ConsumerGroup, member: &ConsumerGroupMember) -> b
     member.current.assigned.keys().all(|(topic, _)| topics.contains(topic))
 }
 
+/// Moves a member one step toward its target assignment. The member stays at its epoch until it has revoked the
+/// partitions that it loses, and gets each new partition only after the previous owner has released it.
 fn towards_target(
     group: &ConsumerGroup,
     member_id: &str,

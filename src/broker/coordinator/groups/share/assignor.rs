@@ -45,6 +45,7 @@ fn assign_up_to(
     let mut topics = members.values().map(|member| &member.topics);
     let first = topics.next();
     let has_uniform_subscriptions = topics.all(|topics| Some(topics) == first);
+    // A pool is a set of partitions that are balanced together. If subscriptions differ, each topic is its own pool.
     let pools: Vec<Vec<(Uuid, i32)>> = if has_uniform_subscriptions {
         vec![flatten_partitions(partitions.iter())]
     } else {
@@ -68,6 +69,8 @@ fn flatten_partitions<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i
     topics.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition))).collect()
 }
 
+/// Spreads the partitions in `pool` evenly over `readers`, and returns pairs of member ID and partition. Several
+/// members may share a partition.
 fn assign_pool<'a>(
     max_per_member: usize,
     readers: &[(&'a String, &ShareAssignorMember)],
@@ -77,6 +80,7 @@ fn assign_pool<'a>(
         return Vec::new();
     }
 
+    // Share each partition as widely as `max_per_member` allows, and at least enough to give every member a partition.
     let members_per_partition =
         (readers.len() * max_per_member / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
     let slots = pool.len() * members_per_partition;

@@ -225,6 +225,7 @@ impl ShareGroupChange {
         };
         let readers: BTreeMap<String, ShareAssignorMember> = self.group.members.iter().map(reader).collect();
 
+        // A partition can only be assigned once the share coordinator has initialized its state.
         let states = &self.group.state_partitions;
         let with_state = states.initialized.iter().filter(|(topic, _)| !states.deleting.contains_key(topic));
         let partitions = with_state.map(|(topic, (_, partitions))| (*topic, partitions.clone())).collect();

@@ -127,6 +127,7 @@ pub fn heartbeat(
             change.assign(config.timeouts.assignment_ms, now);
             return Ok(ShareHeartbeatReply { epoch: LEAVE_GROUP_EPOCH, interval_ms, assignment: None });
         }
+        // Epoch 0 is a rejoin, and the previous epoch means that the member missed the last response.
         Some(member) if ![0, member.current.epoch, member.current.previous_epoch].contains(&request.epoch) => {
             let reason = format!(
                 "The share group member has epoch {} and the one known by the group coordinator is {}. The member must \

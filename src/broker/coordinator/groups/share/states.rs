@@ -153,6 +153,7 @@ impl ShareGroupChange {
             }
         }
 
+        // Start a new group epoch if the set of assignable partitions may have changed.
         if self.set_states(states) {
             self.begin_epoch();
         }

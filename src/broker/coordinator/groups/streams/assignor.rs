@@ -38,6 +38,7 @@ pub fn assign(
         (0..*count).map(move |partition| StreamsTaskId { subtopology: subtopology.clone(), partition })
     };
     let mut tasks: Vec<StreamsTaskId> = subtopologies.iter().flat_map(subtopology_tasks).collect();
+    // Sort by partition first, which interleaves the tasks of different subtopologies.
     tasks.sort_by(|one, other| (one.partition, &one.subtopology).cmp(&(other.partition, &other.subtopology)));
     if members.is_empty() {
         return BTreeMap::new();
@@ -45,6 +46,7 @@ pub fn assign(
     let mut builder = TaskAssignmentBuilder::new(members);
 
     builder.quota = StreamsTaskQuota::new(tasks.len(), members.len());
+    // To avoid restoring state, prefer a task's previous owner, then a member that has local state for it.
     let unassigned = tasks.iter().filter(|task| !builder.assign_active_to_owner(task)).collect::<Vec<_>>();
     let mut unassigned: Vec<&StreamsTaskId> =
         unassigned.into_iter().filter(|task| !builder.assign_by_local_state(task, TaskRole::Active)).collect();
@@ -152,6 +154,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
             }
         }
 
+        // Put the best candidates first: members with a standby task, then those with the highest restored offset.
         for holders in local_states.values_mut() {
             holders.sort_by_key(|(has_standby, offset, _)| Reverse((*has_standby, *offset)));
         }

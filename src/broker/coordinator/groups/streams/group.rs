@@ -186,6 +186,8 @@ impl GroupOperations for StreamsGroup {
     /// member has run since that epoch.
     fn check_commit(&self, request: &CommitOffsetsRequest, is_transactional: bool) -> Result<(), ErrorCode> {
         let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
+        // A commit without an epoch comes from a non-member, or from a transactional producer that sends no group
+        // metadata.
         if request.generation_id < 0 && (self.members.is_empty() || (is_transactional && is_anonymous)) {
             return Ok(());
         }

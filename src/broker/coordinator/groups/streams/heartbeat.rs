@@ -181,6 +181,7 @@ pub fn heartbeat(
     now: Timestamp,
 ) -> Result<StreamsHeartbeatReply, HeartbeatError> {
     check(request)?;
+    // A negative epoch means that the member is leaving, and epoch 0 that it is joining.
     if request.epoch < 0 {
         return leave(change, request, config, now);
     }
@@ -198,6 +199,7 @@ pub fn heartbeat(
     check_tasks(&change.group, request.owned_tasks.as_ref())?;
     record_member_report(change, request);
 
+    // Delay the first assignment, so that members that start together are all included in it.
     if was_empty && config.initial_delay_ms > 0 {
         change.group.soft_state.first_assignment_at = Some(now.saturating_add(config.initial_delay_ms));
     }
@@ -234,6 +236,7 @@ pub fn heartbeat(
     }
 
     let has_changed = !current.assigned.has_same_tasks(&previous.current.assigned);
+    // A new endpoint epoch makes every member receive the updated mapping from endpoints to partitions.
     if member.metadata.endpoint != previous.metadata.endpoint || (has_changed && member.metadata.endpoint.is_some()) {
         change.group.soft_state.endpoint_epoch += 1;
     }
@@ -372,6 +375,8 @@ fn find(
     };
 
     let StreamsMemberAssignment { epoch, previous_epoch, assigned, .. } = &member.current;
+    // A member that missed the response with its new epoch still sends the previous one. Accept that unless it claims
+    // tasks that are not assigned to it.
     let has_lost_response = request.epoch == *previous_epoch
         && request.owned_tasks.as_ref().is_some_and(|owned| {
             owned.active.iter().all(|task| assigned.active.contains_key(task))
@@ -437,6 +442,7 @@ fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, pr
         let StreamsMemberMetadata { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
         (rack_id, tags, process_id, topology_epoch)
     };
+    // A restarted static member may report a new client ID or host, which must not cause a rebalance.
     let has_changed =
         if new.instance_id.is_some() { assignment_inputs(&new) != assignment_inputs(old) } else { new != *old };
     let needs_epoch = is_new || has_changed;

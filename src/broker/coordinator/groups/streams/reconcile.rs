@@ -28,6 +28,8 @@ pub fn next(
     if is_waiting || is_done { current.clone() } else { towards_target(group, member_id, member, owned) }
 }
 
+/// Moves a member one step toward its target assignment. The member stays at its epoch until it has revoked the tasks
+/// that it loses, and gets each new task only after conflicting owners have released it.
 fn towards_target(
     group: &StreamsGroup,
     member_id: &str,
@@ -75,6 +77,7 @@ fn towards_target(
             .iter()
             .any(|held| held.standby.contains(task) || held.warmup.contains(task))
     };
+    // Members in one process share a state directory, so only one of them may hold a given task in any role.
     let shares_disk = |other: &StreamsMember| other.metadata.process_id == member.metadata.process_id;
 
     let mut state = StreamsMemberState::Stable;

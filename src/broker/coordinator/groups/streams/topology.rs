@@ -199,6 +199,8 @@ fn repartition_counts(
         partition_counts.insert(topic.name.to_string(), topic.partitions);
     }
 
+    // A repartition topic without an explicit count inherits the largest count among its writer's source topics. Those
+    // may be repartition topics too, so repeat until all counts are known.
     loop {
         let mut is_complete = true;
         let mut has_progress = false;
@@ -254,6 +256,7 @@ fn copartition(
         format!("Following topics do not have the same number of partitions: [{}]", counts.join(", "))
     };
 
+    // External topics cannot be resized, so they decide the count. Explicit counts (`fixed`) come next.
     let required_count = if !ordinary.is_empty() {
         common_count(ordinary.iter().map(|name| count(name)))
             .ok_or_else(|| mismatch_message(&mut ordinary.iter().map(|name| name.as_str())))?

@@ -99,6 +99,7 @@ impl SharePartition {
         now: Timestamp,
     ) -> SharePartitionEffects {
         let mut effects = SharePartitionEffects::default();
+        // Release expired locks first, so that the check rejects late acknowledgements.
         self.expire(now);
         if let Err(error) = self.check(member, acknowledgements) {
             effects.replies.push((token, Err(error)));
@@ -134,11 +135,14 @@ impl SharePartition {
                     has_changes = true;
                     continue;
                 }
+                // With `DeadLetter`, the member has written the record to its own dead-letter topic, so the broker has
+                // nothing left to do. `Archiving` means that the broker must write the dead letter.
                 AcknowledgeType::Accept | AcknowledgeType::DeadLetter => ShareRecordState::Acknowledged,
                 AcknowledgeType::Reject if self.config.has_dead_letters => ShareRecordState::Archiving,
                 AcknowledgeType::Reject | AcknowledgeType::Gap => ShareRecordState::Archived,
             };
 
+            // Keep the lock until the new state is written, so that a failed write can be rolled back.
             self.records.change(first, last, |run| {
                 if let InFlightRecordState::Acquired(lock) = &run.value.state {
                     run.value.state = InFlightRecordState::Deciding(lock.clone(), state);

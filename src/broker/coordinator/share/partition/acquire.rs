@@ -92,6 +92,7 @@ impl SharePartition {
     ) -> Vec<AcquiredOffsetRange> {
         let mut acquired = ShareAcquiredRecords::default();
         let mut next_offset = offset.max(self.start_offset);
+        // Deliver nothing until the start offset is persisted, because another leader might choose a different one.
         if !self.is_decided {
             return acquired.ranges;
         }
@@ -107,6 +108,7 @@ impl SharePartition {
 
             let first = batch.first.max(next_offset);
             if first > next_offset {
+                // The log has a gap before this batch, for example after compaction.
                 self.skip(next_offset, first - 1);
             }
 
@@ -118,6 +120,7 @@ impl SharePartition {
             }
 
             next_offset = batch.last + 1;
+            // The response must include the batches between acquired ones, so stop once that gap grows too large.
             unused_bytes = if acquired.record_count > previous_count { 0 } else { unused_bytes + batch.size };
             if acquired.record_count > 0 && unused_bytes > MAX_UNUSED {
                 break;
@@ -190,6 +193,8 @@ impl SharePartition {
                 last = last.min(first + remaining - 1);
             }
 
+            // Isolate a record that keeps failing, so that its neighbors do not reach the delivery limit with it:
+            // deliver half of the run by itself, and a single record on the last attempt.
             if count >= throttle_threshold {
                 if acquired.record_count > 0 {
                     acquired.is_closed = true;
@@ -208,6 +213,7 @@ impl SharePartition {
                 .add(AcquiredOffsetRange { first, last, delivery_count: count + 1 }, std::mem::take(&mut starts_range));
         }
 
+        // Records at or after `end_offset` have never been delivered.
         if last >= self.end_offset && !acquired.is_closed && self.has_room() {
             let first = first.max(self.end_offset);
             let mut last = last;

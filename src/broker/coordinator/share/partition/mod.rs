@@ -195,6 +195,7 @@ impl SharePartition {
             if value.state.is_done() {
                 partition.completed_count += last - first + 1;
             }
+            // The previous leader did not confirm these dead letters, so write them again.
             if value.state == ShareRecordState::Archiving {
                 let is_rejected = value.delivery_count < partition.config.delivery_limit;
                 effects.dead_letters.push(DeadLetterRange {
@@ -285,6 +286,7 @@ impl SharePartition {
         }
     }
 
+    /// Releases every acquired record whose lock satisfies `is_over`.
     fn release_if(&mut self, is_over: impl Fn(&AcquisitionLock) -> bool) {
         let should_release = |run: &OffsetRun<&InFlightRecord>| match &run.value.state {
             InFlightRecordState::Acquired(lock) => is_over(lock),

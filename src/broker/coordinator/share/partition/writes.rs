@@ -142,6 +142,7 @@ impl SharePartition {
                 for (first, last) in changes.decided_ranges {
                     self.roll_back(first, last);
                 }
+                // The restored locks may have expired during the write, so force a check.
                 self.next_timeout = Timestamp::MIN;
                 self.expire(now);
             }

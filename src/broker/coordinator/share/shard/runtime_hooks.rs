@@ -178,6 +178,9 @@ impl Coordinator for ShareCoordinatorShard {
 
 impl ShareCoordinatorShard {
     /// Advances log pruning to its next phase, if possible.
+    ///
+    /// Pruning fetches the log end offset (`End`), writes a new snapshot of every state, and then deletes the log
+    /// before that offset (`Cut`).
     fn advance_pruning(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
         let Some(any_key) = self.states.keys().next().cloned() else { return };
         match &self.pruning_phase {

@@ -113,10 +113,12 @@ impl Coordinator for TxnCoordinatorShard {
             TxnCoordinatorRpcResult::Marked(marker) => {
                 let id = &marker.transactional_id;
                 let Some(entry) = self.entries.get_mut(id) else { return step };
+                // After the last marker, `send_markers` writes the record that completes the transaction.
                 if entry.pending_markers.remove(&marker.partition) && entry.pending_markers.is_empty() {
                     self.send_markers(&mut step, id, now);
                 }
             }
+            // The retry backoff has elapsed.
             TxnCoordinatorRpcResult::Rested(id) => self.send_markers(&mut step, &id, now),
         }
         step
