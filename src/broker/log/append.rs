@@ -134,6 +134,7 @@ impl Log {
         let size = batches.iter().map(Bytes::len).sum();
         let max_timestamp =
             batches.iter().filter_map(|frame| parse(frame).ok()).map(|batch| batch.max_timestamp()).max();
+        // A single write cannot span segments, so leave batches that might roll the log to be appended individually.
         let segment = self.active_segment().clone();
         if segment.size() == 0
             || self.should_roll(&segment, size as u64, batches.len(), max_timestamp.unwrap_or(-1), now)?
@@ -355,6 +356,8 @@ impl Log {
                     return Ok(result?);
                 }
 
+                // While the retry window is open, a batch that skips sequence numbers may get a retriable error, which
+                // gives the producer time to resend the missing batches.
                 let producer_id = batch.producer_id;
                 let is_known = self.producers.get(producer_id).is_some()
                     || earlier.iter().any(|other| other.producer_id == producer_id);
@@ -415,6 +418,7 @@ impl Log {
         }
 
         let converted = with_compatible_lz4(converted)?;
+        // Re-encoding an LZ4 frame may enlarge a batch that was within the limit, so allow some growth.
         if converted.len() > limit.saturating_mul(MAX_LZ4_GROWTH) {
             return Err(too_large(converted.len()));
         }
@@ -424,7 +428,8 @@ impl Log {
             TimestampType::LogAppendTime => Ok(batch.with_timestamps(TimestampType::LogAppendTime, now)),
             TimestampType::CreateTime => {
                 self.check_timestamps(&batch, summary.min_timestamp, summary.max_timestamp, now)?;
-                // The time index and retention rely on the header's maximum, so correct it if the producer got it wrong.
+                // The time index and retention rely on the header's maximum, so correct it if the producer got it
+                // wrong.
                 if batch.max_timestamp() != summary.max_timestamp {
                     return Ok(batch.with_timestamps(TimestampType::CreateTime, summary.max_timestamp));
                 }
@@ -446,6 +451,7 @@ impl Log {
         let message = if batch.timestamp_type() == TimestampType::LogAppendTime {
             "a producer must not set the timestamp type LogAppendTime".to_owned()
         } else if min < earliest && min != -1 {
+            // A timestamp of -1 means that the record has none, so it is exempt.
             timestamp_text(min, earliest, latest)
         } else if max > latest {
             timestamp_text(max, earliest, latest)
@@ -487,6 +493,7 @@ impl Log {
         self.roll_if_due(size as u64, max_timestamp, last.last_offset, now)?;
 
         let segment = self.active_segment().clone();
+        // Write each batch as its updated header prefix plus the rest of the original frame, which avoids a copy.
         let mut parts = Vec::with_capacity(planned.len() * 2);
         for batch in &planned {
             parts.push(IoSlice::new(&batch.prefix));

@@ -42,7 +42,8 @@ impl LogBatchCursor {
 
         let offset = self.remaining.start;
         if self.position == self.buffer.len() {
-            self.buffer = self.reader.read(offset, READ_BYTES, Offset::MAX, true)?.records;
+            let at_least_one_batch = true;
+            self.buffer = self.reader.read(offset, READ_BYTES, Offset::MAX, at_least_one_batch)?.records;
             self.position = 0;
         }
         if self.buffer.is_empty() {

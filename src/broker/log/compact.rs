@@ -140,6 +140,7 @@ impl Log {
 
         let dirty_start = self.cleaned_to.max(self.local_log_start);
         let last_stable_offset = self.shared.view.read().last_stable_below(high_watermark);
+        // A segment ends at its successor's base offset, so iterating over pairs also excludes the active segment.
         let cleanable = self.segments.windows(2).take_while(|pair| pair[1].base_offset() <= last_stable_offset);
 
         let mut segment_count = 0;
@@ -265,6 +266,8 @@ impl Log {
             return Ok(None);
         };
 
+        // Compaction may remove the log's last records, so the active segment's file must exist to record the end
+        // offset.
         if self.active_segment().size() == 0 {
             self.make_active_file()?;
         }
@@ -294,6 +297,8 @@ impl Log {
         is_unchanged.then_some(range)
     }
 
+    /// Swaps in the cleaned segment on disk. Also drops the transaction index entries of aborted transactions whose
+    /// records have all been removed (`emptied_markers`).
     fn swap(&mut self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
         let base = cleaned.source_segments[0].base_offset();
         let last_base = cleaned.source_segments.last().map_or(base, |last| last.base_offset());
@@ -326,6 +331,7 @@ impl Log {
     /// Renames the cleaned file to `path` in place of the old segments, and opens it as a segment.
     fn swap_files(&self, cleaned: &CleanedSegments, path: &Path, end_offset: Offset) -> io::Result<Segment> {
         let fs = self.file_cache.fs();
+        // The rename to `.swap` is the commit point. Once it is durable, recovery finishes the swap after a crash.
         let swap_path = with_suffix(path, ".swap");
         fs.rename(&cleaned.path, &swap_path)?;
         fs.sync_dir(&self.dir)?;

@@ -88,8 +88,8 @@ impl ExpectedSegmentContents {
         }
     }
 
-    /// Checks the header of a batch whose predecessor ended at `expected_offset`. `following_offset` returns the base offset
-    /// of the next batch, and is only called after a gap.
+    /// Checks the header of a batch whose predecessor ended at `expected_offset`. `following_offset` returns the base
+    /// offset of the next batch, and is only called after a gap.
     pub(crate) fn check_header(
         &self,
         batch: &Batch<'_>,

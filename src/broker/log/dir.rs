@@ -235,6 +235,7 @@ impl LogDir {
         let entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
         let partitions = find_partitions(self.fs(), &self.root, &entries)?;
 
+        // The remaining code only reports the directories that are ignored.
         for DirEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
             let partition = ownership::parse_partition(name);
             let is_log = partition.as_ref().is_some_and(|partition| partitions.binary_search(partition).is_ok());
@@ -343,6 +344,7 @@ impl LogDir {
 
         let path = segment::path(&dir, base, LOG);
         let size = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
+        // Only the end offset is needed, so the index interval is irrelevant.
         let config = SegmentConfig { map_len: size, index_interval: usize::MAX };
         let last_segment = Segment::open(&self.file_cache, &dir, base, size, config);
         let end = if size == 0 { Ok(base) } else { last_segment.reopen().and_then(|()| last_segment.next_offset()) };

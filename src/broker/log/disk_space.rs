@@ -160,6 +160,7 @@ impl DiskSpace {
             space.unwrap_or(DiskSpaceMeasurement { free: u64::MAX, reserve: configured.bytes });
 
         let was_full = self.was_full();
+        // A full disk needs 25% more than the reserve to recover, so that its state does not flap.
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
         let target_len = if self.has_reserve_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
         // Free space does not reflect quotas, so a full disk only recovers once a trial write of twice the reserve
@@ -169,6 +170,7 @@ impl DiskSpace {
         self.is_full.store(is_full, Ordering::Relaxed);
         *self.last_measurement.lock() = space;
 
+        // Measure more often as the free space approaches the next threshold.
         let until_next_limit = free.saturating_sub(if is_full { reserve / 2 } else { reserve });
         self.bytes_until_measurement.store((until_next_limit / 4).min(MAX_UNMEASURED).cast_signed(), Ordering::Relaxed);
         space

@@ -115,14 +115,14 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Renames a file or a directory atomically. An existing file with the new name is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Creates `name` as a copy-on-write clone of `file`. Fails if `name` exists or is on another volume, or if the file
-    /// system does not support reflinks.
+    /// Creates `name` as a copy-on-write clone of `file`. Fails if `name` exists or is on another volume, or if the
+    /// file system does not support reflinks.
     fn reflink(&self, file: &Path, name: &Path) -> io::Result<()>;
-    /// Creates the hard link `name`. Call [`unshare`] before modifying the file through either name. Fails if `name` exists
-    /// or is on another volume, or if the file system does not support hard links.
+    /// Creates the hard link `name`. Call [`unshare`] before modifying the file through either name. Fails if `name`
+    /// exists or is on another volume, or if the file system does not support hard links.
     fn link(&self, file: &Path, name: &Path) -> io::Result<()>;
-    /// Preallocates a new file of `len` bytes in the background, where supported. The file appears at `path` only once the
-    /// allocation has succeeded.
+    /// Preallocates a new file of `len` bytes in the background, where supported. The file appears at `path` only once
+    /// the allocation has succeeded.
     fn reserve(&self, _path: &Path, _len: u64) {}
     /// Returns the parts of a range that are not in the page cache, in order. Returns none if that is unknown.
     fn uncached_ranges(&self, _path: &Path, _bytes: Range<u64>) -> Vec<Range<u64>> {
@@ -226,8 +226,8 @@ pub trait MappedFile: fmt::Debug + Send + Sync {
     /// Returns the bytes `start..start + len`, zero-copy where possible. A range outside the map is an error.
     ///
     /// # Safety
-    /// A range inside the map must already exist in the file, and must not be overwritten or truncated while the returned
-    /// bytes or their clones are in use. Reading past the end of a mapped file raises SIGBUS.
+    /// A range inside the map must already exist in the file, and must not be overwritten or truncated while the
+    /// returned bytes or their clones are in use. Reading past the end of a mapped file raises SIGBUS.
     // SAFETY: a map cannot detect changes to its file, so only the caller can rule them out.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes>;
     /// Like [`MappedFile::slice`], but for a reader that touches only a few bytes of a long range.

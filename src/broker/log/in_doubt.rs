@@ -28,6 +28,9 @@ pub(super) fn mark_transactions(segments: &[Arc<Segment>]) -> io::Result<()> {
 }
 
 /// Returns the base offsets of the in-doubt batches.
+///
+/// A batch is in doubt if its transaction is still open where a damaged range begins, because the damage may have
+/// destroyed the transaction's marker.
 fn undecided_batches(segments: &[Arc<Segment>]) -> io::Result<Vec<Offset>> {
     let damage: Vec<_> = segments.iter().flat_map(|segment| segment.damage()).collect();
     let mut damage = damage.iter().peekable();

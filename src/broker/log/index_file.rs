@@ -145,6 +145,7 @@ impl<const N: usize> IndexFile<N> {
     fn search(&self, entries: &IndexEntries<N>, is_before: &impl Fn(&[u8; N]) -> bool) -> io::Result<Option<[u8; N]>> {
         let floor_in = |entries: &[[u8; N]]| entries[..entries.partition_point(is_before)].last().copied();
 
+        // The newest entries (`tail`) are in memory. The older ones (`evicted`) must be read from the file.
         let in_tail = floor_in(entries.tail.as_chunks().0);
         if in_tail.is_some() || entries.evicted.len == 0 {
             return Ok(in_tail);
@@ -221,6 +222,7 @@ impl<const N: usize> IndexFile<N> {
         }
 
         if is_longer {
+            // The file may be hard-linked to a copy of the log, which must not be truncated with it.
             unshare(self.cache.fs().as_ref(), &self.file.path())?;
             self.file.file()?.set_len(prefix.len as u64)?;
             self.file.close();

@@ -271,7 +271,8 @@ impl Log {
         self.epochs.assign(epoch, self.log_end);
     }
 
-    /// Records that this replica took over as the leader at `time`, which makes sequence gaps retriable for a short period.
+    /// Records that this replica took over as the leader at `time`, which makes sequence gaps retriable for a short
+    /// period.
     pub fn record_leader_change(&mut self, time: Timestamp) {
         self.gap_retries = GapRetryWindow::open(time, self.config.producer_id_expiration_ms);
     }

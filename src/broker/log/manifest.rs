@@ -188,6 +188,8 @@ impl LogManifest {
         let is_recent = !self.is_empty() && base_offset >= self.offsets.end;
         let unknown = |end_offset| ExpectedSegmentContents { base_offset, end_offset, size, digest: None };
 
+        // Computing a digest requires reading the batch headers. For an old segment that is neither listed nor fully
+        // scanned, record only its size and end offset.
         let summary = match entry {
             Some(entry) => segment.summarize(entry.summary.clone()),
             None if is_recent || scan == SegmentScan::Complete || size == 0 => {
@@ -255,6 +257,7 @@ impl LogManifest {
     }
 
     fn encode(&self) -> Vec<u8> {
+        // The first four bytes are reserved for the CRC of the rest.
         let mut bytes = vec![0; 4];
         bytes.put_u16(VERSION);
         bytes.put_slice(&self.topic_id.0);
@@ -447,7 +450,8 @@ impl Log {
                 continue;
             }
 
-            // The first segment is listed even before it is synced, because its loss would advance the log start offset.
+            // The first segment is listed even before it is synced, because its loss would advance the log start
+            // offset.
             let tail = self.manifest.synced_tail.clone().filter(|tail| tail.base_offset == summary.base_offset);
             let is_first_of_several = segments.is_empty() && self.segments.len() > 1;
             let tail =

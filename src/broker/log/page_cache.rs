@@ -117,6 +117,7 @@ impl PageCacheBudget {
         self.cached_bytes += size;
         self.cached_ranges.push_back(part);
 
+        // Recheck a few of the ranges whose eviction was postponed.
         let mut due: Vec<PageCacheSegmentRange> =
             self.unread_ranges.drain(..self.unread_ranges.len().min(RECHECK_COUNT)).collect();
         while self.cached_bytes > limit
@@ -126,6 +127,7 @@ impl PageCacheBudget {
             due.push(oldest);
         }
 
+        // Postpone evicting the ranges that an active reader has not finished yet.
         let period = self.period(limit);
         self.unread_ranges.extend(due.extract_if(.., |part| part.readers.slowest_offset(period) < part.end_offset));
         due

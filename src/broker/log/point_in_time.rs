@@ -39,6 +39,8 @@ impl LogReader {
         let mut found = Some(first.offset);
         let mut batches = self.batches(first.offset..Offset::MAX);
         while let Some(batch) = batches.next_batch()? {
+            // A marker's timestamp comes from the broker's clock. If it is earlier than `timestamp`, so was the write
+            // of every record before it, whatever timestamps the producers set.
             if batch.is_control() && batch.max_timestamp() < timestamp {
                 found = None;
             } else if found.is_none() && batch.max_timestamp() >= timestamp {
@@ -58,7 +60,8 @@ impl Log {
     /// # Errors
     /// After an error, the log must be reopened.
     pub fn cut_to(&mut self, end: Offset, now: Timestamp) -> Result<(), TruncateToTimeError> {
-        let records = self.reader().read(end, 1, Offset::MAX, true)?.records;
+        let at_least_one_batch = true;
+        let records = self.reader().read(end, 1, Offset::MAX, at_least_one_batch)?.records;
         let batch = Batch::parse(&records)?;
         // If `end` falls inside a batch, keep the records before it.
         let kept = if batch.base_offset() < end {

@@ -77,6 +77,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
         let batch = ProducerBatch {
             producer_id: i64_at(entry, 0),
             epoch: i16::from_be_bytes([entry[8], entry[9]]),
+            // Sequence numbers wrap from `i32::MAX` to 0.
             first_sequence: last_sequence.wrapping_sub(delta) & i32::MAX,
             last_sequence,
             first_offset: last_offset - i64::from(delta),

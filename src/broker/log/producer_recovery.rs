@@ -80,6 +80,7 @@ pub(super) fn repair_aborted(
     aborted: &mut Vec<AbortedTxn>,
 ) -> Result<bool, StorageError> {
     let mut first = 0;
+    // If the manifest's checksum confirms the entries that it covers, only the later segments need a replay.
     if manifest.matches_aborted(aborted) {
         first = segments.partition_point(|segment| segment.summary().end_offset <= manifest.offsets.end);
         // Restoring the producers has already replayed the unsynced part of the active segment.
@@ -99,6 +100,7 @@ pub(super) fn repair_aborted(
     }
     keep_indexed_if_damaged(segments, aborted, &mut rebuilt);
 
+    // If the entries still do not match, an abort marker may have been lost in a damaged range.
     if !manifest.matches_aborted(&rebuilt) && segments.iter().any(|segment| segment.is_damaged()) {
         in_doubt::mark_transactions(segments).map_err(StorageError::io("reading", dir))?;
     }
@@ -152,6 +154,7 @@ fn find_producers_from(
         entries.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
     snapshots.sort_unstable();
 
+    // Use the newest valid snapshot, and collect the files of any newer ones for removal.
     let mut unusable_files = Vec::new();
     let mut snapshot = None;
     while snapshot.is_none()
@@ -180,6 +183,7 @@ fn find_producers_from(
     let indexed_aborted_txns =
         if has_index { read_transaction_indexes(file_cache, dir, segments, notes)? } else { Vec::new() };
 
+    // Trust the transaction indexes before `replay_from`. The replay rebuilds the later entries from their markers.
     let mut aborted_txns: Vec<AbortedTxn> =
         indexed_aborted_txns.iter().filter(|txn| txn.last_offset < replay_from).copied().collect();
     let first = segments.partition_point(|segment| segment.base_offset() <= replay_from).saturating_sub(1);
@@ -305,6 +309,7 @@ fn replay(
         return Ok(());
     }
 
+    // Append times are not stored in the log, so the file's modification time serves as an upper bound.
     let modified = segment.modified()?.unwrap_or(-1);
     segment.visit_intact(from, |batch| {
         // Segments before the recovery point have not been validated, so ignore batches outside the expected offset

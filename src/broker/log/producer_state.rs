@@ -317,7 +317,9 @@ impl ProducerStates {
         // every transaction bumps the producer epoch, a transaction must start at sequence 0.
         let (must_start_at_zero, max_sequence) =
             verified.map_or((false, i32::MAX), |status| (status.raises_epoch, status.lowest_sequence));
+        // A last sequence or an epoch of -1 means that none is known. Sequences wrap from `i32::MAX` to 0.
         let expected = match entry.last_sequence() {
+            // A batch with a lower sequence started the transaction's verification, and must be appended first.
             _ if batch.first_sequence > max_sequence => max_sequence,
             -1 if must_start_at_zero => 0,
             _ if entry.epoch == -1 => batch.first_sequence,
@@ -367,6 +369,7 @@ impl ProducerStates {
         let current = entry.epoch;
 
         let is_open = entry.current_txn_first_offset.is_some();
+        // The maximum epoch cannot be bumped, so an equal epoch is valid there.
         let is_late = epoch == current && is_open && transaction_version >= 2 && epoch != ProducerEpoch::MAX;
         if epoch < current || is_late {
             return Err(SequenceError::InvalidProducerEpoch { producer_id, epoch, current });

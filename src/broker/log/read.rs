@@ -124,8 +124,8 @@ impl LogReader {
     /// it exceeds `max_bytes`.
     ///
     /// # Errors
-    /// [`ReadError::OffsetOutOfRange`] if the offset is before the log's start or after its end. [`ReadError::Corrupt`] if
-    /// the first batch is damaged.
+    /// [`ReadError::OffsetOutOfRange`] if the offset is before the log's start or after its end. [`ReadError::Corrupt`]
+    /// if the first batch is damaged.
     pub fn read(
         &self,
         offset: Offset,
@@ -235,6 +235,7 @@ impl LogReader {
                 greatest = Some((max.timestamp, segment));
             }
         }
+        // The largest timestamp could be in a damaged range, so any result might be wrong.
         if let Some(damage) = self.damage().first() {
             return Err(corrupt(damage.offsets.start, damage.with_advice()));
         }
@@ -252,6 +253,7 @@ impl LogReader {
 
 /// Returns a segment's first record at or after both `timestamp` and offset `from`.
 fn find_timestamp(segment: &Segment, timestamp: Timestamp, from: Offset) -> io::Result<Option<TimestampAndOffset>> {
+    // The digest covers every batch that was written. Without it, damage may hide a later timestamp.
     let is_earlier = match segment.summary().digest {
         Some(digest) => digest.max_timestamp < timestamp,
         None => segment.max_timestamp()?.is_none_or(|max| max.timestamp < timestamp) && !segment.is_damaged(),

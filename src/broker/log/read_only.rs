@@ -233,6 +233,8 @@ struct ReadOnlyLogLoader<'a> {
 }
 
 impl ReadOnlyLogLoader<'_> {
+    /// Recovers the log in memory, without modifying any file. `unserved_from` is set to the first offset whose records
+    /// a broker's recovery would set aside instead of serving.
     fn load(mut self) -> Result<ReadOnlyLog, StorageError> {
         let clean_end = self.was_clean.then_some(self.recovery_point);
         self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
@@ -310,6 +312,8 @@ impl ReadOnlyLogLoader<'_> {
         Ok(kept_files.chain(swap_files.iter().filter_map(|name| named(name, ".log.swap"))).collect())
     }
 
+    /// Opens the segments in offset order, up to the first corrupt batch. Segments that may not have been synced are
+    /// scanned. `clean_end` is the log end offset after a clean shutdown.
     fn segments(&mut self, clean_end: Option<Offset>) -> Result<Vec<Arc<Segment>>, StorageError> {
         let mut files = self.files()?;
         let mut sizes = BTreeMap::new();
@@ -354,6 +358,7 @@ impl ReadOnlyLogLoader<'_> {
             let (segment, checked) = self.open_checked(*base, path, size)?;
             segments.push(Arc::new(segment));
             let has_gap = next.is_some_and(|next| next > checked.next_offset.max(self.cleaned_to)) && !is_swapped;
+            // Later segments contain records, so this is more than a torn write at the end of the log.
             if (has_gap || checked.corruption.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
                 self.unserved_from.get_or_insert(checked.next_offset);
             }
@@ -400,6 +405,7 @@ impl ReadOnlyLogLoader<'_> {
         let reading = || StorageError::io("reading", path);
         let segment = Segment::open_at(self.file_cache, path.to_owned(), base, size, segment_config(size));
 
+        // Only unsynced bytes can be torn, so skip the prefix that the manifest lists as synced.
         let synced =
             self.manifest.entry(base).map_or(ExpectedSegmentContents::empty(base), |entry| entry.summary.clone());
         let bytes = segment.slice(synced.size, size).map_err(reading())?;

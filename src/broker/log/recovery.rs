@@ -346,6 +346,7 @@ impl LogLoader {
                 ));
                 self.remove_segment(&Segment::open(&self.options.file_cache, &dir, base, size, segment_config))?;
             } else if self.options.was_clean || is_synced || size < self.manifest.synced_size(base) {
+                // Synced segments need no scan. One shorter than its synced size is damaged, and must not be truncated.
                 let segment = Segment::open(&self.options.file_cache, &dir, base, size, segment_config);
                 self.manifest
                     .apply(&segment, next_base, SegmentScan::Partial)

@@ -133,6 +133,7 @@ impl Log {
         Ok(removed)
     }
 
+    /// Removes the oldest segments for as long as retention allows.
     fn remove_due_segments(
         &mut self,
         now: Timestamp,
@@ -158,6 +159,8 @@ impl Log {
                 return Ok(removed);
             }
 
+            // A tiered log keeps a segment until it is uploaded or lies before the saved log start offset. Other logs
+            // expire segments only up to `expirable_to`.
             let is_kept = match self.config.tiered {
                 Some(_) => end > self.copied_to.max(self.log_start.min(saved_start)),
                 None => requires_expiry && end > expirable_to,

@@ -72,6 +72,7 @@ impl FlushJob {
     /// # Errors
     /// [`StorageError::SyncFailed`] if batches may be lost. After other errors, the batches can be synced again.
     pub fn run(mut self) -> Result<FlushResult, StorageError> {
+        // A log is created without any fsync, so its first flush must also make the topic ID durable.
         if self.is_first {
             super::partition_metadata::sync(self.file_cache.fs().as_ref(), &self.dir)?;
         }
@@ -472,6 +473,7 @@ impl Log {
 
         if durability == FsyncMode::Synced {
             self.flush(now)?;
+            // Sync earlier removals and truncations too, or a power loss could bring the removed data back.
             if self.unsynced_removal {
                 segment.sync().inspect_err(|_| self.has_failed = true)?;
                 self.sync_names()?;

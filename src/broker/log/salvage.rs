@@ -48,8 +48,8 @@ impl LogReader {
 }
 
 impl ReadOnlyLog {
-    /// Drops the damage that has been found, writing through `fs`. The caller must hold the data directory's lock. Returns
-    /// the paths of the preserved originals.
+    /// Drops the damage that has been found, writing through `fs`. The caller must hold the data directory's lock.
+    /// Returns the paths of the preserved originals.
     ///
     /// # Errors
     /// File system errors. Segments that were rewritten before the failure stay rewritten.
@@ -69,6 +69,7 @@ impl ReadOnlyLog {
                 originals.push(keep_original(fs, &path).map_err(StorageError::io("copying", &path))?);
             }
 
+            // Reset the manifest entry before replacing the file, so that it is valid for either file after a crash.
             let mut manifest = LogManifest::read(fs, dir)?;
             let index = manifest.segments.iter().position(|entry| entry.summary.base_offset == segment.base_offset());
             if let Some(index) = index {
@@ -108,6 +109,7 @@ impl ReadOnlyLog {
         };
 
         let mut position = 0;
+        // The final `None` copies the bytes after the last damaged range.
         for damage in segment.damage().into_iter().map(Some).chain([None]) {
             let end = damage.as_ref().map_or(segment.size(), |damage| damage.bytes.start);
             for start in (position..end).step_by(COPY_BYTES as usize) {
@@ -136,12 +138,14 @@ impl ReadOnlyLog {
         let mut substitutes = Vec::new();
         // Without its marker, an aborted transaction would also hide the producer's later records.
         for txn in self.reader.view().aborted_txns.read().iter().filter(|txn| offsets.contains(&txn.last_offset)) {
-            let first = self.reader.read(txn.first_offset, 1, Offset::MAX, true).map(|read| read.records);
+            let at_least_one_batch = true;
+            let first = self.reader.read(txn.first_offset, 1, Offset::MAX, at_least_one_batch).map(|read| read.records);
             let epoch = Batch::parse(&first.unwrap_or_default()).map_or(0, |batch| batch.producer_epoch().max(0));
             let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 };
             substitutes.push((txn.last_offset, marker.build(SUBSTITUTE_TIMESTAMP, txn.producer_id, epoch)?));
         }
 
+        // End the range with an empty batch, so that readers advance past the lost offsets.
         let last_offset = offsets.end - 1;
         if !offsets.is_empty() && substitutes.last().is_none_or(|(offset, _)| *offset < last_offset) {
             let mut builder = BatchBuilder::new(BatchOptions::default());

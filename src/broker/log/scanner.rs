@@ -137,6 +137,7 @@ impl SegmentScanner {
             }));
         }
 
+        // Also buffer the start of the next batch, whose base offset is needed to validate an offset gap.
         let start = self.fill(position, size + LOG_OVERHEAD as u64)?;
         let bytes = &self.buffer[start..];
         let check = || {

@@ -50,6 +50,7 @@ impl LogScrubber {
                 let Some(base_offset) = self.remaining.pop() else { return Ok(None) };
                 let segments = self.reader.view().segments;
                 let Ok(index) = segments.binary_search_by_key(&base_offset, |segment| segment.base_offset()) else {
+                    // The segment has been removed since the pass began.
                     return Ok(Some(0));
                 };
                 self.eviction = ScanEviction::default();
@@ -64,6 +65,7 @@ impl LogScrubber {
     fn scan(&mut self, segment: &Arc<Segment>, mut scanner: SegmentScanner, max_bytes: u64) -> io::Result<u64> {
         let start = scanner.position();
         let step_end = start.saturating_add(max_bytes);
+        // Note which pages are not cached yet, so that the scan evicts only the pages that it loads itself.
         self.eviction.prepare(step_end, segment.size(), |bytes| segment.uncached_ranges(bytes));
 
         while scanner.next()?.is_some() {

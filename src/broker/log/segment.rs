@@ -403,7 +403,8 @@ impl Segment {
 
     /// Closes the segment for appends: completes the time index and releases the in-memory indexes.
     ///
-    /// Preallocated space is released unless the segment is full, where the gain would not justify stalling the next append.
+    /// Preallocated space is released unless the segment is full, where the gain would not justify stalling the next
+    /// append.
     pub(crate) fn seal(&self, durability: FsyncMode) -> io::Result<()> {
         let is_full = self.size() >= self.map_len - self.map_len / FULL_SLACK_DIVISOR;
         if !is_full {

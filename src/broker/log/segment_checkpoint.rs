@@ -6,8 +6,8 @@
 //! | CRC | version | base offset | end offset | size | tail CRC | offset index | time index | txn index | producers
 //! +-----+---------+-------------+------------+------+----------+--------------+------------+-----------+---------
 //! ```
-//! All numbers are big endian, and the first CRC-32C covers the rest of the file. The offset and time indexes each have a
-//! length and a CRC, and the transaction index has a length. `producers` is the length of a producer snapshot, the
+//! All numbers are big endian, and the first CRC-32C covers the rest of the file. The offset and time indexes each have
+//! a length and a CRC, and the transaction index has a length. `producers` is the length of a producer snapshot, the
 //! snapshot, and its history.
 //!
 //! Crash: the file is written only after everything that it describes is synced, and is removed before a truncation.
@@ -80,6 +80,7 @@ impl SegmentCheckpoint {
     }
 
     fn encode(&self) -> Vec<u8> {
+        // The first four bytes are reserved for the CRC of the rest.
         let mut bytes = vec![0; 4];
         bytes.put_u16(VERSION);
         bytes.put_i64(self.base_offset);
@@ -103,6 +104,7 @@ impl SegmentCheckpoint {
     }
 
     fn decode(bytes: &[u8]) -> Option<SegmentCheckpoint> {
+        // The fixed-size fields, from the CRC to the snapshot length, occupy 58 bytes.
         let (mut header, producer_bytes) = bytes.split_at_checked(58)?;
         if header.get_u32() != crc32c::crc32c(&bytes[4..]) || header.get_u16() != VERSION {
             return None;

@@ -34,6 +34,7 @@ pub fn shared_offsets(fs: &SharedFs, here: &Path, there: &Path) -> Result<Vec<Ra
         }
     }
 
+    // Identical files can still differ for readers, if a transaction was later aborted in only one of the logs.
     if !shared.is_empty() {
         let ours = aborted(fs, here)?;
         let theirs = aborted(fs, there)?;

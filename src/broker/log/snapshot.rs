@@ -172,6 +172,7 @@ pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, Stor
         let source = from.join(name);
         let target = to.join(name);
         let is_segment = SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+        // The active segment and the other files may be modified later, so they must not share storage.
         let result = if is_segment && active.as_ref().is_none_or(|active| !name.starts_with(active)) {
             share_or_copy(fs, &source, &target, None)
         } else {
@@ -216,6 +217,7 @@ fn write_closed(fs: &dyn FileSystem, segment: &Arc<Segment>, dir: &Path, earlier
         targets.iter().try_for_each(|target| remove_if_exists(fs, target))?;
     }
 
+    // The files kept changing, so copy the batches through the open segment instead.
     let bytes = segment.slice(0, segment.size())?;
     fs.open(&targets[0], OpenMode::Fresh)?.write_at(0, &mut [IoSlice::new(&bytes)])?;
     Ok(bytes.len() as u64)

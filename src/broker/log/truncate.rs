@@ -115,6 +115,8 @@ impl Log {
         Ok(size)
     }
 
+    /// Removes the segments that start at or after `offset`, and replaces the last remaining one with `copy`, which
+    /// contains its first `size` bytes.
     fn cut(&mut self, offset: Offset, copy: &Path, size: u64, now: Timestamp) -> Result<(), StorageError> {
         self.invalidate_manifest()?;
         while self.segments.len() > 1 && self.active_segment().base_offset() >= offset {

@@ -80,6 +80,8 @@ impl TxnVerifications {
             TxnVerificationEntry { guard: *next, epoch, status, created_at: now }
         });
 
+        // Track the lowest sequence of the newest epoch, so that a later batch cannot overtake one that is still being
+        // verified.
         if epoch > noted.epoch {
             noted.epoch = epoch;
             noted.status.lowest_sequence = sequence;

@@ -54,6 +54,7 @@ pub(super) fn check_mirrored_batch(batch: &Batch<'_>, end: Offset, scratch: &mut
         return invalid(&format!("must have ascending offsets from {end} on"));
     }
 
+    // A batch without offset gaps can use the normal validation. Otherwise, check the records individually.
     if i64::from(batch.record_count()) == i64::from(batch.last_offset_delta()) + 1 {
         return batch.validate(DECOMPRESSED_LIMIT, scratch).map(drop).map_err(validation_error);
     }

@@ -63,6 +63,7 @@ impl TxnMarkerTracker {
     ) -> TxnMarkerRetention {
         let producer_id = marker.producer_id();
         let offset = marker.base_offset();
+        // The marker is needed as long as its transaction has records in the log.
         if self.with_records.remove(&producer_id) {
             return TxnMarkerRetention::Keep;
         }
@@ -73,6 +74,8 @@ impl TxnMarkerTracker {
         }
 
         let Some(horizon) = marker.delete_horizon() else { return TxnMarkerRetention::SetDeleteHorizon };
+        // Even after its delete horizon, keep a marker that the transaction index refers to, or that records an active
+        // producer's latest epoch.
         if horizon > now
             || is_indexed
             || last_batches.get(&producer_id) == Some(&LastProducerBatch::Marker(marker.producer_epoch()))

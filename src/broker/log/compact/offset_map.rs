@@ -69,6 +69,7 @@ impl OffsetMap {
         if self.is_empty() {
             self.base_offset = offset;
         }
+        // Relative offsets start at 1, because 0 marks an empty slot.
         let Ok(relative_offset @ 1..) = u32::try_from(offset - self.base_offset + 1) else { return false };
 
         let hash = self.hasher.hash(key).as_bytes();

@@ -218,7 +218,9 @@ impl SegmentRewriter {
         })
     }
 
+    /// Writes the records of `batch` that survive compaction to `out`.
     fn batch(&self, batch: &Batch<'_>, markers: &mut TxnMarkerTracker, out: &mut BufferedWriter<'_>) -> io::Result<()> {
+        // The key map does not cover this batch, so it is left for a later run.
         if batch.base_offset() >= self.end {
             return out.put(batch.as_bytes());
         }
@@ -252,6 +254,7 @@ impl SegmentRewriter {
             drops_records |= !is_kept;
             keeps_tombstones |= is_kept && record.value.is_none();
         }
+        // The first run that keeps a tombstone sets the delete horizon, after which a later run may remove it.
         let needs_horizon = keeps_tombstones && horizon.is_none();
         if !drops_records && !needs_horizon {
             return out.put(batch.as_bytes());
@@ -288,6 +291,7 @@ impl SegmentRewriter {
 
         match retention {
             TxnMarkerRetention::Keep => out.put(batch.as_bytes()),
+            // Keep the last batch below the high watermark, so that consumers can still advance to the end of the log.
             TxnMarkerRetention::Remove if batch.next_offset() == *high_watermark => out.put(batch.as_bytes()),
             TxnMarkerRetention::Remove => Ok(()),
             TxnMarkerRetention::SetDeleteHorizon => {

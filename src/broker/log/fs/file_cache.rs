@@ -137,8 +137,8 @@ impl FileCache {
         self.pool.open_files.load(Ordering::Relaxed)
     }
 
-    /// Returns the total size of the files that were unlinked (see [`CachedFile::close_removed`]) while slices of them are
-    /// still in use. The disk space is freed when the last slice is dropped.
+    /// Returns the total size of the files that were unlinked (see [`CachedFile::close_removed`]) while slices of them
+    /// are still in use. The disk space is freed when the last slice is dropped.
     pub fn held_bytes(&self) -> u64 {
         let mut removed = self.pool.unlinked_files.lock();
         removed.retain(UnlinkedFile::is_held);
@@ -164,6 +164,7 @@ impl FileCacheInner {
         if open > self.limit {
             self.evict(&mut known, self.limit - self.limit / 4);
         } else if known.len() > 2 * open + MAX_STALE_ENTRIES {
+            // The limit is not exceeded, so this only prunes the entries of files that are already closed.
             self.evict(&mut known, self.limit);
         }
         drop(known);
@@ -266,6 +267,7 @@ impl CachedFile {
                 }
                 let map = open.file.map(max_len.max(len))?;
                 open.map = Some(Arc::clone(&map));
+                // Track the file's maps, which readers may keep alive after the handle is closed.
                 maps.retain(|map| map.strong_count() > 0);
                 maps.extend(map.weak_ref());
                 Ok(map)

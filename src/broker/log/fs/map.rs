@@ -1,7 +1,8 @@
 //! Read-only memory maps of files (Unix only).
 //!
-//! A segment is mapped once, at its maximum size, so that appends need no remapping. Accessing a page past the end of the
-//! file raises SIGBUS, so no reference to the whole map is ever created: each reader gets exactly its published range.
+//! A segment is mapped once, at its maximum size, so that appends need no remapping. Accessing a page past the end of
+//! the file raises SIGBUS, so no reference to the whole map is ever created: each reader gets exactly its published
+//! range.
 #![cfg(unix)]
 
 use std::any::Any;
@@ -113,8 +114,8 @@ impl AsRef<[u8]> for MappedSlice {
     fn as_ref(&self) -> &[u8] {
         debug_assert!(self.start + self.len <= self.raw.len(), "a slice lies within its map");
 
-        // SAFETY: `ReadOnlyMmap::slice_range` checked the bounds, and `self.raw` keeps the map alive. The caller of `MappedFile::slice`
-        // guarantees that the bytes exist in the file and do not change while they are in use.
+        // SAFETY: `ReadOnlyMmap::slice_range` checked the bounds, and `self.raw` keeps the map alive. The caller of
+        // `MappedFile::slice` guarantees that the bytes exist in the file and do not change while they are in use.
         unsafe { std::slice::from_raw_parts(self.raw.as_ptr().add(self.start), self.len) }
     }
 }

@@ -180,6 +180,7 @@ impl MemoryFs {
             }
         }
 
+        // Each group keeps its synced operations and a chosen number of later ones. The next operation may be torn.
         let mut kept = BTreeMap::new();
         let mut ops_by_directory = Vec::new();
         for (group, (ops, synced)) in &groups {
@@ -256,6 +257,8 @@ impl MemoryFsDirectoryIds {
         }
     }
 
+    /// Updates the directory IDs for the journal operation at `index`. A directory's ID is the index of the operation
+    /// that created it, and survives renames.
     fn track(&mut self, index: usize, op: &MemoryFsJournalOp) {
         match op {
             // The root always exists.

@@ -140,6 +140,7 @@ impl PinnedDirFs {
         }
     }
 
+    /// Detects whether the directory has been moved, replaced or overwritten since `identity` was recorded.
     fn find_loss(&self, identity: &DirectoryIdentity) -> io::Result<Option<DirectoryLost>> {
         let moved = || Ok(Some(DirectoryLost::Moved(self.root.clone())));
         let Some(lock) = self.inner.stat(&self.lock_file)?.filter(|lock| lock.id == identity.lock_file) else {
@@ -155,6 +156,7 @@ impl PinnedDirFs {
             _ if self.is_released.load(Ordering::Acquire) => false,
             // A newer modification time may just come from `touch`, so compare the contents.
             Some((modified, content)) if lock.modified > *modified => self.read_lock_file()?.as_ref() != Some(content),
+            // An older modification time means that an earlier copy was restored over the file.
             Some((modified, _)) => lock.modified < *modified,
             None => false,
         };

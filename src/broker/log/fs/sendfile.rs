@@ -1,10 +1,11 @@
 //! Sends slices of mapped files to a socket without copying them (Linux only).
 //!
-//! Records travel from the log to a connection as plain bytes. This module keeps an index of the process's maps, so that the
-//! code that writes to the socket can find the file behind those bytes.
+//! Records travel from the log to a connection as plain bytes. This module keeps an index of the process's maps, so
+//! that the code that writes to the socket can find the file behind those bytes.
 //!
-//! The socket references the file's pages until the peer has received them, which may be after the slice was dropped. That is
-//! safe because published bytes never change: truncation and compaction replace the file, and no cache reuses one.
+//! The socket references the file's pages until the peer has received them, which may be after the slice was dropped.
+//! That is safe because published bytes never change: truncation and compaction replace the file, and no cache reuses
+//! one.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeMap;

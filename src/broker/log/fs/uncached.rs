@@ -24,6 +24,7 @@ pub(super) fn uncached_ranges(path: &Path, bytes: Range<u64>) -> io::Result<Vec<
 
     let mut ranges = Vec::new();
     let mut position = start;
+    // The lowest bit of each flag is set if the page is resident.
     for run in flags.chunk_by(|left, right| left & 1 == right & 1) {
         let end = position + (run.len() * page_bytes) as u64;
         if run[0] & 1 == 0 {

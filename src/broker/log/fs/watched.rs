@@ -207,6 +207,7 @@ impl File for ErrorReportingFile {
             });
         }
 
+        // Bulk writes count against the free space and may not use the reserve, which is kept for small files.
         if let Some(disk_space) = disk_space {
             disk_space.account_for_write(parts.iter().map(|part| part.len() as u64).sum())?;
         }

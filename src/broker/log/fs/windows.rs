@@ -238,6 +238,7 @@ impl FileSystem for WindowsFs {
             self.close(state, &from)?;
             self.close(state, &to)?;
 
+            // Windows cannot rename over a file that is still open, so that case is handled separately.
             let replaced = if from != to && state.is_open(&to) { self.inner.stat(&to)? } else { None };
             match replaced {
                 Some(old) => self.replace(state, &from, &to, old.len)?,
@@ -277,6 +278,7 @@ impl FileSystem for WindowsFs {
                 }
             }
 
+            // Release any locks inside the directory, because their open handles would prevent its removal.
             let locks = state.locks.iter().filter(|(path, _)| path.starts_with(&dir));
             locks.filter_map(|(_, lock)| lock.upgrade()).for_each(|lock| *lock.write() = None);
             self.inner.remove_dir_all(&dir)
@@ -295,6 +297,7 @@ impl FileSystem for WindowsFs {
         let path = absolute(path)?;
         let lock = Arc::new(RwLock::new(Some(self.inner.lock(&path)?)));
 
+        // Holding the lock makes it safe to remove the temporary files that an earlier process left behind.
         let dir = path.parent().unwrap_or(&path);
         for entry in self.list(dir).unwrap_or_default().iter().filter(|entry| is_temp_name(&entry.name)) {
             // On failure, the file only wastes space until the next startup.

@@ -38,7 +38,8 @@ const TEMPORARY_BLOCK_BYTES: u64 = 4 << 20;
 const DISK_FLUSH_INTERVAL_BYTES: u64 = 32 << 20;
 /// The capacity of the thread's queue. While it is full, evictions are skipped, and the next append retries writeback.
 const QUEUE_CAPACITY: usize = 128;
-/// How long an append waits to lock a budget. In a forked child, the lock may be held by a thread that no longer exists.
+/// How long an append waits to lock a budget. In a forked child, the lock may be held by a thread that no longer
+/// exists.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// Eviction of a range is repeated after this many later ranges. On overlayfs, the first attempt only starts writeback.
 const EVICTION_RETRY_AGES: [usize; 2] = [2, 16];
@@ -194,6 +195,8 @@ fn run_tasks(tasks: Receiver<WritebackTask>) {
                 }
             }
             WritebackTask::Drop(path, bytes) => {
+                // The kernel does not drop pages that are still in use, so also retry the ranges that were requested
+                // `EVICTION_RETRY_AGES` evictions ago.
                 evicted.truncate(EVICTION_RETRY_AGES[1]);
                 evicted.push_front((path, bytes));
 

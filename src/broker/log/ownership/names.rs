@@ -90,6 +90,9 @@ pub enum LogDirSuffix {
 }
 
 /// Splits the name of a renamed log directory into its original name and its suffix.
+///
+/// The format is `<topic>-<partition>.<unique ID>-<delete|stray|future>`. In a quarantined log's name, the unique ID
+/// follows `damaged_` or `outdated_` and one more field.
 pub fn split_suffix(name: &str) -> Option<(&str, LogDirSuffix)> {
     let (original, suffix) = name.rsplit_once('.')?;
     let (unique, kind) = suffix.split_once('-')?;

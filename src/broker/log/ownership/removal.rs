@@ -88,6 +88,7 @@ fn move_entries(fs: &dyn FileSystem, from: &Path, to: &Path, is_selected: Owners
     let mut entries = fs.list(from)?;
     entries.retain(|entry| is_selected(from, entry));
     entries.sort_unstable();
+    // Move `partition.metadata` last, so that a partly moved log still identifies its topic.
     entries.sort_by_key(|entry| entry.name == partition_metadata::FILE);
 
     fs.create_dir_all(to)?;

@@ -55,6 +55,7 @@ pub fn check_unformatted(fs: &dyn FileSystem, root: &Path) -> Result<(), Storage
         let is_ours = match (entry.name.as_str(), reserved_prefix(&entry.name)) {
             (METADATA_LOG, _) => inspect(fs, &path).map(|contents| contents != LogDirContents::Foreign),
             (LOCK, _) | (_, Some(_)) if !is_file => Ok(false),
+            // A broker's lock file is empty or contains a process ID.
             (LOCK, _) => read_head(fs, &path).map(|head| head.iter().all(|byte| byte.is_ascii_digit() || *byte == 0)),
             (_, Some(prefix)) => starts_with_any(fs, &path, &[prefix]),
             (_, None) => Ok(true),

@@ -122,12 +122,15 @@ impl<F> Stream<F> {
 
 impl<F: Clone> Stream<F> {
     /// Replaces the pending chunks with those up to `end_distance`. `files` starts with the file of the current read.
+    ///
+    /// A distance is a byte count from the start of the stream, across files.
     fn plan(&mut self, files: impl Iterator<Item = StreamFile<F>>, end_distance: u64) {
         self.pending.clear();
         let mut position = self.first_start;
         let mut distance = self.consumed_distance;
 
         for file in files.take(MAX_PENDING_CHUNKS) {
+            // Skip the bytes whose loading has already been started.
             let skipped = self.issued_distance.saturating_sub(distance).min(file.len - position);
             position += skipped;
             distance += skipped;
@@ -180,6 +183,9 @@ impl<F> Default for PrefetchStreams<F> {
 impl<F: Clone> PrefetchStreams<F> {
     /// Plans the chunks for a read, and returns whether the read belongs to a stream. `following` lists the files after
     /// the one that is read.
+    ///
+    /// A stream is a sequence of consecutive reads that starts with a cache miss. Its distances are byte counts from
+    /// that start, and its window is how far it prefetches beyond the requested bytes.
     pub(super) fn report(&mut self, read: ReportedRead<F>, following: impl Iterator<Item = StreamFile<F>>) -> bool {
         let ReportedRead { file, bytes, is_cache_miss, reads_every_byte, remaining_bytes } = read;
         let mut stream = match self.take_continued(file.id, bytes.start) {

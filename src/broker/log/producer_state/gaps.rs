@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use strandline_common::ids::{ProducerId, Timestamp};
 
-/// How long gaps are retriable. librdkafka waits a minute for a hung leader (`socket.timeout.ms`) before it requeues, and may
-/// then need more time to find the new leader.
+/// How long gaps are retriable. librdkafka waits a minute for a hung leader (`socket.timeout.ms`) before it requeues,
+/// and may then need more time to find the new leader.
 const WINDOW_MS: i64 = 120_000;
 /// The maximum number of retriable gaps between two appends by a producer. If the gap is permanent, as after an unclean
 /// election or producer state expiration, a producer with `retries=3` still has one retry left.

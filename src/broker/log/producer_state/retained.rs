@@ -40,10 +40,12 @@ impl PreFailoverProducerBatches {
             self.leader_epoch = (appended.leader_epoch >= 0).then_some(appended.leader_epoch);
             self.epoch_start = appended.first_offset;
         }
+        // Retain only batches from earlier leader epochs, which the producer may resend after a failover.
         if let Some(evicted) = evicted.filter(|evicted| evicted.last_offset < self.epoch_start) {
             self.batches.push_back(evicted);
         }
 
+        // The mask accounts for sequence numbers that wrap from `i32::MAX` to 0.
         let is_distant = |batch: &BatchMetadata| {
             (appended.last_sequence.wrapping_sub(batch.first_sequence()) & i32::MAX) > MAX_SEQUENCE_DISTANCE
         };

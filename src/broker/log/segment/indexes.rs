@@ -179,6 +179,7 @@ impl Segment {
             return true;
         }
 
+        // To avoid a full scan, check only the batches near the entry's offset and those at the end of the segment.
         let mut is_present = false;
         let mut is_exceeded = false;
         let mut compare = |offset| {
@@ -247,7 +248,8 @@ impl Segment {
         Ok(self.offset_index.fingerprint().zip(self.time_index.fingerprint()).map(Into::into))
     }
 
-    /// Resets both indexes to an earlier [`Segment::index_fingerprints`]. If this returns `false`, they must be rebuilt.
+    /// Resets both indexes to an earlier [`Segment::index_fingerprints`]. If this returns `false`, they must be
+    /// rebuilt.
     pub(crate) fn restore_indexes(&self, [offsets, times]: [FilePrefixChecksum; 2]) -> io::Result<bool> {
         if !self.offset_index.restore(offsets)? || !self.time_index.restore(times)? {
             return Ok(false);

@@ -188,6 +188,8 @@ impl Segment {
         self.diagnose_unless_newer(u64::MAX)
     }
 
+    /// Scans the segment to locate damage, and rebuilds its indexes. Does nothing if another thread has finished a scan
+    /// since the caller read `known_diagnoses`.
     fn diagnose_unless_newer(&self, known_diagnoses: u64) -> io::Result<()> {
         let _diagnosing = self.integrity.diagnosis_lock.lock();
         let is_detached = || self.integrity.is_detached.load(Ordering::SeqCst);

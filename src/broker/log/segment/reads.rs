@@ -65,6 +65,7 @@ impl Segment {
         let size = self.size();
         let mut state = self.integrity.state.lock().clone();
         if state.needs_hash_check && params.check_crcs {
+            // With `Offset::MAX`, damage is recorded without failing the call. `intact_range` checks it next.
             self.verify(Offset::MAX)?;
             state = self.integrity.state.lock().clone();
         }
@@ -113,6 +114,7 @@ impl Segment {
             let following = || peek_base_offset(&bytes[end..]).or_else(|| self.offset_at(start + end as u64, &intact));
             let check = state.summary.check_header(&batch, next_offset, following);
             match check.and_then(|()| verify_crc(&batch, needs_crc)) {
+                // Only a bad first batch is an error. Otherwise, return the valid batches and let the next read fail.
                 Err(reason) if len == 0 => return Err(self.corruption_error(first.position, &reason)),
                 Err(_) => break,
                 Ok(()) => {}

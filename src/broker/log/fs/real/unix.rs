@@ -25,6 +25,8 @@ pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     Ok(FileStat { len: data.len(), modified, is_linked, id: (data.dev(), data.ino()) })
 }
 
+/// Gives `path` the permissions of `like` and, where possible, its owner and group. Without `like`, makes `path`
+/// accessible only to its owner.
 pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
     let current = fs::metadata(path)?;
     let mode = match like.map(fs::metadata).transpose()? {
@@ -33,6 +35,7 @@ pub(super) fn set_access(path: &Path, like: Option<&Path>) -> io::Result<()> {
             let has_group = like.gid() == current.gid() || chown(path, None, Some(like.gid())).is_ok();
             // Ignore failures, because only root may change a file's owner.
             let _ = chown(path, Some(like.uid()), None);
+            // If the group could not be changed, clear its permission bits so that they do not apply to another group.
             if has_group { like.mode() } else { like.mode() & !0o070 }
         }
     };

@@ -44,6 +44,7 @@ pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     let number = folded_file_id(&file).unwrap_or(u64::from(info.nFileIndexHigh) << 32 | u64::from(info.nFileIndexLow));
     Ok(FileStat {
         len: data.len(),
+        // Windows counts 100-nanosecond intervals since 1601.
         modified: (data.last_write_time() / 10_000) as i64 - UNIX_EPOCH_OFFSET_MS,
         is_linked: data.is_file() && info.nNumberOfLinks > 1,
         id: (info.dwVolumeSerialNumber.into(), number),
@@ -147,6 +148,7 @@ pub(super) fn sync_file(path: &Path) -> io::Result<()> {
 /// Writes all parts, and returns the position after them.
 pub(super) fn write_at(file: &fs::File, mut position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<u64> {
     let mut write = |bytes: &[u8]| file.write_all_at(bytes, position).map(|()| position += bytes.len() as u64);
+    // There is no vectored positional write here, so join small parts to save system calls.
     let mut joined = Vec::new();
     for part in &*parts {
         if joined.len() + part.len() > MAX_JOINED_BYTES {

@@ -64,6 +64,7 @@ impl<F: Clone + Eq + Hash> DirtyBudget<F> {
     pub(super) fn add(&mut self, file: &F, mut bytes: Range<u64>) {
         self.dirty_bytes += bytes.end - bytes.start;
 
+        // Extend the file's newest range if the new bytes follow it directly, and queue the rest in steps.
         if let Some(sequence) = self.newest.get(file) {
             let newest = &mut self.queue[(sequence - self.first_sequence) as usize].bytes;
             if newest.end == bytes.start {
