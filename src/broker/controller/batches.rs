@@ -53,6 +53,7 @@ pub(super) fn prepare_for_append(
             control::membership_batch(membership, if entry.log_id.index == 0 { 0 } else { now })?
         }
         EntryPayload::Proposal(proposal) if proposal.term == entry.log_id.leader_id.term => proposal.batch.clone(),
+        // A proposal from another term was computed from an image that may be outdated, so it becomes a no-op.
         EntryPayload::Proposal(_) | EntryPayload::Records(_) => no_op(now)?,
     };
 
@@ -92,6 +93,7 @@ pub(super) fn entry(bytes: Bytes, index: u64) -> Result<LogEntry, ControllerErro
     Ok(LogEntry { log_id: id, content, batch: bytes })
 }
 
+/// Derives an entry's payload from a control batch. A leader change is openraft's blank entry.
 fn control_content(batch: &Batch<'_>, offset: Offset) -> Result<EntryPayload, ControllerError> {
     let mut content = EntryPayload::Records(Some(Arc::from([])));
     for record in batch.records(batch.body_bytes()) {
@@ -124,7 +126,8 @@ pub(super) fn membership_of(bytes: &[u8]) -> Result<Option<Membership>, Controll
 
 /// Decodes the metadata records in a batch. A control batch yields no records.
 pub(super) fn records(bytes: &[u8]) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let batch = parse(bytes, -1)?;
+    let unknown_offset = -1;
+    let batch = parse(bytes, unknown_offset)?;
     let batch_error = |source| ControllerError::Batch { offset: batch.base_offset(), source };
     batch.verify_crc().map_err(batch_error)?;
     if batch.is_control() {

@@ -6,8 +6,8 @@
 //! ```
 //! Earlier releases write the numbers without padding and without the CRC.
 //!
-//! Crash: the file is never synced. It only covers synced entries, so every version of it is a valid bound. A torn file is
-//! ignored.
+//! Crash: the file is never synced. It only covers synced entries, so every version of it is a valid bound. A torn file
+//! is ignored.
 
 use std::io::{self, IoSlice};
 use std::path::Path;

@@ -133,6 +133,7 @@ impl Controller {
         let core = &self.core;
         let now = core.clock.monotonic();
         let applied = position(*core.state.last_applied.borrow());
+        // A leader measures contact by the responses from a majority, and a follower by the requests from its leader.
         let majority_responded_at = core.majority_responded_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
 

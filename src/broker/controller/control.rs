@@ -158,6 +158,7 @@ pub(super) fn put_membership(
     let configs = membership.get_joint_config().iter();
     let message = VotersRecord {
         voters: membership.nodes().filter(|(id, _)| voters.contains(id)).map(record).collect(),
+        // Kafka's voter list cannot express joint configurations or observers, so they are stored separately.
         quorum: Some(QuorumRecord {
             configs: configs.map(|ids| QuorumConfig { voters: ids.iter().copied().collect() }).collect(),
             observers: membership.nodes().filter(|(id, _)| !voters.contains(id)).map(record).collect(),

@@ -57,6 +57,7 @@ impl ControllerCore {
                     requests.push(self.hello_after(Duration::ZERO, node));
                 }
             }
+            // Every finished request is queued again, so `requests` is empty only if there is no node to ask.
             let Some((node, result)) = requests.next().await else { return std::future::pending().await };
             let elapsed = self.clock.monotonic().saturating_sub(started_at);
 

@@ -48,6 +48,7 @@ pub(super) async fn follow_leaders(core: Arc<ControllerCore>, controller: Weak<C
         core.peers.record_address(leader.id, &leader.host, leader.port);
         core.set_reported_leader(Some(leader.clone()));
 
+        // A leader that does not accept fetches pushes entries instead, so this node needs a listener.
         let following = async {
             if accepts_fetch {
                 core.fetch_from(&leader, &controller).await;
@@ -78,6 +79,7 @@ impl ControllerCore {
                 }
             };
             match response.error_code {
+                // The long poll ended without a call.
                 ErrorCode::NONE if response.call_id < 0 => continue,
                 ErrorCode::NONE => {}
                 ErrorCode::INVALID_VOTER_KEY => {

@@ -38,6 +38,7 @@ pub(super) fn open_node_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<
         return Ok(found);
     };
 
+    // `end` is where Kafka's log (`found`) ended when this node took over. A longer log means that Kafka has run since.
     let end = String::from_utf8_lossy(&text).trim().parse().unwrap_or(Offset::MAX);
     if found.log_end_offset() <= end {
         return open(dir, &found, now);
@@ -59,6 +60,7 @@ pub(super) fn start_continuation_log(
     let fs = dir.file_cache().fs();
     let own = kafka_log.dir().join(OWN_DIR);
     kafka_log.close(now)?;
+    // Remove any continuation log left by an interrupted conversion.
     if fs.stat(&own).map_err(StorageError::io("reading", &own))?.is_some() {
         ownership::remove_log(fs.as_ref(), &own).map_err(StorageError::io("removing", &own))?;
     }

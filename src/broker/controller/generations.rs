@@ -8,9 +8,11 @@
 //! __cluster_metadata-0/voter-generations
 //! current 1 q5uy1G2zShGvkXYTjmdMJw 4 2 MkU3OEVBNTcwNTJENDM2Qg 7 5c1f03aa
 //! ```
-//! The first word is `current` or `stale`. The node id, directory id and generation of each voter follow, and then a CRC.
+//! The first word is `current` or `stale`. The node id, directory id and generation of each voter follow, and then a
+//! CRC.
 //!
-//! Crash: the file is replaced atomically. A voter syncs a generation before it announces it, so a crash never makes it stale.
+//! Crash: the file is replaced atomically. A voter syncs a generation before it announces it, so a crash never makes it
+//! stale.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -94,12 +94,16 @@ impl Controller {
             };
             let policy = staleness.policy();
 
+            // Report this node's state without granting a vote if the request is a pre-vote (no ballot), loses to this
+            // node's own candidacy, or is ruled out because this node may have lost entries.
             if ballot.is_none() || is_rival || !policy.allows(request.last_log_id) {
                 // `own_state` waits for the disk, so it includes a vote that is still being persisted.
                 let Some(mut state) = self.core.own_state().await else {
                     return error_response(ErrorCode::NOT_CONTROLLER);
                 };
                 if let VoteGrantPolicy::Require(required) = policy {
+                    // A stale node's own log may be too short, so report the position that a candidate must have
+                    // reached.
                     state.last_log_id = state.last_log_id.max(required);
                 }
                 let abstains = policy == VoteGrantPolicy::Abstain;

@@ -229,6 +229,8 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         };
         let seen = rival.as_ref().map(|rival| (rival.node.clone(), rival.term, term));
 
+        // Act only on a rival seen in two consecutive checks, so that a leader change is not mistaken for one. The
+        // smaller quorum yields, and the lower node ID wins a tie.
         match &rival {
             Some(rival) if seen == previously_seen && (rival.size, core.node.id) > (core.size(), rival.node.id) => {
                 return core.yield_to_rival(rival);
@@ -249,6 +251,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         }
         previously_seen = seen;
 
+        // Without configured peers, a rival can only be found after it has sent a request.
         if core.identity.configured_nodes.is_empty() {
             core.identity.has_unknown_senders.notified().await;
         }

@@ -243,6 +243,7 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
         let silence = core.clock.monotonic().saturating_sub(*core.last_contact.lock());
         let is_settled = attempts.has_joined && silence < LEADER_SILENCE_TIMEOUT && !wants_vote;
 
+        // `None` means that there is nothing to do until openraft's state changes.
         let pause = match role {
             QuorumRole::Leads => {
                 let updated = core.complete_voter_change().await.and(core.update_address().await);
@@ -346,6 +347,7 @@ impl ControllerCore {
             return Ok(());
         }
 
+        // A fetching observer is registered without an address, because it polls the leader for entries.
         if request.joins && request.wants_fetch && self.voter(id).is_none() {
             response.accepts_fetch = true;
             self.peers.forget_address(id);
@@ -366,6 +368,7 @@ impl ControllerCore {
         if is_leader && !self.is_voter(id, directory_id) {
             self.identity.record_unknown_sender(way);
         }
+        // openraft only notices that a stale node's log has shrunk when it sends entries.
         if is_leader && request.is_stale {
             self.append_no_op();
         }
@@ -395,6 +398,8 @@ impl ControllerCore {
             if !known.has_lost_directory(new) {
                 return self.add_observer(sender).await;
             }
+            // The voter has a new log dir. Replace it only if the old one is silent, because two nodes may share the
+            // ID.
             if !wants_vote || self.is_responsive(id) {
                 return Err(directory_changed_error(id, old, new));
             }

@@ -140,6 +140,7 @@ impl MetadataLog {
         }
 
         let id = TopicPartition::new(METADATA_TOPIC, 0);
+        // Retention is disabled, because entries may only be deleted once a snapshot covers them.
         let config = LogConfig {
             delete: false,
             retention_ms: None,
@@ -268,6 +269,7 @@ impl MetadataLog {
             return self.entry_positions.get(slot_index).map(|_| next.unwrap_or(self.log.log_end_offset()));
         }
 
+        // The entry has been purged, so its end is known only if a snapshot ends there or the next entry remains.
         let saved = self.snapshot.as_ref().filter(|saved| saved.last_log_id.index == index);
         match saved {
             Some(saved) => Some(saved.id.offset),
@@ -292,6 +294,7 @@ impl MetadataLog {
         let mut entries = Vec::new();
         let mut index = range.start;
         let mut remaining_bytes = bytes;
+        // The newest entries are cached in memory. Older ones are read from the log.
         let recent_from = self.next_index() - self.recent_entries.len() as u64;
         let reader = self.log.reader();
 
@@ -305,7 +308,9 @@ impl MetadataLog {
             }
 
             let offset = self.entry_positions[(index - self.first_index) as usize].offset;
-            let read = reader.read(offset, READ_CHUNK_BYTES.min(remaining_bytes), Offset::MAX, true)?.records;
+            let at_least_one_batch = true;
+            let read =
+                reader.read(offset, READ_CHUNK_BYTES.min(remaining_bytes), Offset::MAX, at_least_one_batch)?.records;
             let mut position = 0;
             while position < read.len() && index < range.end {
                 let size = self.entry_positions[(index - self.first_index) as usize].verify(&read[position..])?;
@@ -547,7 +552,9 @@ impl MetadataLog {
 
     /// Deletes the segments and older snapshots that are no longer needed, even for recovery.
     fn clean_up(&mut self, active_segment: ActiveSegment, now: Timestamp) -> Result<(), ControllerError> {
+        // Nothing may be deleted until the snapshot is on disk.
         let Some(LatestSnapshot { id, unwritten_content: None, .. }) = self.snapshot else { return Ok(()) };
+        // A leader's snapshot may end beyond the local log, which then restarts at the snapshot's offset.
         if self.log.log_end_offset() < id.offset {
             if self.entry_positions.is_empty() {
                 self.log.truncate_fully_and_start_at(id.offset, now)?;

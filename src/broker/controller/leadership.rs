@@ -1,18 +1,20 @@
 //! Quorum leadership: when a leader becomes the active controller, and when it resigns.
 //!
-//! A leader may propose changes once it has applied the blank entry that opens its term, because its image then contains
-//! everything that earlier leaders committed. In a new cluster, it writes the bootstrap records before announcing itself.
+//! A leader may propose changes once it has applied the blank entry that opens its term, because its image then
+//! contains everything that earlier leaders committed. In a new cluster, it writes the bootstrap records before
+//! announcing itself.
 //!
 //! A leader that hears from no majority for the quorum timeout (twice the election timeout) stops announcing itself,
-//! because it may have been replaced. After another such period it resigns and stops sending heartbeats and entries, which
-//! would suppress elections if only the responses were being lost. openraft cannot step down, so the node probes the voters
-//! instead. If a majority responds, it resumes and learns of any successor. A leader that is removed from the voters
-//! resigns permanently. A leader that no broker can reach resigns too, as does one whose broker is slow
+//! because it may have been replaced. After another such period it resigns and stops sending heartbeats and entries,
+//! which would suppress elections if only the responses were being lost. openraft cannot step down, so the node probes
+//! the voters instead. If a majority responds, it resumes and learns of any successor. A leader that is removed from
+//! the voters resigns permanently. A leader that no broker can reach resigns too, as does one whose broker is slow
 //! (`reachability`).
 //!
-//! openraft blocks while it waits for the disk, and an fsync on a busy disk can take a second. Meanwhile the leader sends
-//! keepalives, which followers answer immediately. If one disk operation exceeds [`DISK_STALL_TIMEOUT`], the leader resigns
-//! until it completes, even if the voters respond, because a blocked openraft cannot learn of a successor.
+//! openraft blocks while it waits for the disk, and an fsync on a busy disk can take a second. Meanwhile the leader
+//! sends keepalives, which followers answer immediately. If one disk operation exceeds [`DISK_STALL_TIMEOUT`], the
+//! leader resigns until it completes, even if the voters respond, because a blocked openraft cannot learn of a
+//! successor.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -293,6 +295,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
         tokio::select! {
             _ = raft_restarted.changed() => metrics = core.raft().server_metrics(),
             () = async { core.clock.sleep(core.timeouts.heartbeat).await }, if is_leader => {
+                // This identifies the disk operation that openraft is waiting for, and is 0 if there is none.
                 let operation = core.store.awaited_operation.load(Ordering::Relaxed);
                 stalled_ticks = if operation == pending_operation { stalled_ticks + 1 } else { 0 };
                 pending_operation = operation;
@@ -323,6 +326,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
                         core.spawn(send_keepalives_if_responsive(core.clone()));
                     }
                 } else {
+                    // openraft cannot send heartbeats while it waits for the disk, so prevent elections directly.
                     core.send_keepalives(KeepaliveTargets::AllFollowers);
                 }
             }

@@ -1,9 +1,9 @@
 //! The controller: stores and replicates the cluster metadata with Raft.
 //!
 //! [`Controller::propose`] is the only way to change the metadata image. The caller's records are replicated as one
-//! entry of `__cluster_metadata-0`, a batch in Kafka's format. Every node applies the entry once a majority of the voters
-//! has persisted it, so changes are atomic and an image is never ahead of its log. A single-node quorum runs the same
-//! code, and elects itself at startup.
+//! entry of `__cluster_metadata-0`, a batch in Kafka's format. Every node applies the entry once a majority of the
+//! voters has persisted it, so changes are atomic and an image is never ahead of its log. A single-node quorum runs the
+//! same code, and elects itself at startup.
 //!
 //! | Topic | Modules |
 //! |---|---|

@@ -329,6 +329,7 @@ impl QuorumPeers {
     async fn send_request<R>(&self, to: &QuorumNode, request: QuorumResponseFuture<'_, R>) -> Result<R, Unreachable> {
         self.note_request(to.id);
         let result = request.await;
+        // Observers are handled separately, because one that fetches logs its own connection problems.
         if to.host.is_empty() || self.observers.lock().contains(&to.id) {
             self.log_observer_contact(to, result.as_ref().err());
             return result.map_err(unreachable);
@@ -470,6 +471,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         let message = wire::encode_append(self.peers.route_to(&self.target), &request);
         let to = self.peers.with_current_address(&self.target);
 
+        // An observer without an address receives the request through its own long poll.
         let sending: QuorumResponseFuture<'_, QuorumAppendResponse> = if to.host.is_empty() {
             Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic()))
         } else {
@@ -501,6 +503,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         let message = wire::encode_snapshot(self.peers.route_to(&self.target), request).map_err(unreachable)?;
 
         let to = self.peers.with_current_address(&self.target);
+        // An observer without an address receives the request through its own long poll.
         let sending: QuorumResponseFuture<'_, QuorumSnapshotResponse> = if to.host.is_empty() {
             Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic()))
         } else {
@@ -511,6 +514,7 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         check_error_code(response.error_code)?;
         self.peers.note_response(to.id);
 
+        // This error makes openraft resend the snapshot from the beginning.
         if response.mismatch {
             let expect = SnapshotSegmentId { id: id.clone(), offset: 0 };
             let got = SnapshotSegmentId { id, offset };

@@ -157,8 +157,8 @@ impl Controller {
         })
     }
 
-    /// Resigns if brokers are alive, but none has reached this node for `max_silence`. Run this future while the node is
-    /// the active controller. It never completes.
+    /// Resigns if brokers are alive, but none has reached this node for `max_silence`. Run this future while the node
+    /// is the active controller. It never completes.
     pub fn resign_when_unreachable(&self, max_silence: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let core = &self.core;

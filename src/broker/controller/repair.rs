@@ -69,6 +69,7 @@ impl MetadataRepairPeerFinder {
         Ok(())
     }
 
+    /// Waits until another node confirms that it leads, or that its log reaches the entry `committed`.
     async fn wait_for_copy(&self, committed: Option<LogId>) {
         let mut nodes = self.configured_nodes.clone();
         loop {
@@ -117,6 +118,8 @@ fn unrecoverable_error(damage: &ControllerError, advice: &str) -> ControllerErro
 /// Renames the metadata directory and creates a new one without entries. `own_dir` is the directory that contains the
 /// log. Returns the renamed directory's path.
 fn set_aside(fs: &dyn FileSystem, root: &Path, own_dir: &Path, us: &QuorumNode) -> Result<PathBuf, ControllerError> {
+    // Keep the vote, so that this node cannot vote twice in one term. Mark the node as stale, because it loses entries
+    // that it may have acknowledged.
     let saved_vote = vote::read(fs, own_dir, us.id).unwrap_or_default();
     let mut generations = VoterGenerations::read(fs, own_dir, us)?;
     generations.mark_stale();

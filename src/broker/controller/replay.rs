@@ -23,7 +23,8 @@ pub fn replay_metadata(dir: &LogDir, node: &QuorumNode, now: Timestamp) -> Resul
             continue;
         }
 
-        let base_offset = batches::parse(&entry.batch, -1)?.base_offset();
+        let unknown_offset = -1;
+        let base_offset = batches::parse(&entry.batch, unknown_offset)?.base_offset();
         for (offset, record) in (base_offset..).zip(MetadataLog::records_of(&entry)?.iter()) {
             image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;
         }

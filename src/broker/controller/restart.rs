@@ -37,6 +37,7 @@ pub(super) async fn start_raft(
     store: &Arc<SharedMetadataLog>,
     state: &Arc<AppliedMetadataState>,
 ) -> Result<Raft, ControllerError> {
+    // openraft treats every entry that it finds in the log as durable.
     if store.sync_writes {
         let synced = in_place(|| store.journal.lock().sync(store.clock.now()));
         synced.inspect_err(|error| drop(store.record_failure(error)))?;
@@ -50,7 +51,8 @@ pub(super) async fn start_raft(
 }
 
 impl ControllerCore {
-    /// Restarts openraft after a storage failure. The caller must hold `proposal_lock`, so that only one task does this.
+    /// Restarts openraft after a storage failure. The caller must hold `proposal_lock`, so that only one task does
+    /// this.
     pub(super) async fn restart_raft(&self) -> Result<(), ControllerError> {
         if self.store.failure.lock().is_none() || self.tasks.has_begun() {
             return Ok(());

@@ -97,6 +97,7 @@ pub(super) fn encode(
     }
 
     let mut footer = writer.new_control_batch();
+    // The footer's value is an i16 version of 0 and an empty list of tagged fields.
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     writer.put(footer)?;
     Ok(writer.bytes)
@@ -124,6 +125,7 @@ pub(super) fn encode_bootstrap(
     }
 
     let mut footer = writer.new_control_batch();
+    // The footer's value is an i16 version of 0 and an empty list of tagged fields.
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     writer.put(footer)?;
     Ok(writer.bytes)

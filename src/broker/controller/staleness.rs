@@ -1,8 +1,8 @@
 //! Prevents a stale voter, which may have lost entries that it acknowledged, from electing a leader without those
 //! entries.
 //!
-//! A node is stale after a rollback (`generations`), a repair (`repair`) or the loss of its vote, until it has caught up with
-//! a leader.
+//! A node is stale after a rollback (`generations`), a repair (`repair`) or the loss of its vote, until it has caught
+//! up with a leader.
 //!
 //! | State | The node votes |
 //! |---|---|
@@ -144,6 +144,8 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
         }
 
         let has_fellow_voters = core.voter(core.node.id).is_some() && !core.is_sole_voter();
+        // A voter increments its generation once per run, so that peers can detect a rollback of its data directory. A
+        // stale node increments it to become current again. Both must catch up with the leader first.
         let must_advance = is_stale || has_fellow_voters && !has_advanced;
         let advances = must_advance && core.is_caught_up();
         let result = core.save_generations(&mut saved, advances).await;
@@ -205,6 +207,9 @@ impl ControllerCore {
         poll
     }
 
+    /// Decides how this node votes while it may have lost entries. It abstains until all other voters have reported
+    /// their log ends, or an operator has created the `FORCE_VOTE` file. It then supports only candidates that have
+    /// reached the latest reported entry.
     async fn policy_while_stale(&self) -> VoteGrantPolicy {
         let mut voters = self.other_voters();
         if voters.is_empty() {

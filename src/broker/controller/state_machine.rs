@@ -100,7 +100,8 @@ impl AppliedMetadataState {
     }
 
     fn apply(&self, entry: &LogEntry) -> Result<RaftApplyOutcome, ControllerError> {
-        let batch = super::batches::parse(&entry.batch, -1)?;
+        let unknown_offset = -1;
+        let batch = super::batches::parse(&entry.batch, unknown_offset)?;
         let offset = batch.base_offset();
         let end = batch.next_offset();
 
@@ -129,6 +130,7 @@ impl AppliedMetadataState {
     ) -> Result<RaftApplyOutcome, ControllerError> {
         let mut image = self.image.write();
         for (offset, record) in (base_offset..).zip(records.iter()) {
+            // Save the topic's name and partition count first, because the record has only its ID.
             if let MetadataRecord::RemoveTopic(removed) = record
                 && let Some(topic) = image.topic_by_id(removed.topic_id)
             {

@@ -1,4 +1,5 @@
-//! openraft's log storage on top of the [`MetadataLog`]: appends, reads, truncates and purges entries, and saves the vote.
+//! openraft's log storage on top of the [`MetadataLog`]: appends, reads, truncates and purges entries, and saves the
+//! vote.
 //!
 //! Writes run on a blocking thread, and the journal is not locked while appended entries are synced. Writes run inline
 //! if `sync_writes` is off, and on a single-threaded runtime, which keeps simulations and tests deterministic.

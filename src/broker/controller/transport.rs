@@ -98,6 +98,7 @@ impl QuorumConnections {
 
         slot.connection = None;
         slot.dialed_at = self.dialer.connector().clock.monotonic();
+        // Store the attempt in the slot, so that the next request can resume it if this one is cancelled.
         let result = slot.pending_dial.insert(self.dial(to.clone())).await;
         slot.pending_dial = None;
         slot.connection = result.clone().ok();

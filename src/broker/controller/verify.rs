@@ -50,7 +50,9 @@ pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Res
     }
 
     let committed_end = RaftCommitPosition::read(fs, &dir).end_offset;
-    let vote_term = vote::read(fs, &dir, -1)?.map(|vote| epoch(vote.leader_id.term));
+    // Only the term is needed, which does not depend on the local node ID.
+    let no_node_id = -1;
+    let vote_term = vote::read(fs, &dir, no_node_id)?.map(|vote| epoch(vote.leader_id.term));
     let mut scan = MetadataLogVerifier { end_offset: log_start, snapshot_end, term: None, vote_term };
     let invalid = scan.run(fs, &segments)?;
 

@@ -64,6 +64,7 @@ pub(super) fn write(
 ) -> Result<(), ControllerError> {
     let path = dir.join(FILE);
     let voted_for = vote.leader_id.voted_for.unwrap_or(-1);
+    // Kafka's format stores either a known leader or a vote. A committed vote identifies the leader.
     let (leader, voted) = if vote.committed { (voted_for, -1) } else { (-1, voted_for) };
     let directory = if vote.committed { Uuid::ZERO } else { directory };
 

@@ -131,7 +131,8 @@ pub(super) fn read_append(
     let mut entries = Vec::new();
     let mut position = 0;
     while position < bytes.len() {
-        let size = batches::parse(&bytes[position..], -1)?.size_in_bytes();
+        let unknown_offset = -1;
+        let size = batches::parse(&bytes[position..], unknown_offset)?.size_in_bytes();
         entries.push(read_entry(bytes.slice(position..position + size), index)?);
         position += size;
         index += 1;
@@ -142,7 +143,8 @@ pub(super) fn read_append(
 
 /// Parses an entry from a leader, and decodes all of its records.
 fn read_entry(bytes: bytes::Bytes, index: u64) -> Result<LogEntry, ControllerError> {
-    let batch = batches::parse(&bytes, -1)?;
+    let unknown_offset = -1;
+    let batch = batches::parse(&bytes, unknown_offset)?;
     let batch_error = |source| ControllerError::Batch { offset: batch.base_offset(), source };
     batch.verify_crc().map_err(batch_error)?;
     let mut scratch = Vec::new();

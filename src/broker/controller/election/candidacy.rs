@@ -166,6 +166,8 @@ impl CandidateStateMachine {
             (CandidacyPhase::AwaitingResult, CandidacyEvent::Result(true)) => {
                 vec![CandidacyEffect::End(ElectionOutcome::Won)]
             }
+            // Anything else is a rejected vote, or means that this node's term, vote or log changed during the
+            // election.
             _ => vec![CandidacyEffect::End(ElectionOutcome::Lost)],
         }
     }
@@ -183,11 +185,13 @@ impl CandidateStateMachine {
         }
 
         let has_majority = self.is_majority(&self.pre_votes);
+        // Give up if a leader or a candidate has appeared in the meantime, or if a majority is no longer possible.
         if has_majority && has_contact || !self.is_majority(&self.potential_supporters) {
             vec![CandidacyEffect::End(ElectionOutcome::Refused)]
         } else if !has_majority {
             Vec::new()
         } else if self.ballot.term > self.own_state.term + 1 {
+            // openraft increments the term by exactly one for an election, so first advance to the preceding term.
             self.enter_phase(
                 CandidacyPhase::AdvancingTerm,
                 CandidacyEffect::AdvanceTerm(self.ballot.term - 1, self.ballot.last_entry),

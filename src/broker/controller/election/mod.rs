@@ -7,8 +7,9 @@
 //! votes                 it requests that majority's votes for the next term, and waits until they are persisted
 //! openraft's election   it enters that term, and openraft receives the votes already granted
 //! ```
-//! Votes are collected first because granting one takes two fsyncs, while openraft waits only for the length of a leader
-//! lease, which is kept short for fast failover. `candidacy` is the state machine, and this module executes its effects.
+//! Votes are collected first because granting one takes two fsyncs, while openraft waits only for the length of a
+//! leader lease, which is kept short for fast failover. `candidacy` is the state machine, and this module executes its
+//! effects.
 //!
 //! Until it leads, the candidate repeats its request at the heartbeat interval, so that its supporters do not start an
 //! election while it waits for its own disk. The jitter doubles after each lost election.
@@ -108,6 +109,7 @@ pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
                 has_tried = false;
                 lost_elections = 0;
             }
+            // The metrics channel closes when openraft stops, so subscribe again after it has restarted.
             changed = metrics.changed() => if changed.is_err() {
                 let _ = raft_restarted.changed().await;
                 metrics = core.raft().server_metrics();
@@ -220,6 +222,8 @@ impl ControllerCore {
             }
             CandidacyEffect::AwaitResult(ballot) => {
                 let vote = vote_request(ballot).vote;
+                // The vote increases when it is committed, or when a later term supersedes it. Either ends the
+                // election.
                 let mut metrics = self.raft().server_metrics();
                 let outcome = metrics.wait_for(|metrics| metrics.vote > vote).await;
                 return CandidacyEvent::Result(outcome.is_ok_and(|outcome| outcome.state == ServerState::Leader));

@@ -79,6 +79,8 @@ struct ModelCheckerQuorumState {
 }
 
 impl ModelCheckerQuorumState {
+    /// Creates the initial state: node 2 leads term 1 and has one entry that is still in flight to the others. A log
+    /// lists the term of each entry, padded with zeros.
     fn new(candidates: &[NodeId], reuses_votes: bool) -> ModelCheckerQuorumState {
         let short = [1, 0, 0, 0, 0, 0];
         let log = [1, 1, 0, 0, 0, 0];

@@ -47,6 +47,7 @@ impl MetadataLog {
                 })
             }
             None if self.log.log_end_offset() == 0 => Ok(RestoredMetadataState::default()),
+            // The log dir was just formatted. Its bootstrap snapshot supplies the initial voters and records.
             Some((snapshot::FOUNDING, content)) if self.log.log_end_offset() == 0 => {
                 let bootstrap_records = content.image.records();
                 Ok(RestoredMetadataState {
@@ -60,6 +61,7 @@ impl MetadataLog {
                 self.scan(0)?;
                 Ok(RestoredMetadataState::default())
             }
+            // The log has no Raft entry indexes, because Kafka or an earlier release wrote it.
             content => {
                 let (id, image) = match content {
                     Some((id, content)) => (id, content.image),
