@@ -94,6 +94,7 @@ impl Acls {
             match (acl.permission, acl.applies(principal, host, operation)) {
                 (Permission::Deny, true) => return AclDecision::Denied,
                 (Permission::Allow, true) => decision = AclDecision::Allowed,
+                // Once a resource has any entry, clients that no entry allows are denied.
                 (_, false) if decision == AclDecision::NoEntry => decision = AclDecision::Denied,
                 (_, false) => {}
             }

@@ -386,6 +386,7 @@ impl MetadataImage {
             MetadataRecord::FeatureLevel(feature) => self.set_feature_level(&feature.name, feature.feature_level),
             MetadataRecord::ProducerIds(ids) => {
                 self.next_producer_id = ids.next_producer_id;
+                // A snapshot uses a record without a broker to preserve the highest broker epoch.
                 if ids.broker_id < 0 {
                     self.broker_epoch = self.broker_epoch.max(ids.broker_epoch);
                 }
@@ -400,7 +401,8 @@ impl MetadataImage {
                 if !self.acls.add(entry)
                     && let Ok(value) = record.encode()
                 {
-                    self.unknown_records.push(OpaqueMetadataRecord { key: 18, value });
+                    let acl_record_type = 18;
+                    self.unknown_records.push(OpaqueMetadataRecord { key: acl_record_type, value });
                 }
             }
             MetadataRecord::RemoveAccessControlEntry(entry) => {
@@ -425,7 +427,8 @@ impl MetadataImage {
                 if !self.delegation_tokens.set(token)
                     && let Ok(value) = record.encode()
                 {
-                    self.unknown_records.push(OpaqueMetadataRecord { key: 10, value });
+                    let token_record_type = 10;
+                    self.unknown_records.push(OpaqueMetadataRecord { key: token_record_type, value });
                 }
             }
             MetadataRecord::RemoveDelegationToken(token) => {
@@ -521,6 +524,7 @@ impl MetadataImage {
             partition.isr = isr.clone();
         }
         if let Some(replicas) = &record.replicas {
+            // `assignment_epochs` records when each new replica was assigned, until that replica joins the ISR.
             for added in replicas.iter().filter(|node| !partition.replicas.contains(node)) {
                 partition.assignment_epochs.insert(*added, partition.partition_epoch + 1);
             }
@@ -564,7 +568,8 @@ impl MetadataImage {
         // Preserve configs of unknown resource types without interpreting them.
         let Some(kind) = ResourceType::from_code(record.resource_type) else {
             if let Ok(value) = MetadataRecord::Config(record.clone()).encode() {
-                self.unknown_records.push(OpaqueMetadataRecord { key: 4, value });
+                let config_record_type = 4;
+                self.unknown_records.push(OpaqueMetadataRecord { key: config_record_type, value });
             }
             return;
         };
@@ -607,6 +612,7 @@ impl MetadataImage {
 
     fn apply_broker_change(&mut self, record: &BrokerRegistrationChangeRecord) {
         if let Some(broker) = self.brokers.get_mut(&record.broker_id) {
+            // In the flag fields, 1 sets the flag and 0 leaves it unchanged. -1 clears it.
             match record.fenced {
                 1 => broker.fenced = true,
                 -1 => broker.fenced = false,

@@ -85,6 +85,7 @@ impl ClientQuotasImage {
         }
 
         let part = |kind: &str, name: Option<&str>| (kind.to_owned(), name.map(str::to_owned));
+        // In order of precedence: the exact name, the default entity (`Some(None)`), and no entity of this type.
         let users = [Some(Some(user)), Some(None), None];
         let candidates = users.into_iter().flat_map(|user| {
             [Some(Some(client_id)), Some(None), None].into_iter().map(move |client_id| (user, client_id))

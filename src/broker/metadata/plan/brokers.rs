@@ -194,6 +194,7 @@ fn restart_changes(
         if was_clean && !registration.has_lost_logs {
             return Vec::new();
         }
+        // No other broker can take over. Re-electing this one bumps the leader epoch, so clients detect truncation.
         let leads = |partition: &PartitionImage| partition.leader == id;
         return failover::change_partitions(image, leads, |change, _| change.leader = id).collect();
     }

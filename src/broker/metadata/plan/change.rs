@@ -138,6 +138,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         let ElectionResult { leader, may_lack_records } = self.elect(elr_enabled);
 
         let has_removed_replica = previous.replicas.iter().any(|node| !self.replicas.contains(node));
+        // Setting `leader` bumps the leader epoch, which removing a replica requires even if the leader is unchanged.
         if leader != previous.leader || has_removed_replica {
             record.leader = leader;
         }
@@ -228,6 +229,8 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
+        // The high watermark cannot advance while the ISR is below its minimum, so replicas that leave it keep every
+        // committed record (KIP-966), unless they lost data in an unclean shutdown.
         let lost = if self.may_have_lost_records { self.departing_broker } else { None };
         let mut eligible: Vec<NodeId> = self.previous.isr.iter().chain(&self.previous.eligible).copied().collect();
         eligible.retain(|node| self.replicas.contains(node) && !self.isr.contains(node) && Some(*node) != lost);
@@ -236,6 +239,8 @@ impl<'a> PartitionChangeBuilder<'a> {
         self.eligible = eligible;
     }
 
+    /// Chooses the leader. Prefers the current leader, then any other replica that has all committed records. Falls
+    /// back to a replica that may lack records only if that is allowed.
     fn elect(&self, elr_enabled: bool) -> ElectionResult {
         let is_available = |node: &NodeId| {
             let is_active = || self.image.broker(*node).is_some_and(BrokerImage::is_active);

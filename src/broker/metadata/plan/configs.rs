@@ -158,6 +158,7 @@ pub fn replace_configs(
     }
 
     if changes_min_isr {
+        // Eligible leader replicas were derived from the old minimum, so they may no longer be safe to elect.
         records.extend(forget_eligible(image, kind, name));
     }
     Ok(records)

@@ -97,8 +97,8 @@ pub fn create_token(
 /// expiry time and the record.
 ///
 /// # Errors
-/// DELEGATION_TOKEN_NOT_FOUND, DELEGATION_TOKEN_EXPIRED, or DELEGATION_TOKEN_OWNER_MISMATCH if the client is neither the
-/// owner nor a renewer.
+/// DELEGATION_TOKEN_NOT_FOUND, DELEGATION_TOKEN_EXPIRED, or DELEGATION_TOKEN_OWNER_MISMATCH if the client is neither
+/// the owner nor a renewer.
 pub fn renew_token(
     image: &MetadataImage,
     rules: &DelegationTokenConfig,

@@ -165,6 +165,7 @@ fn check_leadership(name: &str, partition: &PartitionImage, request: &AlterIsr) 
         ApiError::new(code, message)
     };
 
+    // A request with newer epochs than the image suggests that another controller has taken over.
     if request.leader_epoch > partition.leader_epoch || request.partition_epoch > partition.partition_epoch {
         return Err(epoch_error(ErrorCode::NOT_CONTROLLER));
     }
@@ -206,6 +207,7 @@ fn validated_isr(
 
     for &(node, epoch) in &request.isr {
         let broker = image.broker(node);
+        // An epoch of -1 means that the leader does not know the follower's broker epoch.
         let is_eligible = broker.is_some_and(|broker| broker.is_active() && (epoch == -1 || epoch == broker.epoch));
         if !is_eligible {
             let message = format!(

@@ -275,6 +275,7 @@ fn unify_min_isr(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Itera
         |name: &str| image.configs(ResourceType::Broker, name).is_some_and(|configs| configs.contains_key(MIN_IN_SYNC));
     let min = min_in_sync_replicas.to_string();
 
+    // The empty resource name stands for the cluster-wide broker default.
     let cluster_wide = (!has_minimum("")).then(|| config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some(&min)));
     let mut overridden: Vec<&str> = image
         .resources_with_configs(ResourceType::Broker)

@@ -65,6 +65,8 @@ pub fn report_disk_state(image: &MetadataImage, id: NodeId, is_full: bool) -> Ve
     in_sync.filter_map(|(topic, index)| hand_over(image, topic, index)).map(MetadataRecord::PartitionChange).collect()
 }
 
+/// Removes brokers with full disks from the ISR if enough other replicas remain. Otherwise, only moves the leadership
+/// away from a full broker.
 fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {
     let partition = &topic.partitions[index];
     let DiskFullReplicas { full_brokers, has_enough } = shortage_of(image, &topic.name, partition)?;

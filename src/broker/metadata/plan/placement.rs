@@ -21,6 +21,8 @@ pub(super) fn place(brokers: &[(NodeId, Option<&str>)], start: usize, count: usi
     (start..start + count).map(|turn| replicas(&brokers, racks.len(), turn, factor)).collect()
 }
 
+/// Chooses `factor` replicas for the partition at position `turn` in the round-robin order, leader first. The followers
+/// shift with each pass over the brokers, so that a failed leader's load is spread out.
 fn replicas(brokers: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: usize) -> Vec<NodeId> {
     let size = brokers.len();
     let first = turn % brokers.len();

@@ -77,6 +77,7 @@ impl CorruptReplicaReports {
         (actions, records)
     }
 
+    /// Decides how `broker` repairs a corrupt replica. Returns `None` if no repair is possible yet.
     fn decide(
         &self,
         image: &MetadataImage,
@@ -89,6 +90,7 @@ impl CorruptReplicaReports {
         let key = (report.topic_id, report.partition);
 
         let missing_before = |node: &NodeId| self.by_broker.get(node)?.get(&key)?.missing_before;
+        // If every replica lacks these leading segments, there is no copy to restore them from.
         if report.missing_before.is_some()
             && partition.replicas.iter().all(|node| missing_before(node) >= report.missing_before)
         {
@@ -109,6 +111,7 @@ impl CorruptReplicaReports {
             return Some((ReplicaRepairAction::Keep, (leader != partition.leader).then_some(change)));
         }
 
+        // The broker must leave the ISR and the eligible replicas before it discards its log, or it could be elected.
         let without = |nodes: &[NodeId]| {
             nodes.contains(&broker).then(|| nodes.iter().copied().filter(|node| *node != broker).collect())
         };
@@ -141,7 +144,8 @@ mod tests {
     }
 
     impl Controller {
-        /// Creates a partition on brokers 1 to 3 with `min.insync.replicas=2`. The `healthy` brokers have sent a heartbeat.
+        /// Creates a partition on brokers 1 to 3 with `min.insync.replicas=2`. The `healthy` brokers have sent a
+        /// heartbeat.
         fn new(healthy: &[NodeId]) -> Controller {
             let mut controller =
                 Controller { image: cluster(&[&[1, 2, 3]]), reports: CorruptReplicaReports::default() };

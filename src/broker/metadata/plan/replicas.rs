@@ -47,6 +47,7 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
         }
 
         if target.len() > initial_len {
+            // The first replica is the preferred leader, so put the broker with the fewest leaderships there.
             let first = (0..target.len()).min_by_key(|at| leader_counts.get(&target[*at]).copied().unwrap_or(0));
             target.swap(0, first.unwrap_or(0));
             let request = ReassignmentTarget {

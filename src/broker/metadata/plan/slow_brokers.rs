@@ -72,6 +72,8 @@ fn isr_floor(image: &MetadataImage, topic: &str, default_min_isr: usize) -> usiz
     min_in_sync(image, topic).max(fallback).max(2)
 }
 
+/// Moves the leadership away from the slow broker `id`, and removes the broker from the ISR if at least `floor` other
+/// in-sync replicas are ready.
 fn hand_over(
     image: &MetadataImage,
     topic: &TopicImage,
