@@ -366,6 +366,7 @@ impl ObjectStoreFsState {
                 if files.unstored_bytes() <= MAX_UNSTORED_COPIES {
                     return Ok(());
                 }
+                // Wait for the upload round in progress if it reduces the backlog, and otherwise request a new one.
                 if files.bytes_in_round > 0 { files.started_rounds } else { files.need_round(self.clock.monotonic()) }
             };
 

@@ -49,6 +49,7 @@ impl CacheDirectory {
     pub(crate) fn create(fs: SharedFs, parent: &Path) -> io::Result<CacheDirectory> {
         let dir = parent.join(format!("{PREFIX}{:032x}", u128::from_be_bytes(Uuid::random().0)));
         fs.create_dir_all(&dir)?;
+        // Restrict access to the owner, because `parent` may be a shared temporary directory.
         fs.set_access(&dir, None)?;
 
         let lock = fs.lock(&dir.join(LOCK))?;

@@ -4,8 +4,8 @@
 //! 0                  start                            end
 //! |-- only in chunks --|-- on the local disk ---------|
 //! ```
-//! `start` is always a chunk boundary. So a copy contains every byte that a round may still have to upload, and an append
-//! never has to download a chunk.
+//! `start` is always a chunk boundary. So a copy contains every byte that a round may still have to upload, and an
+//! append never has to download a chunk.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -44,6 +44,7 @@ impl DiskCacheFile {
             Some(file) => file,
             None => {
                 let file = self.cache.fs.open(&self.path, OpenMode::Create)?;
+                // Opening recreates a missing file, so a short file means that another process removed the copy.
                 if file.len()? < self.len {
                     return Err(io::Error::new(
                         io::ErrorKind::NotFound,

@@ -107,6 +107,8 @@ impl ObjectStoreFsState {
         }
         cached.sort_unstable_by_key(|(used_at, ..)| *used_at);
 
+        // Files in active use may exceed the configured cache size, so that they are not downloaded repeatedly. They
+        // are evicted only to stay within the disk limit.
         let recent_since = self.clock.monotonic().saturating_sub(IN_USE_WINDOW).as_micros() as u64;
         let mut in_use: HashMap<(&str, &str), usize> = HashMap::new();
         let mut idle = Vec::new();

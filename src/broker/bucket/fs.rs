@@ -33,6 +33,7 @@ impl ObjectStoreFs {
         self.shared.cache.fs.as_ref()
     }
 
+    /// Opens a file inside the data directory. `Fresh` creates a new inode instead of truncating the existing one.
     fn open_inside(&self, name: String, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let shared = &self.shared;
         let mut files = shared.files.lock();
@@ -54,6 +55,7 @@ impl ObjectStoreFs {
 
     fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
         let shared = &self.shared;
+        // Replacing an uploaded file with an identical temporary file only needs to remove the temporary file.
         let changes_nothing = !is_stored(from) && is_stored(to) && self.has_same_bytes(from, to);
 
         let now = shared.clock.monotonic();
@@ -325,7 +327,8 @@ impl BucketFile {
         }
 
         let rewrites = has_stored_name && position < inode.len();
-        let _no_round = if rewrites { Some(shared.block_on(shared.round_lock.clone().lock_owned())?) } else { None };
+        // An upload round assumes that files only grow, so no round may run while existing bytes are overwritten.
+        let _round_guard = if rewrites { Some(shared.block_on(shared.round_lock.clone().lock_owned())?) } else { None };
         // A rewritten file is uploaded again from its first byte.
         let from = if position < inode.len() { 0 } else { position };
         shared.with_copy(inode, name, from, |copy| {

@@ -28,6 +28,7 @@ impl ObjectStoreFsState {
         work: impl FnOnce(&mut DiskCacheFile) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut slot = inode.local_copy.lock();
+        // The first use of an uploaded file suggests that the files after it will be read too.
         if !inode.was_used.swap(true, Relaxed) && inode.stored_len.load(Relaxed) > 0 {
             self.read_ahead(name);
         }
@@ -139,6 +140,7 @@ impl ObjectStoreFsState {
     ) -> io::Result<()> {
         let cause = match protocol::read_chunk(&self.request_client, chunk, name).await {
             Ok(bytes) => return in_place(|| file.write_at(position, &mut [IoSlice::new(&bytes)])),
+            // A missing or invalid chunk counts as damage only if the latest manifest still refers to it.
             Err(damage @ BucketErrorKind::Damaged(_)) => match self.is_live(chunk).await {
                 Ok(true) => damage,
                 Ok(false) => BucketErrorKind::Superseded(name.to_owned()),
@@ -155,6 +157,7 @@ impl ObjectStoreFsState {
             return Ok(self.manifest.lock().chunks().contains(&chunk.name));
         }
         let mut live = self.live_chunks.lock().await;
+        // A deleted chunk is never referenced again, so only a negative result can be served from the cache.
         if live.as_ref().is_some_and(|live| !live.contains(&chunk.name)) {
             return Ok(false);
         }

@@ -86,6 +86,7 @@ pub(crate) fn ranges_to_upload(
         }
         grown.insert(file.id);
 
+        // Large growth is uploaded as chunk objects. Small growth is stored inline in the journal, as the file's tail.
         let (chunked, len) = stored.map_or((0, 0), |stored| (stored.chunked_len, stored.len));
         if file.len - len >= limits.min_chunk_growth || is_checkpoint && file.len - chunked >= limits.min_tail_bytes {
             pieces.extend(chunks(*file, chunked, limits));
@@ -99,6 +100,7 @@ pub(crate) fn ranges_to_upload(
         }
     }
 
+    // A checkpoint repeats every inline tail, so also move the large tails of unchanged files into chunks.
     if is_checkpoint {
         let removed = table.removed_by(change_set.names.iter().map(|(name, entry)| (name, *entry)));
         for (id, file) in &table.files {

@@ -85,6 +85,7 @@ impl WriterEpochClaim {
         let mut conflicts = 0;
         while !objects.create(ObjectName::Claim(epoch), bytes.clone()).await? {
             match objects.get(ObjectName::Claim(epoch), 0).await? {
+                // This is our own claim: an earlier attempt succeeded, but its response was lost.
                 Some(found) if found == bytes => break,
                 Some(_) => epoch += 1,
                 None if conflicts < MAX_CONFLICTS => conflicts += 1,
@@ -95,6 +96,7 @@ impl WriterEpochClaim {
             }
         }
 
+        // Creating the claim again must fail. A store that ignores conditional writes cannot fence an old writer.
         if objects.create(ObjectName::Claim(epoch), bytes.clone()).await? {
             return Err(BucketErrorKind::Unconditional);
         }

@@ -147,7 +147,7 @@ impl RetryingStoreClient {
         let mut failures = 0;
         let mut backoff = INITIAL_BACKOFF;
         let mut first_started = None;
-        let mut _trouble = None;
+        let mut _reported_error = None;
 
         loop {
             let transfer = match limit {
@@ -203,8 +203,9 @@ impl RetryingStoreClient {
                 {
                     tracing::warn!(url = store.url, %error, "the object store is unavailable: retrying");
                 }
+                // The shared reference is weak, so the error is reported only until this request ends.
                 *self.persistent_error.lock() = Arc::downgrade(&error);
-                _trouble = Some(error);
+                _reported_error = Some(error);
             }
 
             self.clock.sleep(backoff).await;
@@ -221,6 +222,7 @@ impl RetryingStoreClient {
     ) -> Duration {
         match limit {
             AttemptLimit::Transfer(_, len) => self.clock.sleep(time_for(len)).await,
+            // A listing may be arbitrarily long, so it times out only when it stops making progress.
             AttemptLimit::Listing(listed) => loop {
                 let before = listed.load(Ordering::Relaxed);
                 self.clock.sleep(PAGE_TIMEOUT).await;
@@ -230,6 +232,7 @@ impl RetryingStoreClient {
             },
         }
 
+        // Concurrent transfers share the bandwidth, so the limiter may grant a later deadline.
         while transfer.is_some_and(|transfer| self.clock.monotonic() < transfer.deadline(started)) {
             self.clock.sleep(RECHECK).await;
         }

@@ -44,6 +44,7 @@ impl ObjectStoreFsState {
             () = &mut deleting => Err(BucketErrorKind::Closed),
         };
 
+        // After a clean close, give the remaining deletions a limited time to finish.
         if ended.is_ok() {
             tokio::select! {
                 () = deleting => {}
@@ -53,6 +54,8 @@ impl ObjectStoreFsState {
         self.end(ended);
     }
 
+    /// Runs upload rounds until the data directory is closed. A round uploads all changes since the previous round, and
+    /// then confirms them to the waiting writers.
     async fn run_rounds(
         self: &Arc<Self>,
         mut writer: JournalWriter,

@@ -65,6 +65,7 @@ impl DataDirManifest {
             DataDirManifestEdit::Name(name, entry) => Some((name, *entry)),
             DataDirManifestEdit::Bytes(..) | DataDirManifestEdit::Chunk(..) => None,
         });
+        // This must precede the edits, because it looks up the files that the names currently refer to.
         let removed = self.removed_by(names);
 
         for change in changes {
@@ -95,6 +96,7 @@ impl DataDirManifest {
                 let file = self.grow(*id, *modified);
                 file.chunks.push(*chunk);
                 file.chunked_len += u64::from(chunk.len);
+                // A chunk starts where the previous chunk ends, so it supersedes the inline tail.
                 file.tail.clear();
                 file.len = file.chunked_len;
             }

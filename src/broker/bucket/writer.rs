@@ -71,6 +71,7 @@ impl JournalWriter {
         let number = self.journal.last().map_or(0, |last| last.number + 1);
         let name = JournalObjectName { epoch: self.claim.epoch, number, is_checkpoint };
         objects.put(ObjectName::Journal(name), self.encode(name, change_set.is_last, &changes)).await?;
+        // Check for a takeover after the upload. If there is none yet, any later broker will see this journal object.
         self.claim.check_next(objects).await?;
 
         let chunks = self.manifest.lock().apply(&changes, is_checkpoint);
