@@ -139,6 +139,8 @@ impl RemoteSegmentStore {
         path
     }
 
+    /// Converts a path in the store to an object name relative to the root, rejoining any component that was split into
+    /// two directories at `SPLIT_MARKER`.
     fn name(&self, path: &Path) -> String {
         let parts = path.parts().skip(self.root().parts().count());
         let mut name = String::new();

@@ -188,6 +188,7 @@ impl RemoteSegmentStore {
             let origin_state = match newest {
                 _ if origin.is_complete || end == Some(0) => None,
                 Some((_, state)) => Some(state),
+                // The origin has no state for this partition, but may itself have inherited one.
                 None => self.with_inherited(&self.partitions(&origin_dir).await?).await?.remove(&name.partition),
             };
             let RemoteLogState { log_start, mut segments, topic, .. } = origin_state.unwrap_or_default();
@@ -296,10 +297,13 @@ impl RemoteSegmentStore {
         })
     }
 
+    /// Marks a partition as deleted, and deletes its objects and those of the incarnations that it replaced. Returns a
+    /// nonzero count if anything changed, in which case the caller must repeat the call.
     async fn delete_partition(&self, name: &RemotePartitionDir) -> Result<usize, RemoteStorageError> {
         if let Some((number, mut state)) = self.newest_state(name).await?.filter(|(_, state)| !state.is_deleted()) {
             state.mark_deleted();
             if !self.create_state(name, number + 1, &state).await? {
+                // Another writer got there first, so request another pass.
                 return Ok(1);
             }
         }
@@ -331,6 +335,8 @@ impl RemoteSegmentStore {
                 self.delete(vec![state]).await?;
             }
 
+            // Removing the partition and file name from an object's name leaves the directory of the topic that owns
+            // it.
             let owners = objects.iter().filter_map(|object| object.rsplitn(3, '/').nth(2));
             for topic_dir in owners.map(str::to_owned).chain([incarnation.topic_prefix()]).collect::<BTreeSet<_>>() {
                 if self.list(&topic_dir).await?.is_empty() {

@@ -199,6 +199,7 @@ impl RemoteLogManager {
             return Some(TieringTask::Write { number: number + 1, state: desired });
         }
 
+        // Once earlier leaders are fenced, look for uploaded objects that no state refers to.
         if !self.has_swept && state.leader_epoch == self.epoch {
             return Some(TieringTask::Sweep);
         }
@@ -262,6 +263,7 @@ impl RemoteLogManager {
         }
 
         let mut garbage = self.orphans.clone();
+        // A new leader drops the remote records that diverge from its own log.
         if state.leader_epoch != self.epoch {
             garbage.extend(desired.end_at(agreed_end(state, local)));
         }
@@ -277,6 +279,7 @@ impl RemoteLogManager {
         if local.tiering.is_some() {
             garbage.extend(desired.advance_log_start(log_start(&desired, local, now)));
         } else {
+            // Tiering has been disabled, so all remote segments are deleted.
             garbage.extend(desired.segments.drain(..).map(|segment| segment.object));
             desired.log_start = local.log_start;
         }

@@ -115,6 +115,7 @@ fn segment_of(object: &str) -> Option<(Offset, LeaderEpoch)> {
     let epoch = fields.next()?;
     let id = fields.next()?;
 
+    // The first offset is padded to 20 digits, and the ID is a UUID in 22 characters of base64.
     let is_segment = first.len() == 20 && first.parse::<Offset>().is_ok() && id.len() == 22;
     if !is_segment {
         return None;

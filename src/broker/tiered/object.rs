@@ -174,6 +174,8 @@ impl SegmentFooter {
     pub fn parse(segment: &RemoteSegment, bytes: &Bytes) -> Result<SegmentFooter, CorruptSegment> {
         let damaged = |what: &str| CorruptSegment(format!("{} has no valid footer: {what}", segment.object));
         let sections_len = bytes.len().checked_sub(FOOTER_LEN).ok_or_else(|| damaged("it is too short"))?;
+        // Footer fields by byte position: magic (0), start offset (8), end offset (16), size of the batches (24), five
+        // section lengths (32), CRC of the batches (52), and CRC of the sections and footer (56).
         let footer = &bytes[sections_len..];
         let u32_at = |at: usize| u32::from_be_bytes([footer[at], footer[at + 1], footer[at + 2], footer[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));

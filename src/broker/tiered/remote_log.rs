@@ -93,6 +93,8 @@ impl RemoteLog<'_> {
         max_bytes: usize,
         min_one: bool,
     ) -> Result<Option<Bytes>, RemoteStorageError> {
+        // A sequential reader resumes at the exact position where it stopped. Otherwise, the sparse index points before
+        // the batch, so read extra bytes to reach it.
         let (mut position, slack_bytes) = match self.reader.position(segment, offset) {
             Some(exact) => (exact, 0),
             None if offset > segment.start => {
@@ -258,6 +260,7 @@ impl RemoteLog<'_> {
         };
 
         let damaged = |error| CorruptSegment(format!("{}: {error}", segment.object));
+        // The segment was inherited from another topic incarnation, whose producers do not apply to this one.
         if !segment.object.starts_with(&format!("{name}/")) {
             start.forget_producers().map_err(damaged)?;
         }
@@ -294,6 +297,7 @@ impl BatchSelector {
     /// Selects the requested batches in `bytes`, stopping at the first corrupt batch.
     fn select(&mut self, bytes: &[u8]) -> RemoteBatchScanResult {
         let offset = self.offsets.start;
+        // `range` covers the selected bytes. While batches are being skipped, it is empty and marks the scan position.
         let mut range = 0..0;
         for batch in batches(bytes).map_while(Result::ok) {
             let batch_end = range.end + batch.size_in_bytes();
@@ -339,6 +343,7 @@ impl BatchSelector {
         // The CRC does not cover the base offset.
         let base_offset = batch.base_offset();
         let follows_gap = base_offset > self.previous_end;
+        // A gap may come from compaction or from a corrupt base offset, which would overlap the following batch.
         let end = match following {
             Some(following) if follows_gap => following,
             _ => self.object_end,

@@ -262,6 +262,7 @@ impl RemoteTopicCatalog {
 
         let known: Vec<String> = clusters.iter().map(|(id, cluster)| cluster.describe(id)).collect();
         let mut forks = BTreeMap::new();
+        // Set the forks aside if any other cluster exists.
         if clusters.values().any(|cluster| !cluster.is_fork) {
             (forks, clusters) = clusters.into_iter().partition(|(_, cluster)| cluster.is_fork);
         } else if clusters.values().flat_map(|fork| &fork.origins).any(|origin| ids.contains(origin)) {
@@ -278,6 +279,7 @@ impl RemoteTopicCatalog {
             return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
         }
 
+        // Prefer the end of the restore chain, which is the cluster that no other was restored from.
         let is_last = |id: &&String| !clusters.values().any(|cluster| cluster.origins.contains(*id));
         let Some(cluster_id) = clusters.keys().max_by_key(is_last).cloned() else {
             return Err(RemoteTopicLookupError::Empty(url.to_owned()));
