@@ -207,7 +207,7 @@ impl File for ErrorReportingFile {
             });
         }
 
-        // Bulk writes count against the free space and may not use the reserve, which is kept for small files.
+        // Bulk files contain user records. They may use only half of the reserve, and never shrink the reserve file.
         if let Some(disk_space) = disk_space {
             disk_space.account_for_write(parts.iter().map(|part| part.len() as u64).sum())?;
         }
