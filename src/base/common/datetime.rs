@@ -56,6 +56,7 @@ fn parse_iso(text: &str) -> Option<(i128, bool)> {
 
     let (seconds, fraction) = if time.is_empty() { (0, "") } else { parse_time(time)? };
     let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
+    // Pad or truncate the fraction to nine digits, which makes it a number of nanoseconds.
     let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + i128::from(digit - b'0'));
     let is_exact = fraction.trim_end_matches('0').len() <= 9;
     Some((i128::from(seconds) * NANOS_PER_SECOND + nanos, is_exact))

@@ -218,6 +218,7 @@ impl LogLevels {
         tracing_subscriber::registry().with(lines).with(filter)
     }
 
+    /// Returns each logger's effective level. Runtime overrides take precedence over the startup directives.
     fn all(&self) -> BTreeMap<String, LoggerLevel> {
         // Skip span filters, which are not loggers.
         let directives = self
@@ -226,6 +227,7 @@ impl LogLevels {
             .filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
         let given = directives.filter_map(|part| match part.trim().split_once('=') {
             Some((path, level)) => Some((path.to_owned(), LoggerLevel::from_filter(level.parse().ok()?))),
+            // A bare level applies to the root logger, and a bare module path enables all of that module's events.
             None => match part.trim().parse::<LevelFilter>() {
                 Ok(level) => Some((ROOT.to_owned(), LoggerLevel::from_filter(level))),
                 Err(_) => Some((part.trim().to_owned(), LoggerLevel::from_filter(LevelFilter::TRACE))),
@@ -237,6 +239,7 @@ impl LogLevels {
         configured.extend(given.filter(|(path, _)| !path.is_empty()));
         configured.extend(self.overrides.lock().iter().map(|(path, level)| (path.clone(), *level)));
 
+        // Each Strandline component inherits the level of the longest configured prefix of its path.
         let parts = PARTS.iter().map(|part| format!("strandline::{part}"));
         let mut levels = configured.clone();
         for path in parts {
@@ -260,11 +263,13 @@ impl LogLevels {
             ROOT => format!(",{}", level.1),
             path => format!(",{path}={}", level.1),
         };
+        // The overrides follow the startup directives, so that they take precedence.
         let directives: String = set.iter().map(directive).collect();
 
         // Parsing should succeed: each directive was validated earlier, or consists of a known logger and level.
         if let Ok(filter) = parse(&format!("{}{directives}", self.startup_directives)) {
             *self.filter.write() = filter;
+            // Each call site caches whether it is enabled, and would otherwise ignore the new filter.
             tracing::callsite::rebuild_interest_cache();
         }
     }

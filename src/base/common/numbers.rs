@@ -22,6 +22,7 @@ pub fn bytes(size: i64) -> String {
     let mut value = size as f64 / 1000.0;
     let mut unit = "kB";
     for larger in ["MB", "GB", "TB"] {
+        // Anything larger would be rounded to "1000.0".
         if value < 999.95 {
             break;
         }

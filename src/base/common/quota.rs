@@ -105,6 +105,8 @@ impl ByteRateQuota {
         let live = self.samples.iter().filter(|window| now < window.last_recorded_at + retention);
         let mut bytes = live.clone().fold(0u64, |sum, window| sum.saturating_add(window.bytes));
 
+        // The rate falls as time passes, and again whenever a window expires. Try each window as the oldest one, until
+        // the rate is within the limit before that window expires.
         let mut at = now;
         for oldest in live {
             let within_quota_at = match self.time_for(bytes) {

@@ -24,7 +24,8 @@ use tokio::task::JoinHandle;
 
 /// The prefix of every task failure message.
 pub const TASK_PANICKED: &str = "a background task panicked";
-/// In a debug build, unexpected panics are appended to the file that this variable names, so that tests can fail on them.
+/// In a debug build, unexpected panics are appended to the file that this variable names, so that tests can fail on
+/// them.
 const PANIC_LOG_VARIABLE: &str = "STRANDLINE_PANIC_LOG";
 
 /// The source location that started a task, which identifies the kind of task.
@@ -148,6 +149,8 @@ impl Supervisor {
         triggers.into_iter().filter_map(|(_, trigger)| trigger.send(()).ok()).count() > 0
     }
 
+    /// Wraps `task` so that a panic becomes an error. In debug builds, a test can also inject a panic into the task
+    /// through a trigger that is registered for its spawn `site`.
     fn catch<F: Future + Unpin>(
         &self,
         site: SpawnSite,
@@ -213,6 +216,7 @@ fn report(summary: &str, site: SpawnSite, panic: &PanicPayload) -> String {
     let cause = format!("{summary} (started at {site}): {message}. This is a bug in Strandline: please report it");
     tracing::error!("{cause}");
 
+    // Record real panics in a file, so that tests can detect them even though they are caught.
     if cfg!(debug_assertions)
         && !panic.is::<InjectedPanic>()
         && let Some(path) = std::env::var_os(PANIC_LOG_VARIABLE)

@@ -1,8 +1,8 @@
 //! A token bucket: a rate limit that allows a burst after an idle period. This is a state machine without I/O.
 //!
-//! The bucket refills at `rate` tokens per second and holds at most `burst_seconds` seconds' worth. Spending more tokens than
-//! are available makes the balance negative, and the caller must wait until it is back at zero. A large request is
-//! therefore served immediately, and the delay comes afterwards.
+//! The bucket refills at `rate` tokens per second and holds at most `burst_seconds` seconds' worth. Spending more
+//! tokens than are available makes the balance negative, and the caller must wait until it is back at zero. A large
+//! request is therefore served immediately, and the delay comes afterwards.
 
 use std::time::Duration;
 

@@ -36,8 +36,8 @@ pub trait Transport: Send + Sync + fmt::Debug + 'static {
     fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>>;
     /// Connects to `host:port`.
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream>;
-    /// Returns the addresses of `host`, which [`Transport::connect`] accepts without another lookup. A transport without
-    /// name resolution returns the host itself.
+    /// Returns the addresses of `host`, which [`Transport::connect`] accepts without another lookup. A transport
+    /// without name resolution returns the host itself.
     fn resolve<'a>(&'a self, host: &'a str) -> IoFuture<'a, Vec<String>> {
         Box::pin(std::future::ready(Ok(vec![host.to_owned()])))
     }

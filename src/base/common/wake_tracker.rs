@@ -34,11 +34,13 @@ impl WakeTracker {
     pub fn poll<F: Future + Unpin>(&mut self, future: &mut F, context: &Context<'_>) -> Poll<F::Output> {
         let flag = match &mut self.0 {
             Some(flag) if flag.task.will_wake(context.waker()) => flag,
+            // This is the first poll, or the task's waker has changed. The new flag starts set, to force a poll.
             other => {
                 other.insert(Arc::new(WakeFlag { is_woken: AtomicBool::new(true), task: context.waker().clone() }))
             }
         };
 
+        // The load avoids an atomic write when there was no wakeup.
         if !(flag.is_woken.load(Ordering::SeqCst) && flag.is_woken.swap(false, Ordering::SeqCst)) {
             return Poll::Pending;
         }

@@ -102,6 +102,8 @@ extern "C" fn in_child() {
     }
 }
 
+/// Releases the forked child's copies of `resources`. Each descriptor is redirected to `/dev/null` instead of being
+/// closed, so that its number cannot be reused while its owner still holds it.
 fn release(resources: &[Resource]) -> std::io::Result<()> {
     let null = File::open("/dev/null")?;
     for entry in fs::read_dir("/dev/fd")? {

@@ -31,7 +31,8 @@ pub fn sync_data(file: &File) -> io::Result<()> {
 }
 
 /// Falls back to `fsync` if the file system does not support `F_FULLFSYNC`, which the standard library uses on macOS.
-/// Network file systems often do not. I/O errors are never retried, because a second sync can succeed after data was lost.
+/// Network file systems often do not. I/O errors are never retried, because a second sync can succeed after data was
+/// lost.
 fn fsync_if_unsupported(file: &File, full_sync: io::Result<()>) -> io::Result<()> {
     const UNSUPPORTED: [Errno; 4] = [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY, Errno::INVAL];
 

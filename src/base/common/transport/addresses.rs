@@ -52,6 +52,8 @@ pub async fn connect_to_any<A, T, F: Future<Output = io::Result<T>>>(
     let mut attempts = FuturesUnordered::new();
     let mut last_error = no_address();
     loop {
+        // Start the next attempt after each failure or delay. Earlier attempts keep running, so an unresponsive address
+        // does not block the others.
         attempts.extend(untried.next().map(&connect));
         tokio::select! {
             biased;

@@ -22,7 +22,8 @@ const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10));
 /// The operating system reduces this to its own limit, which is `net.core.somaxconn` on Linux.
 const LISTEN_BACKLOG: u32 = i32::MAX.unsigned_abs();
-/// Bounds the kernel memory of a client that stops reading. Unlike a fixed send buffer, it does not limit the bytes in flight.
+/// Bounds the kernel memory of a client that stops reading. Unlike a fixed send buffer, it does not limit the bytes in
+/// flight.
 #[cfg(target_os = "linux")]
 const MAX_UNSENT_BYTES: u32 = 128 << 10;
 /// How long to wait for a local connection that tests whether a port has a listener.
@@ -93,8 +94,8 @@ async fn bind(host: &str, port: u16) -> io::Result<TcpListener> {
 
 /// Listens on an address that no other socket listens on, even if the port has connections in TIME_WAIT.
 ///
-/// That is what `SO_REUSEADDR` means on Linux. On Windows it is the default, and the option would let another process take
-/// over the port. On macOS the option is required, but also allows a specific address beside a wildcard listener.
+/// That is what `SO_REUSEADDR` means on Linux. On Windows it is the default, and the option would let another process
+/// take over the port. On macOS the option is required, but also allows a specific address beside a wildcard listener.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = new_socket(address)?;
     if cfg!(target_os = "linux") {
