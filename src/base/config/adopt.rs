@@ -197,8 +197,8 @@ where
             adopted.pairs.push((def.name, translate_value(name, def, text).into_owned()));
         } else if other_definition.is_some() {
             ignore(name, "they are for another kind of client");
-        } else if let Some((_, harmless, instead)) = REJECTED.iter().find(|(known, ..)| *known == name) {
-            if !harmless.iter().any(|value| value.eq_ignore_ascii_case(text.trim())) {
+        } else if let Some((_, harmless_values, instead)) = REJECTED.iter().find(|(known, ..)| *known == name) {
+            if !harmless_values.iter().any(|value| value.eq_ignore_ascii_case(text.trim())) {
                 return Err(ConfigError::Foreign { owner, name: name.to_owned(), instead });
             }
         } else if is_for_registry(name) {
@@ -206,6 +206,8 @@ where
         } else if let Some(reason) = is_foreign(name) {
             ignore(name, reason);
         } else {
+            // Settings that are shared with other software may contain unrelated keys, so only likely misspellings are
+            // rejected there.
             let similar = scopes(scope).find_map(|scope| match origin {
                 ClientSettingOrigin::Own => nearest(scope, name),
                 ClientSettingOrigin::Shared => misspelt(scope, name),

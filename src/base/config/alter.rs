@@ -42,6 +42,7 @@ pub fn apply(
         given.remove(name);
         return Ok(());
     }
+    // Plug-in, Kafka-internal and per-listener keys have no definition to look up under their own names.
     if let AlterConfigOp::Set(value) = &change
         && (is_foreign(owner.scope, name) || is_internal(owner.scope, name) || listener_key.is_some())
     {

@@ -17,7 +17,8 @@ const SCOPES: [(ConfigScope, &str); 6] = [
     (ConfigScope::Consumer, "consumers"),
 ];
 
-/// Returns a scope's supported keys as a Markdown table. Keys common to all clients appear only under [`ConfigScope::Client`].
+/// Returns a scope's supported keys as a Markdown table. Keys common to all clients appear only under
+/// [`ConfigScope::Client`].
 pub fn markdown(scope: ConfigScope) -> String {
     let mut keys: Vec<_> =
         all(scope).filter(|def| def.scope == scope && def.support == SupportLevel::Honoured).collect();
@@ -53,6 +54,7 @@ pub fn without_effect() -> String {
         for def in all(scope).filter(|def| def.support != SupportLevel::Honoured) {
             let behavior = match def.support {
                 SupportLevel::NoEffect(why) => format!("no effect: {why}"),
+                // An unsupported key is accepted only at its default value.
                 _ if def.default_text().is_none() => "must not be set".to_owned(),
                 SupportLevel::Honoured | SupportLevel::NotYet => format!("must be {}", default(def)),
             };

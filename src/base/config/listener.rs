@@ -196,6 +196,7 @@ fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Resul
     let name = key.name();
     let mut endpoint = parse(&text).map_err(|problem| ListenerError(format!("{name}: {problem}")))?;
 
+    // Accept URL schemes as aliases for the equivalent security protocols.
     endpoint.name = match endpoint.name.as_str() {
         "HTTP" => "PLAINTEXT".to_owned(),
         "HTTPS" => "SSL".to_owned(),
@@ -343,7 +344,9 @@ pub(super) fn check(values: &ConfigValues) -> Option<String> {
     try_check(values).err().map(String::from)
 }
 
+/// Checks that the listeners, advertised listeners and inter-broker listener are consistent with the node's roles.
 fn try_check(values: &ConfigValues) -> Result<(), ListenerError> {
+    // The controller listeners are parsed only to report their errors.
     bound(values, ListenerRole::Controller)?;
     let clients = bound(values, ListenerRole::Client)?;
     let bound: Vec<&ListenerEndpoint> = clients.iter().map(|spec| &spec.endpoint).collect();
@@ -370,6 +373,7 @@ fn try_check(values: &ConfigValues) -> Result<(), ListenerError> {
                     "listeners contains {other} and {endpoint}: they must have different names"
                 )));
             }
+            // An empty host binds every interface. Port 0 never conflicts, because the system picks a free port.
             let same_host = other.host == endpoint.host || other.host.is_empty() || endpoint.host.is_empty();
             if other.port == endpoint.port && endpoint.port != 0 && same_host {
                 return Err(ListenerError(format!(
@@ -385,6 +389,7 @@ fn try_check(values: &ConfigValues) -> Result<(), ListenerError> {
                 "advertised.listeners contains {endpoint}: listeners must include a listener with the same name"
             )));
         }
+        // A wildcard is an error only if it was advertised explicitly, not if it was inherited from `listeners`.
         let is_wildcard = endpoint.host == "0.0.0.0" || endpoint.host == "::";
         if is_wildcard && values.is_set(broker::ADVERTISED_LISTENERS) {
             return Err(ListenerError(format!(

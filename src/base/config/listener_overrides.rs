@@ -53,6 +53,7 @@ pub(super) fn add(
 
     let reject = |message| Err(ConfigError::Conflict { owner: owner.clone(), message });
     match source {
+        // The properties file may set any key. A dynamic change needs a per-listener key and a single broker.
         ConfigSource::StaticBroker => {}
         _ if def.update != UpdateMode::PerListener => {
             return reject(format!(

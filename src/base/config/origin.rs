@@ -107,10 +107,12 @@ impl TopicOrigin {
     /// share.
     pub fn skip_to_earlier_origin(&self) -> Option<TopicOrigin> {
         let mut origin = TopicOrigin::clone(self.earlier.as_ref()?);
+        // A record is inherited only if both steps inherit it, so use the lower end offset.
         for (partition, end) in (0..).zip(origin.ends.as_mut()?) {
             *end = self.end_of(partition)?.min(*end);
         }
 
+        // A record that either step rolled back stays rolled back, so keep the earlier offsets and time.
         let RolledBackRecords { aborted, as_of, unknown } = &mut origin.undone;
         for (offsets, own_offsets) in [(aborted, &self.undone.aborted), (unknown, &self.undone.unknown)] {
             for (partition, first) in own_offsets {

@@ -9,6 +9,7 @@ use super::error::ConfigError;
 /// Parses a properties file in UTF-8 or UTF-16, with or without a byte-order mark. Any other encoding is unknown, so
 /// non-ASCII characters are then allowed only in comments.
 pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
+    // ASCII text in UTF-16 is also valid UTF-8, but contains zero bytes.
     if let Ok(text) = std::str::from_utf8(bytes)
         && !text.contains('\0')
     {
@@ -18,6 +19,7 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
         return parse(&text);
     }
 
+    // Decode as Latin-1, which cannot fail, to find non-ASCII bytes outside comments.
     let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
     if let Some((line, _)) = logical_lines(&text).into_iter().find(|(_, logical)| !logical.is_ascii()) {
         let message = "non-ASCII character in an unknown encoding: save the file as UTF-8";
@@ -75,6 +77,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
 
         let (number, mut logical) = continued.take().unwrap_or((index + 1, String::new()));
         let backslashes = line.len() - line.trim_end_matches('\\').len();
+        // Pairs of backslashes are escapes. An unpaired one continues the line.
         if backslashes % 2 == 1 {
             logical.push_str(&line[..line.len() - 1]);
             continued = Some((number, logical));
@@ -98,6 +101,7 @@ fn split_at_separator(chars: &[char]) -> (usize, usize) {
     }
     let end = end.min(chars.len());
 
+    // The separator consists of any blanks and at most one `=` or `:`.
     let mut start = end;
     let mut has_separator = false;
     while start < chars.len() && (is_blank(chars[start]) || (!has_separator && matches!(chars[start], '=' | ':'))) {

@@ -44,6 +44,7 @@ pub(super) fn session_timer_defaults(values: &ConfigValues) -> ConfigLayer {
     }
 }
 
+/// Returns the error message for the first cross-key rule that a topic's configuration violates.
 fn topic_rules(values: &ConfigValues) -> Option<String> {
     let mode = values.get(topic::ICEBERG_MODE);
     if mode != "disabled" && !cfg!(feature = "iceberg") {
@@ -68,9 +69,11 @@ fn topic_rules(values: &ConfigValues) -> Option<String> {
         .or_else(|| if values.get(topic::REMOTE_STORAGE_ENABLE) { tiered::rules(values) } else { None })
 }
 
+/// Returns the error message for the first cross-key rule that a broker's configuration violates.
 fn broker_rules(values: &ConfigValues) -> Option<String> {
     let id = values.get(broker::NODE_ID);
     let old_id = values.get(broker::BROKER_ID);
+    // `broker.id` is the older name of `node.id`, and -1 means that it is not set.
     if old_id != -1 && values.is_set(broker::NODE_ID) && old_id != id {
         return Some(format!("node.id is {id} and broker.id is {old_id}: make them equal, or remove broker.id"));
     }
@@ -240,6 +243,7 @@ pub fn check_data_dir(name: &str, path: &Path) -> Result<(), ConfigRuleError> {
         Some(scheme) if text.contains("://") => Err(ConfigRuleError(format!(
             "{name} is a URL ({scheme}://...): it must be a path on this machine, or begin with s3://, gs://, az:// or file:///"
         ))),
+        // Python's path objects collapse the two slashes of a URL into one.
         Some(scheme) => Err(ConfigRuleError(format!(
             "{name} is a URL ({scheme}://...) with a missing slash: pass it as a string, not a path object"
         ))),
@@ -317,6 +321,7 @@ fn idempotence_conflict(values: &ConfigValues) -> Option<String> {
     (in_flight > 5).then(|| format!("max.in.flight.requests.per.connection is {in_flight} (it must be at most 5)"))
 }
 
+/// Returns the error message for the first cross-key rule that a producer's configuration violates.
 fn producer_rules(values: &ConfigValues) -> Option<String> {
     if values.is_set(client::producer::ENABLE_IDEMPOTENCE)
         && values.get(client::producer::ENABLE_IDEMPOTENCE)

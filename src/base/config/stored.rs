@@ -39,6 +39,7 @@ impl ConfigValues {
             match check(&owner, key.as_ref(), text.as_ref()) {
                 Ok((def, value)) => drop(layer.insert(def.name, value)),
                 Err(error) => {
+                    // The default of an ignored key might delete records, so substitute a value that keeps them.
                     layer.extend(record_preserving_fallback(&owner, key.as_ref()));
                     rejected.push(error);
                 }
@@ -70,6 +71,7 @@ impl ConfigValues {
             return (values, Vec::new());
         }
 
+        // Add the entries one at a time to find those that fail.
         let mut values = self.clone();
         let mut rejected = Vec::new();
         let mut accepted: Vec<(&str, &str)> = Vec::new();
@@ -81,6 +83,7 @@ impl ConfigValues {
                     accepted.pop();
                     rejected.push(error);
 
+                    // The default of an ignored key might delete records, so try a value that keeps them.
                     let Some((key, safe_value)) = KEEPS_RECORDS.iter().find(|(known, _)| *known == key.as_ref()) else {
                         continue;
                     };

@@ -88,6 +88,7 @@ pub(super) fn rules(values: &ConfigValues) -> Option<String> {
         ("remote.copy.lag.ms", values.get(topic::REMOTE_COPY_LAG_MS), "local.retention.ms", ms),
     ];
     for (name, value, limit_name, limit) in limits {
+        // A negative limit is unlimited. A local retention of -1 is unlimited too, so it exceeds any other limit.
         let is_lag = name.starts_with("remote");
         if limit >= 0 && (value > limit || (value == -1 && !is_lag)) {
             return Some(format!("{name} is {value} and {limit_name} is {limit}: the first must not be larger"));

@@ -170,6 +170,7 @@ impl ConfigValues {
         }
     }
 
+    /// Validates `pairs`, and builds a configuration that inherits from no other, as a broker's or a client's does.
     fn standalone<P, K, V>(
         scope: ConfigScope,
         source: ConfigSource,
@@ -196,6 +197,7 @@ impl ConfigValues {
         let layers = vec![(source, layer)];
         let mut values = ConfigValues { owner, layers, unknown_configs: BTreeMap::new(), listener_configs, base: None };
         if scope == ConfigScope::Broker {
+            // These defaults depend on other settings, so they form an extra layer with the lowest precedence.
             let mut defaults = rules::session_timer_defaults(&values);
             defaults.extend(bucket::url(&values).iter().flat_map(|url| bucket::defaults(url)));
             if !defaults.is_empty() {
@@ -207,9 +209,9 @@ impl ConfigValues {
         Ok((values, notices))
     }
 
-    /// Returns a copy with new dynamic configs, either of this broker ([`ConfigSource::DynamicBroker`]) or of all brokers
-    /// ([`ConfigSource::DynamicDefaultBroker`]). Fails for a key that needs a restart. Keys that Kafka does not define are
-    /// stored for plug-ins, as in Kafka.
+    /// Returns a copy with new dynamic configs, either of this broker ([`ConfigSource::DynamicBroker`]) or of all
+    /// brokers ([`ConfigSource::DynamicDefaultBroker`]). Fails for a key that needs a restart. Keys that Kafka does not
+    /// define are stored for plug-ins, as in Kafka.
     pub fn with_dynamic<P, K, V>(&self, source: ConfigSource, pairs: P) -> Result<ConfigValues, ConfigError>
     where
         P: IntoIterator<Item = (K, V)>,
@@ -249,6 +251,7 @@ impl ConfigValues {
         let mut values = ConfigValues { listener_configs, ..self.clone() };
         values.layers.retain(|(known, _)| *known != source);
         values.layers.push((source, layer));
+        // Sources sort by precedence, highest first.
         values.layers.sort_by_key(|(source, _)| *source);
 
         values.unknown_configs.retain(|_, known| *known != source);
@@ -271,6 +274,7 @@ impl ConfigValues {
             self.owner
         );
 
+        // As in Kafka, a dynamic-only key has no effect in the properties file.
         let applies =
             |source: &ConfigSource| def.update != UpdateMode::OnlyWhileRunning || *source != ConfigSource::StaticBroker;
         let read = match self.explicit_value(def.name).filter(|(_, source)| applies(source)) {
@@ -371,6 +375,7 @@ impl ConfigValues {
             let Some((_, def)) = find_prefixed(self.owner.scope, name) else { continue };
             let value = if def.is_sensitive() { None } else { value.text() };
             let synonym = DescribedSynonym { name: name.clone().into(), value: value.clone(), source: *source };
+            // Entries are sorted by name and then by precedence, so a repeated name is an overridden value.
             match described.last_mut().filter(|(last, _)| last == name) {
                 Some((_, known)) => known.synonyms.insert(1, synonym),
                 None => {
