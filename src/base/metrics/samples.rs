@@ -188,6 +188,8 @@ impl MetricSamples {
     pub fn for_metric(&self, metric: Metric) -> impl Iterator<Item = MetricSampleLine<'_>> {
         let row = metric.row();
         self.metrics[metric as usize].iter().flat_map(move |entry| {
+            // A counter or gauge has one line, and a histogram has several. Chaining both cases yields one iterator
+            // type.
             let (one, many) = match &entry.value {
                 Value::Number(number) => {
                     let suffix = if row.kind == MetricType::Counter { "_total" } else { "" };

@@ -80,7 +80,8 @@ pub fn encode(samples: &MetricSamples, format: ExpositionFormat) -> String {
     text
 }
 
-/// Appends a metric that is not in the broker's table, in [`ExpositionFormat::Prometheus`]. Each sample has labels and a value.
+/// Appends a metric that is not in the broker's table, in [`ExpositionFormat::Prometheus`]. Each sample has labels and
+/// a value.
 pub fn write_metric<'a>(
     text: &mut String,
     name: &'static str,
