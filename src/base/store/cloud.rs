@@ -41,6 +41,7 @@ impl CloudProvider {
             return Ok(url.to_owned());
         };
         let (container, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        // The URL already has the form `container@account`.
         if container.contains('@') {
             return Ok(if scheme == "abfs" { url.to_owned() } else { format!("abfss://{rest}") });
         }
@@ -91,6 +92,8 @@ impl CloudProvider {
                     gcloud::login_file(options)
                 };
                 if let Some(path) = &gcloud_login {
+                    // A user login is not a service account key, so it must be passed as application credentials
+                    // instead.
                     settings.set(GoogleConfigKey::ServiceAccount, "");
                     settings.set(GoogleConfigKey::ApplicationCredentials, path);
                 }
@@ -131,6 +134,7 @@ fn google_client(
         };
         OpenStoreError::Refused { url, source }
     };
+    // A rejected token stays cached in its provider, so it is replaced by taking the provider of a new client.
     let template = builder.clone();
     let create = move || Ok(template.clone().build()?.credentials().clone());
     let tokens = ReplaceableTokens::<GcpCredential>::new(create).map_err(refused)?;
@@ -155,6 +159,7 @@ fn azure_client(url: &str, options: &ObjectStoreOptions) -> Result<MicrosoftAzur
     }
 
     let refused = |source| OpenStoreError::Refused { url: url.to_owned(), source };
+    // A rejected token stays cached in its provider, so it is replaced by taking the provider of a new client.
     let template = builder.clone();
     let create = move || Ok(template.clone().build()?.credentials().clone());
     let tokens = ReplaceableTokens::<AzureCredential>::new(create).map_err(refused)?;

@@ -136,6 +136,7 @@ impl HttpService for StatusCheckingHttpService {
         Box::pin(async move {
             let response = self.send(request).await?;
             let status = response.status();
+            // Report transient statuses as a typed error, so that the caller can recognize and retry them.
             if self.connector.caller_retries && matches!(status.as_u16(), 408 | 429 | 500 | 502..=504) {
                 let body = response.into_body().bytes().await?;
                 let cause = StoreUnavailableError(format!("{status}: {}", String::from_utf8_lossy(&body)));

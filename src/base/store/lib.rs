@@ -148,6 +148,7 @@ impl Store {
         }
 
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        // Reject `user:password@host`. An `@` alone is valid, as in Azure's `container@account`.
         if bucket.split('@').next().is_some_and(|user| user.contains(':')) && rest.contains('@') {
             return Err(OpenStoreError::CredentialsInUrl);
         }
@@ -194,7 +195,8 @@ impl Store {
         Ok(())
     }
 
-    /// Returns an independent client for the same objects, with the credentials in `options`. Other options are ignored.
+    /// Returns an independent client for the same objects, with the credentials in `options`. Other options are
+    /// ignored.
     ///
     /// # Errors
     /// [`OpenStoreError`].
@@ -263,6 +265,7 @@ impl Store {
         let depth = path.parts().count();
         let removing = read::blocking(move || {
             remove(&dir);
+            // Stop at the first ancestor that is not empty, and never remove the store's root.
             dir.ancestors().take(depth).skip(1).try_for_each(std::fs::remove_dir)
         });
         let _ = removing.await;

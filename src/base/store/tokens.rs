@@ -54,6 +54,7 @@ impl<C: RequestCredential> ReplaceableTokens<C> {
         let current = self.get_credential().await?;
         let now = SystemClock::shared().now();
         let is_recent = replaced_at.is_some_and(|at| at.abs_diff(now) < BACKOFF_MS);
+        // Replace the provider at most once per backoff, and not if the credential has changed since the request.
         if is_recent || !current.is_used_by(rejected) {
             return Ok(current);
         }

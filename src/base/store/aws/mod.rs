@@ -42,6 +42,7 @@ impl S3Client {
         let requested = requested.or_else(|| options.variable("AWS_DEFAULT_PROFILE"));
         let name = requested.as_deref().unwrap_or("default");
 
+        // Credentials in the settings take precedence. The profile then supplies only a missing region.
         let source = match source::from_settings(&settings, options.allows_machine_identity()) {
             Some(source) => {
                 if !settings.has(Key::Region) && !settings.has(Key::DefaultRegion) {
@@ -99,6 +100,8 @@ impl S3Client {
             builder = builder.with_credentials(provider.clone());
             connector = connector.with_credentials(provider);
         } else if !matches!(source, CredentialSource::Anonymous) {
+            // `object_store` cannot discard a cached token, so a rejected one is replaced by building a new client and
+            // taking its credential provider.
             let template = builder.clone();
             let create = move || Ok(template.clone().build()?.credentials().clone());
             let tokens = ReplaceableTokens::<AwsCredential>::new(create).map_err(refused)?;

@@ -26,7 +26,9 @@ pub(super) fn run(command_line: &str) -> Result<LoadedCredentials, String> {
     loaded.map_err(|reason| format!("credential_process {program:?} failed: {reason}"))
 }
 
+/// Waits for a process and returns its standard output. Kills the process if its output does not end in time.
 fn output_of(mut child: Child) -> io::Result<Vec<u8>> {
+    // Read both pipes concurrently, so that the process cannot block on a full one.
     let stdout = read_in_background(child.stdout.take())?;
     let stderr = read_in_background(child.stderr.take())?;
     let Ok(output) = stdout.recv_timeout(TIMEOUT) else {

@@ -63,6 +63,7 @@ impl AwsProfile {
     pub(super) fn parse(name: &str, credentials_file: &str, config_file: &str) -> Option<AwsProfile> {
         let credentials = sections(credentials_file).remove(name);
         let mut config_sections = sections(config_file);
+        // The config file titles a profile `[profile NAME]`, but also accepts a plain `[default]`.
         let mut config = config_sections.remove(&format!("profile {name}"));
         if name == "default" {
             config = config.or_else(|| config_sections.remove(name));
@@ -113,6 +114,7 @@ fn access_key(section: &AwsProfileSection) -> Option<AwsCredential> {
 fn sections(text: &str) -> BTreeMap<String, AwsProfileSection> {
     let mut sections: BTreeMap<String, AwsProfileSection> = BTreeMap::new();
     let mut title = String::new();
+    // The name and indentation of the setting whose nested settings are being read.
     let mut parent: Option<(String, usize)> = None;
     for line in text.trim_start_matches('\u{feff}').lines() {
         let content = line.trim();

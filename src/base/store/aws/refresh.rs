@@ -79,16 +79,19 @@ impl CredentialCache {
         }
     }
 
+    /// Stores the result of a load, and schedules the next one. A failed load keeps the previous credentials.
     fn update(&mut self, loaded: Result<LoadedCredentials, String>, reload: CredentialReloadPolicy, now: Timestamp) {
         self.loaded_at = now;
         self.reload_at = match &loaded {
             Ok(LoadedCredentials { expires_at: Some(expiry), .. }) if *expiry > now => {
+                // Reload before the expiry, but use short-lived credentials for at least half of their lifetime.
                 expiry - MARGIN_MS.min((expiry - now) / 2)
             }
             Ok(LoadedCredentials { expires_at: None, .. }) if reload == CredentialReloadPolicy::ForEachRequest => {
                 Timestamp::MIN
             }
             Ok(LoadedCredentials { expires_at: None, .. }) => Timestamp::MAX,
+            // The load failed, or returned credentials that have already expired.
             _ => now + BACKOFF_MS,
         };
 
@@ -128,10 +131,12 @@ impl RefreshingCredentials {
 
     /// Reloads the credentials if a reload is due, and returns them. May block.
     pub(super) fn refresh(&self) -> Result<Arc<AwsCredential>, String> {
+        // Lock before checking, so that concurrent callers share one reload.
         let mut load = self.load.lock();
         if self.is_due() {
             let loaded = (*load)();
             let mut cache = self.cache.lock();
+            // Warn only about the first failure in a row, and only if there are credentials to fall back on.
             if let (Err(error), Some(_), None) = (&loaded, &cache.credential, &cache.error) {
                 tracing::warn!(
                     error,
