@@ -27,7 +27,8 @@ pub struct ConnectionFactory {
 }
 
 impl ConnectionFactory {
-    /// Starts a task that no client owns. A panic is only logged, so the task must release its waiters when it is dropped.
+    /// Starts a task that no client owns. A panic is only logged, so the task must release its waiters when it is
+    /// dropped.
     #[track_caller]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         Supervisor::default().spawn(&self.runtime, task.boxed())

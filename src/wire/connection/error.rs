@@ -116,7 +116,8 @@ pub enum ClientError {
         /// The reason.
         cause: BatchError,
     },
-    /// A broker rejected a fetch because its log is corrupt. Unlike a producer's CORRUPT_MESSAGE, this is not retriable.
+    /// A broker rejected a fetch because its log is corrupt. Unlike a producer's CORRUPT_MESSAGE, this is not
+    /// retriable.
     #[error("fetch of {partition}: {}", explanation(ErrorCode::CORRUPT_MESSAGE, message.as_deref()))]
     CorruptLog {
         /// The partition.

@@ -185,8 +185,8 @@ impl Connection {
         Connection::establish(connector, host, port, connecting, None, options, on_progress)
     }
 
-    /// Awaits the stream and performs the handshakes. Every connection to a broker is opened here. A peer other than the
-    /// `expected` cluster and node responds with REBOOTSTRAP_REQUIRED, before it receives any credentials.
+    /// Awaits the stream and performs the handshakes. Every connection to a broker is opened here. A peer other than
+    /// the `expected` cluster and node responds with REBOOTSTRAP_REQUIRED, before it receives any credentials.
     fn establish<'a>(
         connector: &'a ConnectionFactory,
         host: &'a str,
@@ -289,6 +289,7 @@ impl Connection {
         let max_version = ApiKey::ApiVersions.spec().served.max;
         let mut version = max_version;
         let mut response = self.api_versions(&request, max_version).await?;
+        // An older broker lists the ApiVersions versions that it supports, so retry with the highest of those.
         if response.error_code == ErrorCode::UNSUPPORTED_VERSION {
             let supported = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions as i16);
             version = supported.map_or(0, |api| api.max_version.min(max_version)).max(0);
@@ -448,6 +449,7 @@ impl Connection {
         self.decode::<R>(frame, version)
     }
 
+    /// Waits for a response. Closes the connection if the broker makes no progress for `timeout`.
     async fn reply(&self, api: ApiKey, mut receiver: oneshot::Receiver<Bytes>, timeout: Duration) -> Result<Bytes> {
         let clock = &self.connector.clock;
         let started_at = clock.monotonic();
@@ -459,6 +461,8 @@ impl Connection {
                 biased;
                 reply = &mut receiver => {
                     let reply = reply.map_err(|_| self.closed_error())?;
+                    // ApiVersions works without authentication, so it does not show that the broker accepts this
+                    // client.
                     let is_served = api != ApiKey::ApiVersions && !reply.is_empty();
                     self.shared.has_served_request.fetch_or(is_served, Ordering::Relaxed);
                     return Ok(reply);
@@ -501,6 +505,7 @@ impl Connection {
             return Err(self.closed_error());
         }
 
+        // The mask keeps the id non-negative when the counter wraps.
         let correlation_id = self.next_correlation_id.fetch_add(1, Ordering::Relaxed) & i32::MAX;
         let client_id = Some(self.options.client_id.clone());
         let header = RequestHeader { api_key, api_version, correlation_id, client_id };
@@ -614,6 +619,7 @@ fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> Client
     }
 }
 
+/// Runs a connection's reader, writer and timers until one of them ends, and then fails all pending requests.
 async fn run(
     shared: Arc<ConnectionState>,
     stream: BoxStream,

@@ -106,6 +106,7 @@ impl Connection {
         };
 
         let mechanism = Str::from_static(login.mechanism.name());
+        // After a version 1 handshake, the SASL messages are wrapped in SaslAuthenticate requests.
         let handshake = self.call_sasl(&SaslHandshakeRequest { mechanism }, 1).await?;
         match handshake.error_code {
             ErrorCode::NONE => {}

@@ -1,7 +1,7 @@
 //! Opens connections between the nodes of a cluster.
 //!
-//! DNS lookups do not count toward the connect timeout (`resolver`). A stale name may point to another node, so the first
-//! request names the intended cluster and node (KIP-1242), and any other peer is disconnected.
+//! DNS lookups do not count toward the connect timeout (`resolver`). A stale name may point to another node, so the
+//! first request names the intended cluster and node (KIP-1242), and any other peer is disconnected.
 
 use std::collections::HashMap;
 use std::io;
@@ -76,6 +76,7 @@ impl NodeDialer {
         Box::pin(async move {
             let clock = &self.connector.clock;
             let address: Arc<str> = HostPort::new(host, port).to_string().into();
+            // Back off from an address at which a different node has recently responded.
             let route = (node.unwrap_or(-1), address.clone());
             let retry_at = self.wrong_routes.lock().get(&route).copied();
             if retry_at.is_some_and(|retry_at| clock.monotonic() < retry_at) {

@@ -58,6 +58,7 @@ pub(super) async fn read(
     }
 }
 
+/// Passes each response to the oldest pending request, because a broker responds in order. Returns the first error.
 async fn deliver_responses(
     mut reader: impl AsyncReadExt + Unpin,
     shared: &ConnectionState,
@@ -109,6 +110,7 @@ async fn read_frame(
         read_some(reader, buffer).await?;
     };
 
+    // Recognize a TLS or HTTP server, whose first bytes would otherwise be misread as a size.
     if is_first && buffer.starts_with(&tls_errors::ALERT) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, tls_errors::UnexpectedTlsResponse));
     }
@@ -141,6 +143,7 @@ async fn read_frame(
         return Ok(pooled.freeze().slice(4..));
     }
 
+    // The declared size may be false, so a very large buffer grows only as its data arrives.
     while buffer.len() < frame_len {
         on_progress();
         let missing = frame_len - buffer.len();

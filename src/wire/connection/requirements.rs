@@ -28,7 +28,8 @@ pub(super) fn permission(api: ApiKey, code: ErrorCode) -> Option<String> {
         (None, _) => return None,
     };
 
-    // A lookup is usually the first step of reading or writing, so granting only DESCRIBE would lead to a second denial.
+    // A lookup is usually the first step of reading or writing, so granting only DESCRIBE would lead to a second
+    // denial.
     let advice = match (operation, resource) {
         (Operation::Describe, RequiredAclResource::Topic) => ", or READ to also consume it, or WRITE to also produce",
         (Operation::Describe, RequiredAclResource::Group) => ", or READ to also use it for a consumer or job",

@@ -84,6 +84,7 @@ impl HostResolver {
         }
 
         let mut updates = state.subscribe();
+        // Wait only briefly for a refresh, so that a slow name server cannot delay connections to a known host.
         let in_flight_since = state.borrow().in_flight_since;
         if let Some(since) = in_flight_since {
             let has_result = state.borrow().result.is_some();

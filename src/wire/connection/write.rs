@@ -19,6 +19,7 @@ pub(super) async fn write(
     connector: &ConnectionFactory,
 ) -> io::Result<()> {
     while let Some(OutgoingRequest { mut frame, correlation_id, reply }) = queue.recv().await {
+        // Wait out the throttle time that the broker has requested (KIP-219).
         let muted_until = shared.muted_until.load(Ordering::Relaxed);
         if muted_until > 0 {
             let throttle_time = Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic());
@@ -27,6 +28,7 @@ pub(super) async fn write(
 
         let write_completion = match reply {
             RequestCompletionSender::Response(reply) => {
+                // Register the request before writing it, so that its response cannot arrive first.
                 shared.pending_responses.lock().push_back((correlation_id, reply));
                 if shared.in_flight.load(Ordering::Relaxed) == 0 {
                     shared.await_response();
@@ -41,6 +43,7 @@ pub(super) async fn write(
             if writer.write_buf(&mut frame).await? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
+            // Upload progress extends the timeout only if no earlier request is waiting for its response.
             let is_oldest = shared.in_flight.load(Ordering::Relaxed) <= usize::from(write_completion.is_none());
             if is_oldest && frame.has_remaining() {
                 shared.record_partial_transfer(connector);
