@@ -80,6 +80,7 @@ pub struct RequestedResourceId {
 }
 
 impl RequestedResourceId {
+    /// Extracts the name, id and resource type from an item of a request's list.
     fn from_item(value: FieldValueMut<'_>, version: i16) -> RequestedResourceId {
         let mut item = RequestedResourceId::default();
         match value {
@@ -129,6 +130,7 @@ pub fn remove(
     }
 
     let mut removed = request.clone_any();
+    // The original keeps the allowed items, and the copy keeps the rejected ones.
     for (request, is_kept) in [(request, true), (&mut *removed, false)] {
         let mut decisions = is_allowed.iter();
         request.each_field(version, &mut |field| {
@@ -150,6 +152,7 @@ pub fn has_topic_errors(api: ApiKey) -> bool {
     // Some versions have only the name, and some only the id.
     let topic = TopicNameAndId { name: "t".to_owned(), id: Some(Uuid([1; 16])) };
 
+    // Build a request for a dummy topic, and check whether its error response mentions that topic.
     let mut request = new_request(api);
     let mut has_topic = false;
     request.each_field(version, &mut |field| {
@@ -293,6 +296,7 @@ enum EchoedRequestField {
     Struct(Vec<(&'static str, EchoedRequestField)>),
 }
 
+/// Copies a request field, so that an error response can echo it. Returns `None` for nulls and unsupported types.
 fn read(value: FieldValueMut<'_>, version: i16) -> Option<EchoedRequestField> {
     Some(match value {
         FieldValueMut::Text(text) => EchoedRequestField::Text(text.clone()),
@@ -368,6 +372,7 @@ fn has_topic_name(item: &mut FieldValueMut<'_>, version: i16) -> bool {
     has_name
 }
 
+/// Writes the topic's name or id into a request item. Returns whether the item has a field for either.
 fn set_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId) -> bool {
     let mut is_set = false;
     match item {
@@ -423,6 +428,7 @@ impl ErrorResponseParams {
             _ => {}
         });
 
+        // Prefer the struct's own error field, unless it has none or this API reports errors per item.
         let mut has_items = false;
         if error.is_none() || self.items_first {
             for list in lists {
@@ -467,6 +473,7 @@ impl ErrorResponseParams {
             }
 
             let Some(identifier) = identifier_kind(field.name) else { return };
+            // A bare value, unlike a struct, identifies only one field, so it is copied at most once.
             let may_copy = matches!(named, EchoedRequestField::Struct(_)) || is_named != Some(true);
             let is_copied = may_copy && copy(named, identifier, &mut field.value);
             is_named = Some(is_copied || is_named == Some(true));

@@ -1,7 +1,7 @@
 //! Access to message fields by name, for code that is generic over all messages.
 //!
-//! [`message!`](crate::message!) implements [`VisitMessageFields`] for each struct. Reading a message this way is slower
-//! than using its struct, so use it only where speed does not matter, such as for error responses.
+//! [`message!`](crate::message!) implements [`VisitMessageFields`] for each struct. Reading a message this way is
+//! slower than using its struct, so use it only where speed does not matter, such as for error responses.
 
 use std::any::Any;
 

@@ -31,8 +31,8 @@ impl RequestHeader {
     /// Reads a header in the format for its API and version.
     ///
     /// # Errors
-    /// [`DecodeErrorKind::UnknownApi`] for an API that is not served. The format of its header is not known, so the rest
-    /// cannot be read, and the connection must be closed.
+    /// [`DecodeErrorKind::UnknownApi`] for an API that is not served. The format of its header is not known, so the
+    /// rest cannot be read, and the connection must be closed.
     pub fn decode(decoder: &mut Decoder) -> Result<RequestHeader, DecodeError> {
         decoder.at(&FieldPath { message: "RequestHeader", field: "api_key" });
         let key = decoder.i16()?;

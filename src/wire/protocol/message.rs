@@ -121,8 +121,8 @@ pub trait Message: WireCodec + AnyMessage + Clone + PartialEq + std::fmt::Debug 
 
 /// A type-erased message, so that code handling all messages is compiled once instead of per type.
 ///
-/// [`message!`](crate::message!) implements it for each message. A blanket implementation would be compiled again in each
-/// crate that uses it.
+/// [`message!`](crate::message!) implements it for each message. A blanket implementation would be compiled again in
+/// each crate that uses it.
 pub trait AnyMessage: VisitMessageFields + Any + Send {
     /// Overwrites `self` with the message at the decoder's position; see [`Message::decode`].
     fn decode_any(&mut self, decoder: &mut Decoder, version: i16) -> Result<(), DecodeError>;
@@ -217,6 +217,7 @@ macro_rules! message {
                 use $crate::{default_of, if_tagged, is_given, field_path, versions};
                 use $crate::primitives::WireCodec;
                 $(
+                    // Tagged fields start at their defaults, and are read after all regular fields.
                     let mut $field: $type = if !is_given!($($($tag)?)?)
                         && const { versions!($($($carried)+)?) }.contains(version.number)
                     {
@@ -253,6 +254,7 @@ macro_rules! message {
                 use $crate::primitives::{EncodeErrorKind, TaggedFieldsEncoder, WireCodec};
                 $(
                     if !const { versions!($($($carried)+)?) }.contains(version.number) {
+                        // Omitting a value that is not the default would change the message's meaning.
                         if !is_given!($($(ignorable $($ignorable)?)?)?)
                             && self.$field != default_of!($type $(, $default)?)
                         {

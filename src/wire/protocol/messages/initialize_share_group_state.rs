@@ -1,5 +1,5 @@
-//! InitializeShareGroupState (key 83): creates the stored state of share partitions (KIP-932). Brokers send it to the share
-//! coordinator.
+//! InitializeShareGroupState (key 83): creates the stored state of share partitions (KIP-932). Brokers send it to the
+//! share coordinator.
 //!
 //! Version 0.
 

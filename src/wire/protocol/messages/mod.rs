@@ -2,8 +2,8 @@
 //!
 //! Each file opens with the key, the purpose of the API, and the changes in each version. The API table
 //! ([`api`](crate::api)) declares the modules. [`message`](mod@crate::message) describes the format
-//! of the message tables. Structs have Kafka's names. Some names occur in several files (such as `NodeEndpoint`), so use
-//! them through their module.
+//! of the message tables. Structs have Kafka's names. Some names occur in several files (such as `NodeEndpoint`), so
+//! use them through their module.
 
 use crate::api::ApiKey;
 use crate::each_api;

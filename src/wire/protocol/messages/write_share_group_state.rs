@@ -1,5 +1,5 @@
-//! WriteShareGroupState (key 85): changes the stored state of share partitions (KIP-932). The leader of a partition sends it
-//! to the share coordinator.
+//! WriteShareGroupState (key 85): changes the stored state of share partitions (KIP-932). The leader of a partition
+//! sends it to the share coordinator.
 //!
 //! Versions 0-1.
 //!

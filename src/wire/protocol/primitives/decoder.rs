@@ -316,6 +316,7 @@ impl Decoder {
                 return Err(self.error(DecodeErrorKind::Truncated { needed: size, remaining }));
             }
 
+            // Limit the decoder to this field, so that `known` cannot read past it.
             let outer_end = std::mem::replace(&mut self.end, self.position + size);
             let end = self.end;
             if known(self, tag)? && self.position != end {

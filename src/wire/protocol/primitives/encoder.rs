@@ -237,6 +237,7 @@ impl Encoder {
         }
 
         match width {
+            // Flexible versions store the length plus one, which leaves 0 for null.
             _ if flexible => self.uvarint(len.map_or(0, |len| len as u32 + 1)),
             LengthWidth::Int16 => self.i16(len.map_or(-1, |len| len as i16)),
             LengthWidth::Int32 => self.i32(len.map_or(-1, |len| len as i32)),

@@ -1,8 +1,8 @@
 //! The building blocks of messages: ints, strings, bytes, arrays, tagged fields.
 //!
 //! A [`Decoder`] reads one frame and never past its end. An [`Encoder`] writes a [`Frame`] of a few chunks. Types that
-//! can be part of a message implement [`WireCodec`]. The format of most of them depends on whether the message's [`MessageVersion`]
-//! is flexible (KIP-482):
+//! can be part of a message implement [`WireCodec`]. The format of most of them depends on whether the message's
+//! [`MessageVersion`] is flexible (KIP-482):
 //!
 //! ```text
 //!                      before the first flexible version        flexible versions ("compact")
