@@ -123,6 +123,7 @@ impl BatchBuilder {
             headers_len += bytes_len(Some(header.key)) + bytes_len(header.value);
         }
 
+        // The first byte is the record's attributes.
         let length = 1
             + varlong_len(timestamp_delta)
             + varint_len(index)
@@ -179,7 +180,7 @@ impl BatchBuilder {
 
             at += 1; // the attributes, 0
             let timestamp = other.base_timestamp.wrapping_add(read_varlong(bytes, &mut at)?);
-            read_varint(bytes, &mut at)?;
+            let _old_offset_delta = read_varint(bytes, &mut at)?;
             let timestamp_delta = timestamp.wrapping_sub(self.base_timestamp);
             let payload = bytes.get(at..end)?;
 

@@ -103,6 +103,7 @@ impl EndTxnMarker {
             None => return Err(malformed("its key is not that of a control record")),
         };
 
+        // The value is a 2-byte version, followed by the coordinator epoch.
         let epoch = record.value.and_then(|value| value.get(2..)?.first_chunk()).copied();
         let epoch = epoch.ok_or_else(|| malformed("its value is not that of a transaction marker"))?;
         Ok(Some(EndTxnMarker { committed, coordinator_epoch: i32::from_be_bytes(epoch) }))

@@ -43,6 +43,7 @@ impl Batch<'_> {
         mut keep: impl FnMut(&RecordView<'_>) -> bool,
     ) -> Result<Option<Bytes>, BatchError> {
         let body = self.body(limit)?;
+        // The batch format stores the delete horizon in the base timestamp field (KIP-534).
         let base_timestamp = delete_horizon.unwrap_or(self.base_timestamp());
 
         let mut kept = Vec::with_capacity(body.as_bytes().len());
@@ -147,6 +148,7 @@ impl Batch<'_> {
         put(&mut copy, LENGTH_AT, &length.to_be_bytes());
         put(&mut copy, COUNT_AT, &count.to_be_bytes());
         put(&mut copy, BASE_TIMESTAMP_AT, &base_timestamp.to_be_bytes());
+        // With LogAppendTime, this field is the append time of all records, so it must not change.
         if self.timestamp_type() == TimestampType::CreateTime {
             put(&mut copy, MAX_TIMESTAMP_AT, &max_timestamp.to_be_bytes());
         }
@@ -160,6 +162,7 @@ impl Batch<'_> {
     }
 }
 
+/// Encodes a record, with its offset and timestamp as deltas from the given bases.
 fn write_record(out: &mut Vec<u8>, record: &RecordView<'_>, base_offset: i64, base_timestamp: Timestamp) {
     let offset_delta = (record.offset - base_offset) as i32;
     let timestamp_delta = record.timestamp.wrapping_sub(base_timestamp);

@@ -5,8 +5,8 @@
 //! | (length u32 | block | [block checksum u32])... | 0 u32 | [content checksum u32]
 //! ```
 //!
-//! Blocks are decompressed directly into the caller's buffer. The tests check that the decoder accepts exactly the frames
-//! that `lz4_flex` does, because stored batches may have been validated by either.
+//! Blocks are decompressed directly into the caller's buffer. The tests check that the decoder accepts exactly the
+//! frames that `lz4_flex` does, because stored batches may have been validated by either.
 
 mod block;
 #[cfg(test)]
@@ -84,6 +84,7 @@ struct FrameHeader {
 }
 
 impl FrameHeader {
+    /// Reads and validates the frame descriptor that follows the magic number.
     fn read(input: &mut &[u8]) -> Result<FrameHeader, CompressionError> {
         let start = *input;
         let [flags, block_size] = read_array(input)?;
@@ -100,6 +101,7 @@ impl FrameHeader {
         };
         let content_size = if flags & CONTENT_SIZE == 0 { None } else { Some(u64::from_le_bytes(read_array(input)?)) };
 
+        // The header checksum is the second byte of the descriptor's hash.
         let hash = XxHash32::oneshot(0, &start[..start.len() - input.len()]);
         if read_array(input)? != [(hash >> 8) as u8] {
             return Err(malformed("the LZ4 header checksum does not match"));
@@ -163,6 +165,7 @@ impl FrameDecoder<'_> {
         let history_start = if self.header.has(INDEPENDENT_BLOCKS) { self.end } else { self.start };
         let max_bytes = self.header.max_block_bytes.min(self.remaining_bytes());
 
+        // The decompressed size is unknown, so retry with more space instead of allocating the maximum up front.
         for ratio in RATIOS {
             let space_end = self.allocate(max_bytes.min(ratio * block.len()));
             match block::decompress(block, &mut self.out[history_start..space_end], self.end - history_start) {

@@ -168,6 +168,7 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Checks the decompressed records in `body`, and summarizes their keys and timestamps.
     fn validate_records(&self, body: &[u8]) -> Result<BatchValidationSummary, BatchError> {
         let count = self.record_count();
         let base_timestamp = self.base_timestamp();

@@ -24,6 +24,7 @@ thread_local! {
 
 /// Compresses `input` with xerial's framing and appends the result to `out`.
 pub(super) fn compress(input: &[u8], out: &mut Vec<u8>) -> Result<(), CompressionError> {
+    // The header is the magic, the format version and the oldest compatible version.
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&1i32.to_be_bytes());
     out.extend_from_slice(&1i32.to_be_bytes());
@@ -49,6 +50,7 @@ pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Resul
 
     let mut rest = input;
     while !rest.is_empty() {
+        // The header may repeat, because streams can be concatenated.
         if rest.starts_with(&MAGIC) {
             rest = rest.get(FRAME_HEADER..).ok_or_else(|| malformed("its xerial header is incomplete"))?;
             continue;

@@ -37,11 +37,13 @@ pub(super) fn decompress(mut input: &[u8], output: &mut [u8], mut position: usiz
     loop {
         (input, position) = copy_short_sequences(input, output, position);
 
+        // A token holds the literal length in its high four bits, and the match length in its low four bits.
         let token = usize::from(*input.split_off_first().ok_or(BlockError::Truncated)?);
         let literal_len = read_length(token >> 4, &mut input)?;
         copy_literals(input, &mut output[position..], literal_len)?;
         input = &input[literal_len..];
         position += literal_len;
+        // The last sequence has no match.
         if input.is_empty() {
             return Ok(position);
         }
@@ -54,8 +56,8 @@ pub(super) fn decompress(mut input: &[u8], output: &mut [u8], mut position: usiz
     }
 }
 
-/// Copies sequences until one is long, overlaps its own output, is invalid, or is near the end of either buffer. Returns
-/// the input and the output position at the start of that sequence.
+/// Copies sequences until one is long, overlaps its own output, is invalid, or is near the end of either buffer.
+/// Returns the input and the output position at the start of that sequence.
 #[inline]
 fn copy_short_sequences<'a>(mut input: &'a [u8], output: &mut [u8], mut position: usize) -> (&'a [u8], usize) {
     let end = output.len().saturating_sub(LITERAL_CHUNK + MATCH_CHUNK);
@@ -68,6 +70,7 @@ fn copy_short_sequences<'a>(mut input: &'a [u8], output: &mut [u8], mut position
             break;
         }
 
+        // Fixed-size copies are faster than exact ones. Later sequences overwrite the excess bytes.
         output[position..position + LITERAL_CHUNK].copy_from_slice(&sequence[..LITERAL_CHUNK]);
         let offset = usize::from(u16::from_le_bytes([sequence[literal_len], sequence[literal_len + 1]]));
         let target = position + literal_len;
@@ -125,6 +128,7 @@ fn copy_match(output: &mut [u8], offset: usize, mut target: Range<usize>) -> Res
 
     let source = target.start - offset;
     let (history, rest) = output.split_at_mut(target.start);
+    // A short match that does not overlap its source needs only one fixed-size copy.
     if target.len() <= LONG_MATCH_CHUNK
         && let Some(from) = history[source..].first_chunk::<LONG_MATCH_CHUNK>()
         && let Some(to) = rest.first_chunk_mut()
