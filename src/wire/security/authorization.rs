@@ -46,10 +46,12 @@ pub fn log_in(
     let credentials = credentials.ok_or_else(|| HttpLoginError("the header is not in base64".to_owned()))?;
     let (user, password) =
         credentials.split_once(':').ok_or_else(|| HttpLoginError("the header has no password".to_owned()))?;
+    // A zero byte separates the fields of a PLAIN message.
     if user.contains('\0') || password.contains('\0') {
         return Err(HttpLoginError("the header has a zero byte".to_owned()));
     }
 
+    // Basic authentication names no mechanism, so try each enabled one that uses passwords.
     let mut last_error = "the listener has no mechanism for passwords".to_owned();
     for mechanism in &logins.mechanisms {
         let hash = match mechanism {
@@ -85,6 +87,7 @@ fn exchange(
     mut next: impl FnMut(&[u8]) -> Option<Vec<u8>>,
 ) -> Result<String, String> {
     let session = SaslSession::new(logins.clone());
+    // The session is discarded after this login, so its monotonic time can stay at zero.
     session
         .handshake(mechanism.name(), 1, Duration::ZERO)
         .map_err(|_| format!("the listener does not offer {mechanism}"))?;

@@ -74,6 +74,7 @@ impl CertificateAuthorities<'_> {
             ca.issuer().as_raw() == ca.subject().as_raw() || !trusted.iter().any(|other| self.has_signed(other, ca))
         };
 
+        // Visit each CA at most once, so that cross-signed certificates cannot cause a loop.
         let mut unused: Vec<_> =
             trusted.iter().map(|ca| (ca, true)).chain(presented.iter().map(|ca| (ca, false))).collect();
         let mut pending = vec![certificate];
@@ -135,6 +136,7 @@ fn contains(subtree: &GeneralName<'_>, host: &ServerName<'_>) -> Option<bool> {
                 IpAddr::V4(address) => address.octets().to_vec(),
                 IpAddr::V6(address) => address.octets().to_vec(),
             };
+            // An IP constraint is an address followed by a mask of the same length.
             let (network, mask) = range.split_at(range.len() / 2);
             let is_in_network =
                 host.iter().zip(network).zip(mask).all(|((host, network), mask)| (host ^ network) & mask == 0);

@@ -24,6 +24,7 @@ pub fn value(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
         return None;
     }
 
+    // A length below 128 is stored directly. Otherwise, the low bits count the big-endian length bytes that follow.
     let (length, rest) = match short {
         ..=0x7F => (usize::from(*short), rest),
         0x81..=0x84 => {
@@ -53,6 +54,7 @@ pub fn number(content: &[u8]) -> Option<u64> {
 pub fn dotted(id: &[u8]) -> String {
     let mut parts = Vec::new();
     let mut part: u64 = 0;
+    // Each arc is in base 128, with the high bit set on all bytes but its last.
     for byte in id {
         part = part << 7 | u64::from(byte & 0x7F);
         if *byte < 0x80 {
@@ -73,6 +75,7 @@ pub fn dotted(id: &[u8]) -> String {
 pub fn wrap(tag: u8, content: &[&[u8]]) -> Vec<u8> {
     let content = content.concat();
     let mut der = vec![tag];
+    // A length below 128 is stored directly. A longer one is preceded by 0x80 plus its number of bytes.
     match u8::try_from(content.len()) {
         Ok(length @ ..=0x7F) => der.push(length),
         Ok(length) => der.extend([0x81, length]),

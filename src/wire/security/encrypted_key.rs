@@ -107,6 +107,7 @@ pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>,
     };
 
     let iv = hex::decode(iv).map_err(|_| damaged())?;
+    // Derive the key as OpenSSL's `EVP_BytesToKey` does: chained MD5 digests, salted with the start of the IV.
     let salt = iv.get(..8).ok_or_else(damaged)?;
 
     let mut key = Vec::new();
@@ -128,6 +129,7 @@ pub fn pkcs8(key: &[u8], password: &str) -> Result<Vec<u8>, KeyFileError> {
     let (name, parameters) = algorithm;
     let unsupported = |what: &str| format!("its key is encrypted with {what}, which is not supported: {CONVERT}");
     let decrypted = match name.as_str() {
+        // In order: PBES2, PBES1 with MD5 and DES, PBES1 with SHA-1 and DES, and PKCS#12 with SHA-1 and 3DES.
         "1.2.840.113549.1.5.13" => pbes2(parameters, data, password),
         "1.2.840.113549.1.5.3" => pbes1(|bytes| Md5::digest(bytes).to_vec(), parameters, data, password),
         "1.2.840.113549.1.5.10" => pbes1(sha1, parameters, data, password),
@@ -167,6 +169,7 @@ fn salt_and_rounds(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
     Ok((salt, rounds.ok_or_else(too_many_rounds)?))
 }
 
+/// Decrypts a PBES2 key (RFC 8018). Rejects parameters that would need excessive time or memory.
 fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let parameters = pbes2::Parameters::from_der(parameters).map_err(|error| match error.kind() {
         ErrorKind::OidUnknown { oid } => {
@@ -189,6 +192,7 @@ fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Stri
     }
 
     match parameters.decrypt(password, data) {
+        // A wrong password can yield valid padding by chance, so check the structure too.
         Ok(content) if is_key(&content) => Ok(content),
         Err(pkcs5::Error::AlgorithmParametersInvalid { .. }) => Err(damaged()),
         _ => Err(wrong_password()),
@@ -291,7 +295,8 @@ mod tests {
             let whole = block.bytes.clone();
             block.bytes.truncate(whole.len() - cut);
             proptest::prop_assert!(decrypted(&block, "hush").is_err(), "a part of a key was accepted");
-            // CBC has no checksum, so a changed byte of the encrypted key may yield another key, but never the same one.
+            // CBC has no checksum, so a changed byte of the encrypted key may yield another key, but never the same
+            // one.
             block.bytes.clone_from(&whole);
             let intact = decrypted(&block, "hush");
             block.bytes[whole.len() - 1 - at % 100] ^= flip;

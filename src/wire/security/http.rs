@@ -61,6 +61,7 @@ impl HttpUrl {
         let authority_end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, path) = rest.split_at(authority_end);
         let (host, port) = match authority.rsplit_once(':') {
+            // A colon inside a bracketed IPv6 address does not start a port.
             Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
             _ => (authority, if is_secure { 443 } else { 80 }),
         };
@@ -178,6 +179,7 @@ fn build_request(
 ) -> Result<Request<Full<Bytes>>, String> {
     let authority = url.authority();
     let mut request = Request::builder().method(content.method).header("host", &authority);
+    // A proxy needs the absolute URL of a plain HTTP request. HTTPS is tunneled, so it needs only the path.
     if let Some(proxy) = proxy
         && !url.is_secure
     {
@@ -198,6 +200,7 @@ fn build_request(
     request.body(body).map_err(|error| describe_error(&error))
 }
 
+/// Connects to the server or its proxy. For HTTPS through a proxy, opens a tunnel and starts TLS inside it.
 async fn connect(
     proxy: Option<&HttpProxy>,
     transport: &SharedTransport,

@@ -41,6 +41,7 @@ pub fn read(
     key_password: Option<&str>,
     decrypts_keys: bool,
 ) -> Result<KeystoreEntries, KeyFileError> {
+    // The file has a 12-byte header (magic, version and entry count), then the entries, then a digest.
     let body_len = bytes
         .len()
         .checked_sub(DIGEST)
@@ -60,9 +61,11 @@ pub fn read(
     let mut entries = KeystoreEntries::default();
     for _ in 0..count {
         let kind = number(&mut rest)?;
+        // Skip the entry's alias and creation time.
         text(&mut rest)?;
         take(&mut rest, 8)?;
 
+        // Kind 1 is a private key with its chain, and kind 2 is a trusted certificate.
         match kind {
             1 => {
                 let sealed = sized(&mut rest)?;
@@ -122,6 +125,7 @@ fn unseal(sealed: &[u8], password: &str) -> Result<Vec<u8>, String> {
 
     let password = utf16(password);
     let mut key = Vec::with_capacity(ciphertext.len());
+    // JKS XORs the key with a keystream of chained SHA-1 digests, which starts from the salt.
     let mut mask = salt.to_vec();
     for chunk in ciphertext.chunks(DIGEST) {
         mask = sha1(&[&password, &mask]);

@@ -41,6 +41,7 @@ pub fn keys(json: &[u8]) -> Result<Vec<JsonWebKey>, KeyFileError> {
     if keys.is_empty() { Err(KeyFileError("it has no RSA or EC key for signatures".to_owned())) } else { Ok(keys) }
 }
 
+/// Parses a JSON Web Key (RFC 7517). Returns `None` unless it is an RSA or EC key that may verify signatures.
 fn key(json: &Value) -> Option<JsonWebKey> {
     let text = |name: &str| json.get(name).and_then(Value::as_str);
     let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
@@ -57,6 +58,7 @@ fn key(json: &Value) -> Option<JsonWebKey> {
 
     let material = match text("kty")? {
         "RSA" => JwkKeyMaterial::Rsa { n: bytes("n")?, e: bytes("e")? },
+        // The prefix 4 marks an uncompressed point (SEC 1).
         "EC" => JwkKeyMaterial::Ec([vec![4], bytes("x")?, bytes("y")?].concat()),
         _ => return None,
     };

@@ -187,7 +187,12 @@ impl TlsServer {
     }
 }
 
-fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<LoadedTlsConfig>, SecurityConfigError> {
+/// Reads the certificates and builds a listener's TLS configuration. `client_auth` is the value of `ssl.client.auth`.
+fn load(
+    settings: &TlsSettings,
+    client_auth: &str,
+    reload_number: u64,
+) -> Result<Arc<LoadedTlsConfig>, SecurityConfigError> {
     let provider = settings.provider()?;
     let builder =
         ServerConfig::builder_with_provider(provider.clone())
@@ -217,7 +222,7 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
     let own = identity.cert.first().cloned();
 
     let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity))));
-    Ok(Arc::new(LoadedTlsConfig { config, load_count: reading, first_to_expire, own_certificate: own }))
+    Ok(Arc::new(LoadedTlsConfig { config, load_count: reload_number, first_to_expire, own_certificate: own }))
 }
 
 /// Parses `sasl.enabled.mechanisms`, which must not be empty.

@@ -32,6 +32,7 @@ pub fn subject(der: &CertificateDer<'_>) -> Option<String> {
 
     let mut text = String::new();
     let parts: Vec<_> = certificate.subject().iter_rdn().collect();
+    // RFC 2253 lists the parts in reverse order, and writes unknown attributes as an OID with hex-encoded DER.
     for part in parts.iter().rev() {
         if !text.is_empty() {
             text.push(',');

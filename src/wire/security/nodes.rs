@@ -35,6 +35,7 @@ pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity)
     Ok((to_controllers, to_brokers))
 }
 
+/// Returns the security settings for connecting to other nodes through listener `name`, with this SASL mechanism.
 fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecurity, SecurityConfigError> {
     let protocol = listener::protocol_of(values, name)?;
     if protocol == SecurityProtocol::Plaintext {

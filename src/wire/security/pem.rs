@@ -67,7 +67,9 @@ pub fn blocks(text: &str) -> Result<Vec<PemBlock>, KeyFileError> {
     Ok(blocks)
 }
 
+/// Decodes the text between a block's BEGIN and END lines: optional `Name: value` headers, followed by base64.
 fn block(label: &str, body: &str) -> Result<PemBlock, String> {
+    // A PEM value in a config or an environment variable may have escaped line breaks.
     let body = body.replace("\\r", " ").replace("\\n", " ");
     let mut words = body.split_whitespace().peekable();
     let mut cipher = None;

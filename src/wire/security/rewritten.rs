@@ -166,6 +166,7 @@ impl<'a> X509CertificateFields<'a> {
         };
 
         let mut rest = content;
+        // Skip the serial number, signature algorithm, issuer, validity, subject and public key (RFC 5280).
         for _ in 0..6 {
             rest = whole(rest)?.1;
         }

@@ -117,6 +117,7 @@ impl SaslSession {
     /// before authentication.
     pub fn classify_frame(&self, frame: &[u8], is_login_api: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
         let state = self.state.lock();
+        // After a version 0 handshake, SASL messages have no request header.
         if state.is_bare && state.exchange.is_some() {
             return SaslFrameKind::Message;
         }
@@ -149,6 +150,7 @@ impl SaslSession {
         let mechanism = SaslMechanism::named(name).filter(|mechanism| self.logins.mechanisms.contains(mechanism));
         let mechanism = mechanism.ok_or(SaslHandshakeError::Unsupported)?;
 
+        // Reauthentication (KIP-368) is allowed only for a session that expires, and only at a limited rate.
         if let Some(current_user) = &state.user {
             if current_user.expires_at.is_none() || now < current_user.authenticated_at + MIN_REAUTH_INTERVAL {
                 return Err(SaslHandshakeError::AlreadyLoggedIn);

@@ -130,6 +130,7 @@ fn read(
         None => from_der(&bytes, passwords, purpose),
     };
 
+    // Decryption is deliberately slow, so its results are cached. PEM without a password needs none.
     let is_plain_pem = text.is_some() && passwords == (None, None);
     let purpose_tag = [purpose as u8];
     let (password, key_password) = passwords;

@@ -25,6 +25,7 @@ impl<T: Clone> KeystoreCache<T> {
             && let Some(index) = entries.iter().position(|(known, _)| *known == key)
         {
             let value = entries[index].1.clone();
+            // Move the entry to the end, so that the least recently used entry is evicted first.
             entries[index..].rotate_left(1);
             return Ok(value);
         }

@@ -116,6 +116,7 @@ impl OAuthTokenCache {
 
             match self.source.fetch(transport, clock).await {
                 Ok(token) => {
+                    // A token without an expiry is due for renewal immediately, so each login fetches a new one.
                     let lifetime = token.expires_at.map_or(0, |expires| expires.saturating_sub(now));
                     let renew_at = now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp);
                     *cached = Some(CachedToken { token: token.clone(), renew_at });

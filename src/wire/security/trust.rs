@@ -108,10 +108,13 @@ impl ServerCertVerifier for ServerCertificateVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // There are no authorities only if certificate verification is disabled.
         let Some((authorities, roots)) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
         let intermediates = &issuers(intermediates);
 
         let verified = authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        // rustls rejects some certificates that other Kafka clients accept, such as X.509 version 1, so retry with an
+        // equivalent version 3 certificate.
         let verified = match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 let algorithms = &self.provider.signature_verification_algorithms;
@@ -133,6 +136,7 @@ impl ServerCertVerifier for ServerCertificateVerifier {
             )) if !self.checks_name || self.has_common_name(end_entity, intermediates, server_name, now) => {
                 Ok(ServerCertVerified::assertion())
             }
+            // A certificate that is itself in the truststore needs no chain.
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if self.trusted.iter().any(|trusted| trusted == end_entity) =>
             {
@@ -292,6 +296,8 @@ impl ClientCertVerifier for ClientCertificateVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let intermediates = &issuers(intermediates);
+        // rustls rejects some certificates that Kafka accepts, such as X.509 version 1, so retry with an equivalent
+        // version 3 certificate.
         let verified = match self.authorities.verify_client_cert(end_entity, intermediates, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 let algorithms = &self.provider.signature_verification_algorithms;
@@ -308,6 +314,7 @@ impl ClientCertVerifier for ClientCertificateVerifier {
         let authorities =
             CertificateAuthorities { provider: &self.provider, presented: intermediates, trusted: &self.trusted, now };
         match verified {
+            // A certificate that is itself in the truststore needs no chain.
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if self.trusted.iter().any(|trusted| trusted == end_entity) =>
             {

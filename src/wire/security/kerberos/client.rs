@@ -102,6 +102,7 @@ impl KerberosInitiator {
             let mut outcomes = initiator.outcomes.lock();
             let _login = super::exit::login();
 
+            // The broker rejected the cached ticket, so discard the cache to get a new ticket with the keytab.
             let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
             if was_refused && let KerberosTicketSource::Keytab { cache, .. } = &initiator.tickets {
                 GssApiLibrary::destroy_cache(cache);
@@ -129,6 +130,7 @@ impl KerberosInitiator {
         task.await.unwrap_or_else(|error| Err(OAuthTokenError { message: error.to_string(), retriable: true }))
     }
 
+    /// Acquires a ticket for the broker on `host`, and returns the client state and its first token. May block.
     fn first_token(
         &self,
         host: &str,
@@ -264,6 +266,8 @@ impl KerberosSaslClient {
         answer.map_err(|problem| SaslError(format!("the response of {} is refused: {}", self.target, problem.text)))
     }
 
+    /// Returns the reply to a broker's message, or `None` once the exchange is complete. As in RFC 4752, the broker
+    /// first proves its identity, and then offers security layers.
     fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, KerberosError> {
         match self.stage {
             KerberosClientStage::Proof => {
@@ -279,6 +283,7 @@ impl KerberosSaslClient {
                 }
                 self.stage = KerberosClientStage::End;
                 self.outcome.was_accepted.store(true, Ordering::Relaxed);
+                // Choose no security layer, with a maximum message size of zero.
                 self.context.wrap(&[NO_LAYER, 0, 0, 0]).map(Some)
             }
             KerberosClientStage::End => Ok(None),

@@ -194,6 +194,7 @@ impl GssApiLibrary {
 
         // Prefer the minor status's text, which is more specific. The library returns "Success" or "Unknown code 0" if
         // it has no such text.
+        // Status type 2 is `GSS_C_MECH_CODE`, and 1 is `GSS_C_GSS_CODE`.
         let minor_text = Some(minor).filter(|minor| *minor != 0).map(|minor| status_text(minor, 2));
         let minor_text = minor_text.filter(|text| !["", "Success", "Unknown code 0"].contains(&text.as_str()));
         let text = minor_text.unwrap_or_else(|| status_text(major, 1));

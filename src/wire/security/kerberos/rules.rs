@@ -110,6 +110,8 @@ fn convert_java_replacement(replacement: &str) -> Option<String> {
 }
 
 impl KerberosPrincipalRule {
+    /// Builds a rule from the groups of `RULE:[components:format](filter)s/pattern/replacement/g/case`, in that order.
+    /// `numbers` matches the `$N` placeholders. Returns `None` if the rule is invalid.
     fn from_captures(parts: &Captures<'_>, numbers: &Regex) -> Option<KerberosPrincipalRule> {
         let part = |index| parts.get(index).map(|found| found.as_str());
         let components: usize = part(1)?.parse().ok()?;
@@ -121,6 +123,7 @@ impl KerberosPrincipalRule {
         let filter = part(3).map(|filter| Regex::new(&format!("^(?:{filter})$"))).transpose().ok()?;
         let substitution = match part(4).zip(part(5)) {
             Some((pattern, replacement)) => {
+                // The `g` flag replaces all matches, which the `regex` crate expresses as a limit of 0.
                 let max_replacements = usize::from(part(6).is_none());
                 Some(Substitution {
                     pattern: Regex::new(pattern).ok()?,
@@ -135,6 +138,7 @@ impl KerberosPrincipalRule {
         Some(KerberosPrincipalRule { components, format: format.to_owned(), filter, substitution, case })
     }
 
+    /// Returns the user name if the rule matches. `parts` is the realm (`$0`), followed by the principal's components.
     fn apply(&self, parts: &[&str], numbers: &Regex) -> Option<String> {
         if parts.len() - 1 != self.components {
             return None;

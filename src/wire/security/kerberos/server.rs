@@ -92,6 +92,7 @@ impl KerberosSaslServer {
         self.answer(message, acceptor).unwrap_or_else(|refusal| refusal)
     }
 
+    /// Advances the GSSAPI exchange (RFC 4752): accepts the client's ticket, and then negotiates the security layer.
     fn answer(&mut self, message: &[u8], acceptor: &KerberosAcceptor) -> Result<SaslResponse, SaslResponse> {
         let (mut context, credential) = match std::mem::take(&mut self.0) {
             KerberosServerStage::First => acceptor.begin().map_err(|problem| SaslResponse::Refused {
@@ -99,6 +100,7 @@ impl KerberosSaslServer {
                 cause: problem.text,
             })?,
             KerberosServerStage::Ticket(context, credential) => (context, credential),
+            // The client has acknowledged the server's last token with an empty message.
             KerberosServerStage::Nothing(context, user) => return self.offer(context, user),
             KerberosServerStage::Choice(mut context, user) => {
                 // The client's choice may end with an authorization ID. As in Kafka, only the ticket determines the

@@ -147,6 +147,7 @@ impl ScramClient {
         })?;
 
         let salted_password = self.hash.salted(&self.password, &salt, rounds);
+        // `biws` is the header `n,,` in base64, which means no channel binding. The rest follows RFC 5802.
         let final_without_proof = format!("c=biws,r={nonce}");
         let auth_message = format!("{},{challenge},{final_without_proof}", self.client_first_bare);
 
@@ -181,6 +182,7 @@ impl ScramClientFirstMessage {
     pub fn read(message: &[u8]) -> Result<ScramClientFirstMessage, SaslError> {
         let syntax_error = "the first SCRAM message must be n,,n=USER,r=NONCE";
         let text = std::str::from_utf8(message).map_err(|_| syntax_error)?;
+        // The GS2 header, `n,[a=AUTHORIZATION_ID],`, ends at the second comma.
         let header_len = text.match_indices(',').nth(1).ok_or(syntax_error)?.0 + 1;
         let (header, bare) = text.split_at(header_len);
         if !header.starts_with("n,") {

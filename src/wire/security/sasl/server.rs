@@ -196,6 +196,7 @@ impl SaslServerExchange {
     }
 
     fn answer_token(&mut self, message: &[u8], accounts: &dyn SaslCredentialStore, now: Timestamp) -> SaslResponse {
+        // RFC 7628 sends a rejection as a challenge, and fails the login only after the client has acknowledged it.
         if let SaslExchangeState::TokenRefused(cause) = &self.state {
             let error_message = String::from_utf8_lossy(&oauthbearer::refusal()).into_owned();
             return SaslResponse::Refused { message: error_message, cause: cause.clone() };
