@@ -82,8 +82,8 @@ impl Admin {
     /// Renews the token with this HMAC for `period`, subject to the brokers' limit. Returns the new expiry time.
     ///
     /// # Errors
-    /// DELEGATION_TOKEN_NOT_FOUND, DELEGATION_TOKEN_EXPIRED, or DELEGATION_TOKEN_OWNER_MISMATCH if the client is neither
-    /// the owner nor a renewer.
+    /// DELEGATION_TOKEN_NOT_FOUND, DELEGATION_TOKEN_EXPIRED, or DELEGATION_TOKEN_OWNER_MISMATCH if the client is
+    /// neither the owner nor a renewer.
     pub async fn renew_delegation_token(&self, hmac: &Secret, period: Option<Duration>) -> Result<Timestamp> {
         let request = RenewDelegationTokenRequest { hmac: bytes(hmac)?.into(), renew_period_ms: millis(period) };
         let renewed = self.call_until(&request, |response| Some(response.error_code)).await?;

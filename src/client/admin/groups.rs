@@ -95,6 +95,7 @@ impl Admin {
         });
         let mut groups: Vec<_> = groups.collect();
         groups.sort();
+        // Two brokers may list a group while its coordinator is moving.
         groups.dedup();
         Ok(groups)
     }
@@ -120,6 +121,7 @@ impl Admin {
             let response = self.call_coordinator(id, &request).await?;
             let group = response.groups.into_iter().next().ok_or_else(|| missing_item_error(context()))?;
 
+            // DescribeGroups covers only classic groups, and reports a group of any other type as missing.
             let is_missing = group.error_code == ErrorCode::GROUP_ID_NOT_FOUND || &*group.group_state == "Dead";
             if is_missing && let Some(group) = self.describe_other_group(id).await? {
                 return Ok(group);

@@ -158,6 +158,7 @@ impl Admin {
         let context = || "describe the cluster".to_owned();
         item_result(ApiKey::DescribeCluster, response.error_code, response.error_message.as_ref(), context, ())?;
 
+        // The first entry describes the responding broker, and the rest describe controllers. Apache Kafka sends none.
         let Some((first, controllers)) = response.health.split_first() else { return Ok(ClusterHealth::default()) };
         let mut requests = Vec::new();
         for broker in &response.brokers {

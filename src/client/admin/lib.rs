@@ -149,8 +149,8 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || self.network.any_connection()).await?.version(api)
     }
 
-    /// Sends a request once to a broker that can serve it. KRaft brokers forward requests to the controller, but brokers that
-    /// use ZooKeeper do not.
+    /// Sends a request once to a broker that can serve it. KRaft brokers forward requests to the controller, but
+    /// brokers that use ZooKeeper do not.
     async fn call_once<R: Request>(&self, request: &R) -> Result<R::Response> {
         if R::KEY.spec().on_controller
             && let Some(controller) = self.zookeeper_controller().await?

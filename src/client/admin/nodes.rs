@@ -251,6 +251,7 @@ impl Admin {
 /// Decides for each leaving voter whether it can be removed, which requires a majority of the remaining voters to be
 /// running. Voters that are down are removed first, because that strengthens the majority.
 fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, VoterChange)> {
+    // Fetch times come from the leader's clock, so compare them with each other and not with the local time.
     let newest = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
     let is_recent = |fetch: i64| newest - fetch < VOTER_TIMEOUT.as_millis() as i64;
     let is_running = |voter: &QuorumReplica| {

@@ -125,6 +125,7 @@ impl Admin {
     /// MISMATCHED_ENDPOINT_TYPE if the client is not connected to a controller listener. Also fails if the request
     /// fails.
     pub async fn active_controller(&self) -> Result<Option<HostPort>> {
+        // Fail immediately if the node is unreachable or does not support the request.
         self.network.any_connection().await?.version(ApiKey::DescribeCluster)?;
         let response = self
             .call_with_retries(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() })

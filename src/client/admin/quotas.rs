@@ -51,6 +51,7 @@ impl Admin {
     pub async fn describe_quotas(&self, wanted: &QuotaEntity) -> Result<Vec<(QuotaEntity, QuotaLimits)>> {
         let component = |(kind, name): (&'static str, Option<&str>)| ComponentData {
             entity_type: Str::from_static(kind),
+            // In the protocol, 0 matches the exact name, and 1 matches the default entity.
             match_type: if name.is_some() { 0 } else { 1 },
             match_name: name.map(Str::from),
         };
@@ -76,8 +77,8 @@ impl Admin {
     /// limits are unchanged.
     ///
     /// # Errors
-    /// CLUSTER_AUTHORIZATION_FAILED without ALTER_CONFIGS on the cluster; INVALID_REQUEST for an unknown limit or a value
-    /// that is not positive.
+    /// CLUSTER_AUTHORIZATION_FAILED without ALTER_CONFIGS on the cluster; INVALID_REQUEST for an unknown limit or a
+    /// value that is not positive.
     pub async fn alter_quotas(&self, entity: &QuotaEntity, limits: &[(String, Option<f64>)]) -> Result<()> {
         self.alter_or_validate_quotas(entity, limits, false).await
     }

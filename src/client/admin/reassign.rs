@@ -54,6 +54,7 @@ impl Admin {
         targets: &[(TopicPartition, Option<Vec<NodeId>>)],
         may_change_factor: bool,
     ) -> Result<PerItemResults<TopicPartition, ()>> {
+        // Version 0 of the request has no way to forbid the change.
         let allow_replication_factor_change =
             may_change_factor || self.version_of(ApiKey::AlterPartitionReassignments).await? == 0;
 

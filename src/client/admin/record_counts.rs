@@ -78,6 +78,7 @@ impl RecordCounter {
 
         let first = batch.base_offset();
         let count = i64::from(batch.record_count());
+        // Only a batch that both straddles `start` and has offset gaps needs to be decompressed.
         let count = match batch.next_offset() - first {
             _ if first >= start => count,
             offset_count if offset_count == count => batch.next_offset() - start,
@@ -258,6 +259,8 @@ impl<'a> LeaderCounter<'a> {
         self.network.connector().clock.monotonic()
     }
 
+    /// Counts one leader's ranges. Probes each range first, and skips the download of ranges that appear to be both
+    /// large and free of gaps and transactions, because their offsets already give the count.
     async fn count(mut self, mut ranges: Vec<CountedRange>) {
         let limits = self.limits;
         let probes = ranges.iter().map(|range| limits.probe_bytes.saturating_sub(range.counts.bytes)).collect();
@@ -349,8 +352,8 @@ impl Admin {
         self.count_ranges(ranges, timeout, CountMode::WithoutDeadline).await.iter().map(|count| count.records).collect()
     }
 
-    /// Discards the kept results of the compacted topics among `unverified`. Leaves only the topics whose cleanup policy
-    /// is unknown in the set.
+    /// Discards the kept results of the compacted topics among `unverified`. Leaves only the topics whose cleanup
+    /// policy is unknown in the set.
     async fn discard_compacted_counts(&self, unverified: &mut BTreeSet<String>) {
         let resources: Vec<_> = unverified.iter().cloned().map(ConfigResource::Topic).collect();
         for (resource, configs) in self.describe_configs(&resources).await.unwrap_or_default() {
@@ -364,6 +367,8 @@ impl Admin {
         }
     }
 
+    /// Counts the records in each range, resuming from cached counts. Offsets that were not read count as one record
+    /// each, and make the result inexact.
     async fn count_ranges(&self, ranges: &[OffsetRange], within: Duration, mode: CountMode) -> Vec<RecordCount> {
         let has_deadline = mode == CountMode::WithDeadline;
         let view = self.network.view();
@@ -371,6 +376,7 @@ impl Admin {
         let is_countable = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
         let has_kept_result =
             |range: &&OffsetRange| self.record_count_cache.get(&key(range), range.2).next_offset > range.1;
+        // A cached count is valid only if its topic is not compacted, which has yet to be checked for these topics.
         let mut unverified: BTreeSet<String> =
             ranges.iter().filter(is_countable).filter(has_kept_result).map(|range| range.0.topic.clone()).collect();
 

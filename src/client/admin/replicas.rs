@@ -72,6 +72,8 @@ impl Admin {
         join_all(lookups).await.into_iter().flatten().collect()
     }
 
+    /// Returns each online replica's log end offset, keyed by partition and broker. Omits brokers that fail or time
+    /// out.
     async fn log_ends(&self, topic: &CachedTopicMetadata) -> Vec<((i32, NodeId), Offset)> {
         let mut by_broker: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
         for (index, partition) in (0..).zip(&topic.partitions) {

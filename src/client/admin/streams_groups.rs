@@ -47,7 +47,8 @@ impl Admin {
     }
 }
 
-/// Returns the partitions that the active tasks of a member read: task N reads partition N of its subtopology's sources.
+/// Returns the partitions that the active tasks of a member read: task N reads partition N of its subtopology's
+/// sources.
 fn partitions(member: &Member, subtopologies: &[DescribedSubtopology]) -> Vec<TopicPartition> {
     let mut partitions = Vec::new();
     for tasks in &member.assignment.active_tasks {

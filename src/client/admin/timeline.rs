@@ -40,6 +40,7 @@ impl Admin {
             self.list_offsets(&partitions.iter().map(|name| (name.clone(), timestamp)).collect()).await
         };
         let (starts, ends) = futures_util::future::try_join(look_up(EARLIEST), look_up(LATEST)).await?;
+        // A lookup of timestamp 0 finds each partition's first record, along with its timestamp.
         let (first, newest) = futures_util::future::try_join(look_up(0), look_up(MAX_TIMESTAMP)).await?;
 
         let times = |offsets: &ListedOffsets| -> Vec<Timestamp> {
@@ -50,6 +51,7 @@ impl Admin {
         };
 
         let edges = bucket_boundaries(from, to, count);
+        // The outer boundaries are the start and end offsets, so only the inner ones need a lookup.
         let inner = edges.get(1..edges.len() - 1).unwrap_or_default();
         let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| look_up(*edge))).await?;
 

@@ -35,6 +35,8 @@ impl Admin {
         })
     }
 
+    /// Waits until every running broker lists the topics, and then checks that their leaders respond to an offset
+    /// lookup.
     async fn try_topics(&self, names: &[String]) -> Result<()> {
         if names.is_empty() {
             return Ok(());
@@ -67,6 +69,7 @@ impl Admin {
         let topics = names.iter().map(|name| MetadataRequestTopic { name: Some(name.into()), ..Default::default() });
         let request =
             MetadataRequest { topics: Some(topics.collect()), allow_auto_topic_creation: false, ..Default::default() };
+        // Waiting cannot help with a topic that this user may not describe.
         let is_ready = |topic: &MetadataResponseTopic| match topic.error_code {
             ErrorCode::NONE => topic.partitions.iter().all(|partition| partition.leader_id >= 0),
             code => code == ErrorCode::TOPIC_AUTHORIZATION_FAILED,

@@ -89,6 +89,8 @@ impl Admin {
     ) -> Result<PerItemResults<String, CreatedTopic>> {
         let creatable = topics.iter().map(creatable_topic).collect();
         let request = CreateTopicsRequest { topics: creatable, timeout_ms: self.timeout_ms(), validate_only };
+        // Retry only if the request missed the controller. Repeating it after other errors could fail the topics that
+        // were just created.
         let is_not_controller = |code: &ErrorCode| *code == ErrorCode::NOT_CONTROLLER;
         let response = self
             .call_until(&request, |response| {
@@ -131,14 +133,14 @@ impl Admin {
     }
 
     async fn try_delete_topics(&self, names: &[String]) -> Result<PerItemResults<String, ()>> {
-        let by_state = self.network.any_connection().await?.version(ApiKey::DeleteTopics)? >= DELETE_BY_STATE;
+        let has_topic_structs = self.network.any_connection().await?.version(ApiKey::DeleteTopics)? >= DELETE_BY_STATE;
         let request = DeleteTopicsRequest {
-            topics: if by_state {
+            topics: if has_topic_structs {
                 names.iter().map(|name| DeleteTopicState { name: Some(name.into()), topic_id: Uuid::ZERO }).collect()
             } else {
                 Vec::new()
             },
-            topic_names: if by_state { Vec::new() } else { names.iter().map(Str::from).collect() },
+            topic_names: if has_topic_structs { Vec::new() } else { names.iter().map(Str::from).collect() },
             timeout_ms: self.timeout_ms(),
         };
         let response = self.call_with_retries(&request).await?;
@@ -265,6 +267,8 @@ impl Admin {
         Ok(results.collect())
     }
 
+    /// Makes one attempt for the partitions that are not in `done`, and stores their final results there. Fails if any
+    /// partition needs a retry.
     async fn delete_records_once(
         &self,
         before: &[(TopicPartition, Offset)],
@@ -323,6 +327,7 @@ fn creatable_topic(topic: &NewTopic) -> CreatableTopic {
         topic.configs.iter().map(|(name, value)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) });
     CreatableTopic {
         name: topic.name.as_str().into(),
+        // -1 selects the broker's default, and is required if the replicas are assigned explicitly.
         num_partitions: if topic.assignments.is_empty() { topic.partitions.unwrap_or(-1) } else { -1 },
         replication_factor: if topic.assignments.is_empty() { topic.replication_factor.unwrap_or(-1) } else { -1 },
         assignments: assignments.collect(),

@@ -195,6 +195,7 @@ impl Admin {
 
         let producers: BTreeSet<ProducerId> = suspects.iter().map(|suspect| suspect.producer_id).collect();
         let listed = self.list_transactions(&[], &Vec::from_iter(producers)).await?;
+        // A transaction is hanging if it is open in a partition that its coordinator does not associate with it.
         let mut known: HashMap<ProducerId, BTreeSet<TopicPartition>> = HashMap::new();
         for listing in listed.iter().filter(|entry| entry.state == OPEN || ENDING.contains(&entry.state.as_str())) {
             // Skip ids that cannot be described: an id that has since been removed has no transaction.

@@ -74,6 +74,7 @@ impl<'a> ReassignmentExecutor<'a> {
             self.wait_for_moves(0, &mut resumed.iter().collect()).await?;
         }
 
+        // `started` holds the moves that are still running, and `submitted` every move that the controller accepted.
         let mut waiting = new.iter().peekable();
         let mut started = Vec::new();
         let mut submitted = Vec::new();
@@ -83,10 +84,12 @@ impl<'a> ReassignmentExecutor<'a> {
             while let Some(next) =
                 waiting.next_if(|_| copying < MAX_CONCURRENT_MOVES && batch.len() < MAX_PARTITIONS_PER_REQUEST)
             {
+                // Only a move that adds a replica copies data, so only such a move counts against the limit.
                 copying += usize::from(next.after.iter().any(|id| !next.before.contains(id)));
                 batch.push(next);
             }
 
+            // Refresh the metadata to skip topics that were deleted or recreated since planning.
             self.admin.list_all_topics().await?;
             let view = self.admin.network.view();
             batch.retain(|partition_move| survey.is_same_topic(&partition_move.partition, &view));
@@ -95,6 +98,7 @@ impl<'a> ReassignmentExecutor<'a> {
             batch.retain(|partition_move| !skipped.contains(&partition_move.partition));
             started.extend_from_slice(&batch);
             submitted.extend(batch);
+            // Start the next batch once half of the slots are free, so that one slow move does not hold up the rest.
             self.wait_for_moves(MAX_CONCURRENT_MOVES / 2, &mut started).await?;
         }
 

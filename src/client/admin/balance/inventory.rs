@@ -42,6 +42,7 @@ impl BalancerClusterModel {
         admin.with_running_brokers(|| BalancerClusterModel::read(admin, leaving)).await
     }
 
+    /// Reads the brokers, partitions and reassignments that planning needs. `leaving` lists the brokers to drain.
     async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
         let mut survey = BalancerClusterModel::default();
         let mut sizes = survey.read_brokers(admin, leaving).await?;
@@ -64,6 +65,8 @@ impl BalancerClusterModel {
                 let mut replicas = view.replicas.clone();
                 let bytes = sizes.remove(&name).unwrap_or(0);
                 if let Ok(position) = moving.binary_search_by(|reassignment| reassignment.partition.cmp(&name)) {
+                    // Plan as if a move in progress had completed. A move to a leaving broker is cancelled instead, so
+                    // its partition keeps the original replicas.
                     let reassignment = &moving[position];
                     let target = reassignment.target();
                     replicas =
@@ -84,6 +87,7 @@ impl BalancerClusterModel {
             }
         }
 
+        // The remaining sizes belong to partitions that are on disk but not in this user's metadata.
         survey.hidden_topics = sizes.into_keys().map(|name| name.topic).collect();
         survey.hidden_topics.remove("__cluster_metadata");
 
@@ -193,6 +197,7 @@ impl BalancerClusterModel {
             rejection(ErrorCode::INVALID_REPLICATION_FACTOR, message)
         })?;
 
+        // Returns the name and source replicas of a partition that must be copied for the drain.
         let sources = |index: &usize| {
             let name = &self.partition_names[*index];
             if let Ok(position) =

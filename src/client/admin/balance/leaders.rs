@@ -37,6 +37,7 @@ impl PlannedReplicaPlacement {
             return;
         }
 
+        // `offers[a][b]` lists the partitions that broker `a` leads and could hand over to its follower `b`.
         let mut offers: PreferredLeaderCandidates = vec![BTreeMap::new(); leader_counts.len()];
         for partition in (0..may_change.len()).filter(|partition| may_change[*partition]) {
             self.offer(partition, &mut offers);
@@ -52,6 +53,7 @@ impl PlannedReplicaPlacement {
                 return;
             };
 
+            // Each broker in the chain passes one leadership to the next, so only the counts at its ends change.
             let transfers = (leader_counts[from] - band.mean()).min(band.mean() - leader_counts[to]).max(1);
             for _ in 0..transfers {
                 let offered = chain.windows(2).map(|link| {
@@ -85,6 +87,7 @@ impl PlannedReplicaPlacement {
             let takers = reached
                 .iter()
                 .filter(|(to, _)| band.warrants_transfer(leader_counts[*from], leader_counts[**to], TARGET_PERCENT));
+            // Prefer a broker that is not above the mean, then the shortest chain, then the fewest leaders.
             let (to, _) = takers
                 .min_by_key(|(to, link)| (leader_counts[**to] > band.mean(), link.chain_length, leader_counts[**to]))?;
 
@@ -116,6 +119,7 @@ impl PlannedReplicaPlacement {
     fn reachable_brokers(&self, from: usize, offers: &mut PreferredLeaderCandidates) -> BTreeMap<usize, ChainLink> {
         let mut reached = BTreeMap::new();
         let mut next = VecDeque::from([(from, 1)]);
+        // Stop early once every other eligible broker has been reached.
         while reached.len() + 1 < self.open_brokers.len()
             && let Some((giver, steps)) = next.pop_front()
         {

@@ -91,8 +91,10 @@ pub fn drain(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> Re
             layout.replicas(partition).iter().copied().filter(is_leaving).map(move |from| (partition, from))
         })
         .collect();
+    // Place the largest replicas first, so that the small ones can even out the remainder.
     evicted.sort_by_key(|(partition, _)| Reverse(layout.partition_sizes[*partition]));
 
+    // The target disk usage is the mean of the remaining brokers after they have received the evicted replicas.
     let mut band = layout.band(&layout.broker_bytes);
     band.total += evicted.iter().map(|(partition, _)| i128::from(layout.partition_sizes[*partition])).sum::<i128>();
 
@@ -165,9 +167,11 @@ pub(super) struct PlannedReplicaPlacement {
 }
 
 impl PlannedReplicaPlacement {
+    /// Builds the planner's model of the current placement, in which brokers, racks and partitions are indexes.
     fn new(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> PlannedReplicaPlacement {
         let mut brokers_by_id: BTreeMap<NodeId, (Option<&str>, ReplicaPlacementEligibility)> =
             brokers.iter().map(|broker| (broker.id, (broker.rack.as_deref(), broker.eligibility))).collect();
+        // A broker that hosts replicas but is not listed can neither give nor receive any.
         for id in partitions.iter().flat_map(|partition| &partition.replicas) {
             brokers_by_id.entry(*id).or_insert((None, ReplicaPlacementEligibility::Closed));
         }
@@ -181,6 +185,7 @@ impl PlannedReplicaPlacement {
 
         let mut layout = PlannedReplicaPlacement {
             broker_ids: brokers_by_id.keys().copied().collect(),
+            // A rack is identified by the index of its first broker.
             racks: rack_names
                 .iter()
                 .map(|rack| rack_names.iter().position(|other| other == rack).unwrap_or(0))
@@ -299,6 +304,7 @@ impl PlannedReplicaPlacement {
             let staying =
                 replicas.iter().filter(|other| self.eligibility[**other] != ReplicaPlacementEligibility::Leaving);
             let in_rack = staying.filter(|other| self.racks[**other] == self.racks[*to]).count();
+            // The lowest (replicas in the same rack, usage tier, tiebreaker) wins.
             match self.broker_bytes[*to] {
                 bytes if size > 0 && bytes < min_bytes => (in_rack, 0, bytes),
                 bytes if size == 0 || bytes + size <= max_bytes => (in_rack, 1, self.replica_counts[*to]),
@@ -308,6 +314,7 @@ impl PlannedReplicaPlacement {
         self.open_brokers.iter().copied().filter(|to| !replicas.contains(to)).min_by_key(rank)
     }
 
+    /// Returns a move for each partition whose planned replicas differ from its original ones in `partitions`.
     fn plan(&self, partitions: &[BalancerPartition]) -> BalancePlan {
         let rack_count = |ids: &[NodeId]| {
             let brokers = ids.iter().filter_map(|id| self.broker_ids.binary_search(id).ok());

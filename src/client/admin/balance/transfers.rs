@@ -41,6 +41,7 @@ impl PlannedReplicaPlacement {
             let mut sweep = |step: &dyn Fn(&mut PlannedReplicaPlacement, usize, usize) -> bool| {
                 pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
             };
+            // Try the cheapest step first: move replicas up to the mean, then even out each pair, and only then swap.
             let made_progress =
                 sweep(&|layout, from, to| layout.transfer_bytes(from, to, &band, ReplicaTransferLimit::ToMean))
                     || sweep(&|layout, from, to| {
@@ -88,6 +89,8 @@ impl PlannedReplicaPlacement {
         fitting.filter(|(_, _, partition)| self.may_move(*partition, from, to)).copied().collect()
     }
 
+    /// Moves replicas between two brokers to narrow the gap in their disk usage. `band` is the mean usage with its
+    /// tolerance. Returns whether any replica moved.
     fn transfer_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, limit: ReplicaTransferLimit) -> bool {
         // Computes the number of bytes to transfer and the largest replica size worth moving.
         let next_transfer = |layout: &PlannedReplicaPlacement| {
@@ -108,6 +111,7 @@ impl PlannedReplicaPlacement {
             // Moving replicas of this size balances the replica counts along with the bytes.
             let ideal_size =
                 amount / limit.transfer_amount(&counts, self.replica_counts[from], self.replica_counts[to]).max(1);
+            // Candidates sort by size. Take the smallest one of at least the ideal size, or else the largest allowed.
             let at_least = candidates.range((ideal_size, 0, 0)..).next().filter(|(size, ..)| *size <= max_size);
             let Some(&best) = at_least.or_else(|| candidates.range(..(max_size + 1, 0, 0)).next_back()) else { break };
             candidates.remove(&best);
@@ -125,6 +129,7 @@ impl PlannedReplicaPlacement {
         }
 
         let gap = self.broker_bytes[from] - self.broker_bytes[to];
+        // The net transfer must be large enough to be worth two copies, and small enough not to reverse the gap.
         let useful = (band.slack() / 2).max(1)..=gap - band.slack().max(1);
         let larger = self.candidates(from, to, *useful.start(), i64::MAX);
         if larger.is_empty() {
@@ -135,6 +140,7 @@ impl PlannedReplicaPlacement {
         let best = larger
             .iter()
             .flat_map(|large| {
+                // A size difference of half the gap is ideal, so try the two replicas on either side of that.
                 let position = smaller.partition_point(|(size, ..)| *size < large.0 - gap / 2);
                 smaller[position.saturating_sub(1)..]
                     .iter()
@@ -182,6 +188,7 @@ impl PlannedReplicaPlacement {
                 <= band.excess(self.broker_bytes[broker], TARGET_PERCENT)
         };
 
+        // Binary search.
         let mut fits = 0;
         let mut too_large = self.broker_bytes[from] + 1;
         while too_large - fits > 1 {

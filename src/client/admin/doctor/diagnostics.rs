@@ -229,6 +229,7 @@ impl ConnectivityFailure {
             ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => ConnectivityFailure::Unresolved,
             ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => ConnectivityFailure::Refused,
             ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => ConnectivityFailure::Tls(cause.clone()),
+            // A TLS listener closes the connection when the first request arrives in plaintext.
             ClientError::Disconnected { cause, .. } if stage == ConnectStage::Asking => ConnectivityFailure::Other(
                 format!("it accepts the connection and closes it ({cause}): if it expects TLS, set security.protocol to SSL or SASL_SSL").into(),
             ),

@@ -127,10 +127,12 @@ impl<'a> DiagnosticsCollector<'a> {
         let (brokers, health) = tokio::join!(self.check_brokers(&view, &diagnostics.bootstrap), self.health());
         diagnostics.brokers = brokers;
         diagnostics.health = health;
+        // No reachable broker has current metadata, so further checks would be misleading.
         if diagnostics.health.outdated_for().is_some() {
             return diagnostics;
         }
 
+        // If some brokers have stale metadata, continue with a client that uses an up-to-date broker.
         let Some(admin) = diagnostics.health.freshest_client(&self.admin) else {
             return self.with_details(&view, diagnostics).await;
         };
@@ -174,6 +176,7 @@ impl<'a> DiagnosticsCollector<'a> {
         diagnostics
     }
 
+    /// Connects to an address, and records the stage at which the attempt fails, if it does.
     async fn try_address(&self, host: &str, port: u16) -> ConnectivityCheck {
         let connector = self.network.connector();
         let stage = Mutex::new(ConnectStage::default());
@@ -183,6 +186,7 @@ impl<'a> DiagnosticsCollector<'a> {
         let failure = tokio::select! {
             dialed = Connection::dial_watched(connector, host, port, options, &on_progress) => match dialed {
                 Ok(connection) => {
+                    // Keep the connection for the later checks.
                     self.network.adopt_connection(host, port, connection);
                     None
                 }
@@ -260,6 +264,7 @@ impl<'a> DiagnosticsCollector<'a> {
             self.with_timeout("the committed offsets", self.admin.group_offsets(id, None)),
         );
 
+        // A share group has start offsets and a backlog of jobs instead of committed offsets.
         let (committed, backlog) = match &description {
             Ok(group) if group.is_share_group() => {
                 match self.with_timeout("the jobs", self.admin.offsets_of(group)).await {
@@ -291,6 +296,7 @@ impl<'a> DiagnosticsCollector<'a> {
             names = existing.map(|partition| partition.topic.clone()).collect();
         }
 
+        // Topics are in scope only if the user chose them, by name or by group. The others get fewer checks.
         let is_in_scope = !names.is_empty() || group.is_some();
         if !is_in_scope {
             names = view.topics.keys().map(|name| name.to_string()).collect();
@@ -331,6 +337,7 @@ impl<'a> DiagnosticsCollector<'a> {
     ) -> Result<HashMap<String, (ErrorCode, Option<TopicPermissions>)>> {
         let connection = self.network.any_connection().await?;
         let version = connection.version(ApiKey::Metadata)?;
+        // An older request version could create the topics that it asks about.
         if version < NO_AUTO_CREATE_MIN_VERSION {
             return Ok(HashMap::new());
         }
@@ -418,6 +425,7 @@ impl<'a> DiagnosticsCollector<'a> {
             topic.offsets = found.collect();
         }
 
+        // Count the group's unread records. Offset differences would include transaction markers and compacted gaps.
         if let Some(group) = &mut diagnostics.group
             && let Ok(committed) = &group.first_sample.committed
         {
@@ -521,6 +529,7 @@ impl<'a> DiagnosticsCollector<'a> {
             owners.insert(listing.producer_id, TransactionalIdLookupResult::Id(listing.id, started));
         }
 
+        // A transaction that no coordinator lists has either just completed or is hanging.
         if producers.iter().any(|producer| !owners.contains_key(producer)) {
             let hanging = self.admin.hanging_transactions(topics).await?;
             owners.extend(

@@ -76,6 +76,7 @@ fn report_missing_group(group: &GroupDiagnostics, report: &mut DiagnosticReport)
     report.problem(DiagnosticCode::GroupMissing, format!("Group {id} does not exist: {advice}"));
 }
 
+/// Reports rebalances, unassigned partitions and idle members. `first` is the first of up to two group samples.
 fn check_members(
     diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
@@ -105,6 +106,7 @@ fn check_members(
             );
             report.warning(DiagnosticCode::Rebalancing, text);
         }
+        // Assignments are not meaningful during a rebalance.
         return;
     }
 

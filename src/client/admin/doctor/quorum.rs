@@ -40,6 +40,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
     }
 }
 
+/// Reports a missing leader, unresponsive voters and clock skew in the metadata quorum.
 fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
     let quorum = &observed.quorum;
     if quorum.leader < 0 {
@@ -49,6 +50,7 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
     }
 
     let leader = quorum.leader;
+    // The leader reports its current time as its own last fetch. Using that clock keeps skew out of the voters' ages.
     let now = quorum.voters.iter().find(|voter| voter.id == leader).and_then(|voter| voter.last_fetch);
     let Some(now) = now else {
         return report.not_checked("the clocks", "the controller does not report its time");
@@ -86,6 +88,7 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
 fn check_clock(leader_time: Timestamp, observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
     let difference = leader_time - observed.described_at;
     let leader = observed.quorum.leader;
+    // The leader read its clock at some point during the request, so allow for the latency.
     if difference.abs() > MAX_CLOCK_SKEW_MS + observed.latency.as_millis() as i64 {
         let direction = if difference > 0 { "ahead of" } else { "behind" };
         report.warning(

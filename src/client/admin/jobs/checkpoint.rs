@@ -53,6 +53,7 @@ impl StreamingJobCheckpoint {
             owned_topics: owned_topics(name, kind, &json),
             initially_empty_topics: initially_empty_topics(&json),
             output_ids: Deserialize::deserialize(&json["output_ids"]).unwrap_or_default(),
+            // A URL with user information or a query may contain credentials.
             target: json["target"].as_str().filter(|target| !target.contains(['@', '?'])).map(str::to_owned),
         })
     }
@@ -75,6 +76,7 @@ fn initially_empty_topics(json: &Value) -> BTreeSet<String> {
     keys(topics).filter(|topic| topics[topic.as_str()].as_bool() == Some(true)).collect()
 }
 
+/// Returns the topics that the job `name` writes, according to its checkpoint `json`.
 fn owned_topics(name: &str, kind: &str, json: &Value) -> StreamingJobOwnedTopics {
     let mut owned = StreamingJobOwnedTopics::default();
     match kind {
@@ -82,6 +84,7 @@ fn owned_topics(name: &str, kind: &str, json: &Value) -> StreamingJobOwnedTopics
             owned.changelogs.extend(keys(&json["changelogs"]));
             owned.outputs.extend(keys(&json["outputs"]));
             owned.outputs.extend(Vec::<String>::deserialize(&json["written"]).unwrap_or_default());
+            // Only a windowed pipeline has a default topic for rejected rows.
             owned.rejected = json["settings"]["window"].is_number().then(|| format!("{name}-rejected"));
         }
         "view" => owned.outputs.extend([name.to_owned()]),

@@ -53,6 +53,8 @@ pub struct StreamingJobDeletionPlan {
 }
 
 impl StreamingJobDeletionPlan {
+    /// Decides which topics are deleted with `job`. An output is deleted only if `with_outputs` is set and the job
+    /// wrote all of its records. `recreated` lists the outputs that were recreated since the job wrote them.
     fn new(
         job: StreamingJobDescription,
         others: &[StreamingJobDescription],
@@ -103,6 +105,7 @@ impl StreamingJobDeletionPlan {
             if deletes_output {
                 topics.push(output.clone());
             }
+            // An output's watermark topic must stay while another job reads or writes that output.
             if deletes_output || (writer.is_none() && !has_reader) {
                 topics.extend(job.watermark_topic(output));
             } else {
@@ -168,11 +171,11 @@ impl Admin {
             let StreamingJobDeletionPlan {
                 job,
                 mut topics,
-                kept_outputs: spared,
+                kept_outputs,
                 shared_watermarks,
                 rejected_rows_topic: rejected,
             } = deletion;
-            for topic in spared {
+            for topic in kept_outputs {
                 tracing::warn!(
                     "keeping topic {topic}, which may hold records that job {} did not write: delete the topic \
                      separately if you do not need them",
@@ -190,6 +193,8 @@ impl Admin {
             }
 
             let view = self.network.view();
+            // Watermark topics that other jobs use are kept. Withdraw this job's watermark so that it holds no reader
+            // back.
             let retirement = json!({"format": 1, "pipeline": job.name}).to_string();
             for topic in &shared_watermarks {
                 if view.topics.contains_key(topic.as_str()) {
@@ -205,6 +210,7 @@ impl Admin {
 
             self.delete_job_group(&job).await?;
             topics.retain(|topic| view.topics.contains_key(topic.as_str()));
+            // Delete the state topic last, so that an interrupted deletion can be repeated.
             topics.push(state_topic(&job.name));
             for topic in topics {
                 for (_, result) in self.delete_topics(&[topic]).await? {

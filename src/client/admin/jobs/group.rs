@@ -21,12 +21,14 @@ impl Admin {
             let group = match self.describe_groups(&[name.to_owned()]).await?.pop() {
                 Some((_, Ok(group))) => group,
                 Some((_, Err(error))) if error.code() != Some(ErrorCode::GROUP_ID_NOT_FOUND) => return Err(error),
+                // The group does not exist, so nothing else uses the name.
                 _ => return Ok(true),
             };
             if !group.members.is_empty() || group.is_share_group() {
                 return Ok(false);
             }
 
+            // A job tags its commits. Any other commit belongs to an application whose offsets must not be overwritten.
             let tag = job_names::offset_tag(kind);
             let allows_untagged = is_legacy && group.protocol_type.is_empty();
             let offsets = self.group_offsets(name, None).await?;

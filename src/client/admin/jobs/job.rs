@@ -49,6 +49,7 @@ pub struct StreamingJobDescription {
 impl StreamingJobDescription {
     /// Returns the job that a state topic describes, if any.
     pub(super) fn new(name: &str, tail: &LatestJobStateRecords, now: Timestamp) -> Option<StreamingJobDescription> {
+        // A topic with other records only happens to be named like a state topic.
         if tail.has_unknown_records {
             return None;
         }
@@ -60,6 +61,7 @@ impl StreamingJobDescription {
         status.report.state = status.state_at(now);
 
         let mut report = status.report;
+        // Discard measurements that are current only while the job runs.
         if report.state != StreamingJobState::Running {
             report.lag = None;
         }

@@ -60,6 +60,7 @@ impl Admin {
         jobs[0].report.lag
     }
 
+    /// Sets each job's lag to its number of unread input records. Skips jobs whose lag cannot be determined.
     async fn measure_lags(&self, jobs: &mut [StreamingJobDescription], step_limit: Duration) {
         let mut names = BTreeSet::new();
         for job in &*jobs {
@@ -76,6 +77,7 @@ impl Admin {
         let logs = self.log_ranges(&partitions, IsolationLevel::ReadCommitted, step_limit).await;
 
         let mut measurable = Vec::new();
+        // Jobs may share an unread range, which is then counted only once.
         let mut distinct = BTreeSet::new();
         for job in jobs {
             if !job.report.positions.is_empty()

@@ -1,7 +1,7 @@
 //! Job status, shared by the Python API, the CLI, the console and the doctor.
 //!
-//! A job (a pipeline, view, export, capture or sink) runs in Python. Partition 0 of its compacted topic `NAME-state` holds
-//! two kinds of JSON record:
+//! A job (a pipeline, view, export, capture or sink) runs in Python. Partition 0 of its compacted topic `NAME-state`
+//! holds two kinds of JSON record:
 //!
 //! | key | record | written |
 //! |---|---|---|

@@ -72,6 +72,7 @@ fn next_status(
     let mut status = tail.status.clone().unwrap_or_default();
     status.owned = tail.owned_topics();
     if update.is_owner {
+        // The run that wrote the newest checkpoint owns the job. Without a checkpoint, the previous status decides.
         let owned_before = status.owner.as_ref() == Some(&report.run);
         let is_current = match newest {
             Some(checkpoint) => checkpoint.run.as_ref() == Some(&report.run),
@@ -81,11 +82,13 @@ fn next_status(
             return Err(JobStatusPublishOutcome::Superseded);
         }
 
+        // The generation increases whenever the owner changes.
         status.generation = status.generation.saturating_add(u64::from(!owned_before));
         status.owner = Some(report.run.clone());
         status.owned.outputs = report.outputs.iter().filter(|output| is_topic(output)).cloned().collect();
         status.owned.rejected = report.rejected.clone().or(status.owned.rejected);
     } else if let Some(job) = job {
+        // A run that does not own the job must not overwrite the status of another active run.
         let is_busy = job.report.state.is_active() && job.report.run != report.run;
         if is_busy || (job.owner.is_some() && job.report.kind != report.kind) {
             return Err(JobStatusPublishOutcome::Deferred);
@@ -136,11 +139,13 @@ impl Admin {
         Box::pin(retrying(&self.network, within, move || self.publish_once(name, update)))
     }
 
+    /// Makes one attempt to append a status record to the job's state topic.
     async fn publish_once(&self, name: &str, update: &JobStatusUpdate) -> Result<JobStatusPublishResult, ClientError> {
         let topic = state_topic(name);
         let mut names: Vec<String> = update.report.positions.keys().cloned().collect();
         names.push(topic.clone());
         let mut described = self.describe_topics(&names).await?;
+        // The last entry is the state topic, and the remaining ones are the job's inputs.
         if let Some((_, Err(error))) = described.pop() {
             let missing = JobStatusPublishResult { outcome: JobStatusPublishOutcome::Missing, owner: None };
             return if error.is_missing_topic() { Ok(missing) } else { Err(error) };

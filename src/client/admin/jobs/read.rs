@@ -177,8 +177,8 @@ impl Admin {
         Ok(chunks)
     }
 
-    /// Returns the active controller's time, so that hosts with different clocks agree on a heartbeat's age. Clients that
-    /// cannot describe the quorum use their own clock.
+    /// Returns the active controller's time, so that hosts with different clocks agree on a heartbeat's age. Clients
+    /// that cannot describe the quorum use their own clock.
     pub(super) async fn cluster_time(&self) -> Timestamp {
         if !self.is_quorum_hidden.load(Ordering::Relaxed) {
             match self.with_timeout("the controller's clock", CLOCK_TIMEOUT, self.describe_quorum()).await {

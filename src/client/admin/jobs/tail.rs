@@ -1,7 +1,7 @@
 //! Finds a job's current status and checkpoint by reading its state topic backward.
 //!
-//! The topic is read uncommitted, so an open transaction never hides a status. Each status summarizes the records before
-//! it, so the work does not grow with the number of heartbeats.
+//! The topic is read uncommitted, so an open transaction never hides a status. Each status summarizes the records
+//! before it, so the work does not grow with the number of heartbeats.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -53,7 +53,8 @@ impl LatestJobStateRecords {
     }
 }
 
-/// A backward search: fetch each [`JobStateTopicReverseScanner::next_range`], and pass its batches to [`JobStateTopicReverseScanner::add`], newest first.
+/// A backward search: fetch each [`JobStateTopicReverseScanner::next_range`], and pass its batches to
+/// [`JobStateTopicReverseScanner::add`], newest first.
 #[derive(Debug)]
 pub(super) struct JobStateTopicReverseScanner<'a> {
     name: &'a str,
@@ -80,12 +81,15 @@ impl<'a> JobStateTopicReverseScanner<'a> {
         }
     }
 
+    /// Returns the next offsets to read, moving backward through the state topic, or `None` when the scan is complete.
     pub(super) fn next_range(&mut self) -> Option<Range<Offset>> {
         let is_legacy = self.tail.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.is_legacy);
         if self.tail.has_unknown_records || is_legacy || self.position <= self.log_start {
             return None;
         }
 
+        // The status record's writer had read everything below `seen`, so skip straight to the checkpoint that it
+        // found.
         if let Some(status) = self.tail.status.as_ref().filter(|status| self.position <= status.seen) {
             if self.tail.checkpoint.is_some() {
                 return None;
@@ -101,6 +105,7 @@ impl<'a> JobStateTopicReverseScanner<'a> {
         Some(self.position..end)
     }
 
+    /// Processes a batch. Batches must arrive newest first, so that a transaction's marker precedes its records.
     pub(super) fn add(&mut self, batch: &Batch<'_>) -> Result<(), BatchError> {
         if let Some(marker) = EndTxnMarker::read(batch)? {
             self.outcomes.insert(batch.producer_id(), marker.committed);
@@ -110,6 +115,7 @@ impl<'a> JobStateTopicReverseScanner<'a> {
         }
 
         let checkpoint_offset = self.tail.status.as_ref().and_then(|status| status.checkpoint);
+        // `None` means that the transaction is still open. A checkpoint that a status record refers to is committed.
         let is_committed = if !batch.is_transactional() || checkpoint_offset == Some(batch.last_offset()) {
             Some(true)
         } else {
