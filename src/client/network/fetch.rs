@@ -45,6 +45,7 @@ impl FetchBatchesRequest {
             let topic: [Arc<str>; 1] = [self.partition.topic.as_str().into()];
             let mut is_cached = network.view().topics.contains_key(&topic[0]);
             retrying(network, within, || {
+                // Only the first attempt may use cached metadata, because a failure suggests that it is stale.
                 let needs_refresh = !std::mem::take(&mut is_cached);
                 let topic = &topic;
                 async move {

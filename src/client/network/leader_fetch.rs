@@ -64,6 +64,7 @@ impl LeaderFetch<'_> {
 
         let request = self.request(network);
         let mut version = connection.version(ApiKey::Fetch)?;
+        // Newer versions identify topics only by id, so an unknown id requires a version that uses names.
         if request.topics.iter().any(|topic| topic.topic_id.is_zero()) {
             version = version.min(TOPIC_IDS - 1);
         }
@@ -101,6 +102,7 @@ impl LeaderFetch<'_> {
             let is_first = results.is_empty();
             let result = self.parse(&fetch.partition, by_partition.remove(&fetch.partition), is_first);
             results.push(match result {
+                // Only the first partition is guaranteed a batch, so only there can an empty result be suspicious.
                 Ok(fetched) if is_first => self.reject_withheld(network, fetch, fetched).await,
                 result => result,
             });
@@ -141,6 +143,8 @@ impl LeaderFetch<'_> {
         }
     }
 
+    /// Returns a partition's complete batches. `is_first` marks the request's first partition, for which the broker
+    /// never truncates the first batch.
     fn parse(&self, partition: &TopicPartition, data: Option<PartitionData>, is_first: bool) -> Result<FetchedBatches> {
         let data = data.ok_or_else(|| ClientError::fetch_failed(ErrorCode::UNKNOWN_SERVER_ERROR, partition, None))?;
         if data.error_code != ErrorCode::NONE {
@@ -171,8 +175,8 @@ impl LeaderFetch<'_> {
         })
     }
 
-    /// A broker sends nothing while its object store is slow or its remote read quota is exceeded. Returns a retriable error
-    /// in that case, so that the records are not mistaken for a gap that compaction left.
+    /// A broker sends nothing while its object store is slow or its remote read quota is exceeded. Returns a retriable
+    /// error in that case, so that the records are not mistaken for a gap that compaction left.
     async fn reject_withheld(
         &self,
         network: &NetworkClient,

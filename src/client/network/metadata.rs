@@ -137,6 +137,8 @@ impl MetadataSnapshot {
         }
 
         let mut brokers = broker_views(response);
+        // The response comes from a broker with stale metadata, so it may update addresses but not add or remove
+        // brokers.
         if self.is_newer_than(response) {
             let known = self.brokers.iter().map(|(id, known)| (*id, brokers.get(id).unwrap_or(known).clone()));
             brokers = known.collect();
@@ -267,6 +269,7 @@ fn topic_view(
             continue;
         };
         let cached = known.and_then(|known| known.partitions.get(index));
+        // A lagging broker must not roll back a leader that is already known with a higher epoch.
         let newer = cached.filter(|cached| partition.leader_epoch >= 0 && cached.leader_epoch > partition.leader_epoch);
         partitions[index] = newer.cloned().unwrap_or_else(|| partition_view(partition));
     }

@@ -416,6 +416,8 @@ impl NetworkClient {
         }
 
         let name: Arc<str> = address.to_string().into();
+        // A listener that requires SASL silently closes unauthenticated connections. If the previous one ended that
+        // way, probe for this cause. The probe uses up its connection, so open another one afterwards.
         let may_lack_login = slot.connection.read().as_ref().is_some_and(|previous| previous.may_lack_login());
         let mut opened = self.open(address, &name, advertised).await;
         if may_lack_login && let Ok(connection) = &opened {
@@ -520,8 +522,10 @@ impl NetworkClient {
                 return Err(ClientError::kafka(response.error_code, "Metadata"));
             }
 
+            // Give the other brokers another chance, now that one has responded.
             self.deprioritized_addresses.lock().retain(|deprioritized| **deprioritized == *address);
             let mut view = self.view.write();
+            // This broker's metadata is stale, so ask another one next time.
             if view.is_newer_than(&response) {
                 self.deprioritize_address(&address);
             }

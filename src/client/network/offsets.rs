@@ -71,7 +71,8 @@ pub struct ListedOffset {
     pub timestamp: Timestamp,
     /// The epoch of the leader that wrote the record; -1 if the broker did not return one.
     pub leader_epoch: LeaderEpoch,
-    /// Whether the broker knows that DeleteRecords deleted a record at or after the timestamp. Only Strandline reports it.
+    /// Whether the broker knows that DeleteRecords deleted a record at or after the timestamp. Only Strandline reports
+    /// it.
     pub has_deleted_match: bool,
 }
 
@@ -186,6 +187,7 @@ pub fn list_offsets<'a>(
                 if !is_cached {
                     network.refresh(MetadataRequestScope::Topics(topics)).await?;
                 }
+                // An error wrapped in `Ok` ends the retries, even though it is retriable.
                 match list_offsets_once(network, wanted, isolation.is_read_committed(), found).await {
                     Err(error) if error.is_missing_topic() && clock.monotonic() >= missing_until => Ok(Err(error)),
                     result => result.map(Ok),
@@ -255,6 +257,7 @@ pub fn epoch_end<'a>(
     })
 }
 
+/// Looks up the offsets that are not in `found` yet, and adds them to it. Returns the last error, if any.
 async fn list_offsets_once(
     network: &NetworkClient,
     wanted: &HashMap<TopicPartition, Timestamp>,
@@ -340,6 +343,7 @@ async fn list_offsets_at(
 ) -> Result<ListOffsetsResponse> {
     let connection = network.connection(leader).await?;
     let version = connection.version(ApiKey::ListOffsets)?;
+    // Versions before 2 have no isolation level.
     let isolation_level = i8::from(read_committed && version >= 2);
     let timeout_ms = network.config().request_timeout.as_millis() as i32;
     let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms };

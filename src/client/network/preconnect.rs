@@ -1,4 +1,5 @@
-//! Opens connections before they are needed, so that their logins overlap. A login with TLS and SCRAM takes six round trips.
+//! Opens connections before they are needed, so that their logins overlap. A login with TLS and SCRAM takes six round
+//! trips.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -27,6 +27,7 @@ impl NetworkClient {
             }
 
             let (response, _) = self.call_hedged(|version| coordinator_request(GROUP_ID, group, version)).await?;
+            // Newer versions return a list of coordinators, and older versions use top-level fields.
             let (code, message, node, host, port) = match response.coordinators.into_iter().next() {
                 Some(found) => (found.error_code, found.error_message, found.node_id, found.host, found.port),
                 None => (response.error_code, response.error_message, response.node_id, response.host, response.port),
@@ -36,6 +37,7 @@ impl NetworkClient {
                 return Err(ClientError::with_message(code, context, message.as_deref()));
             }
 
+            // The coordinator may be missing from the cached metadata, and connecting to it requires its address.
             let mut view = self.view.write();
             if !view.brokers.contains_key(&node)
                 && let Ok(port) = u16::try_from(port)

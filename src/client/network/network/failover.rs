@@ -89,6 +89,8 @@ impl Drop for UnresponsiveBrokerDetector {
     }
 }
 
+/// Periodically finds unresponsive or idle leaders, and asks other brokers whether they have been replaced. Ends when
+/// the client is dropped.
 async fn run(network: Weak<NetworkClient>, clock: SharedClock) {
     let mut full_check_at = clock.monotonic() + INTERVAL;
     let mut connecting_since = HashMap::new();
@@ -111,6 +113,7 @@ async fn run(network: Weak<NetworkClient>, clock: SharedClock) {
                 () = clock.sleep(INTERVAL) => {}
             }
         }
+        // Do not keep the client alive while sleeping.
         drop(network);
         next_check.await;
     }
@@ -148,6 +151,7 @@ impl NetworkClient {
             let max_wait = match purpose {
                 BrokerConnectionPurpose::Main | BrokerConnectionPurpose::Group => SILENCE,
                 BrokerConnectionPurpose::Fetch => SILENCE.max(self.config.long_poll_wait + SILENCE / 2),
+                // A JoinGroup can legitimately wait for a whole rebalance.
                 BrokerConnectionPurpose::Join => continue,
             };
             if slot.has_waited(max_wait) {
@@ -183,6 +187,7 @@ impl NetworkClient {
 
         let mut view = self.view.write();
         let mut newer = view.with_newer_leaders(&response);
+        // A suspect has been replaced if the witness does not list it and it leads no partition.
         let mut replaced = suspects.clone();
         replaced.retain(|node| response.brokers.iter().all(|broker| broker.node_id != *node));
         replaced.retain(|node| newer.led_by(*node).next().is_none());

@@ -91,6 +91,7 @@ pub fn committed<'a>(
     Box::pin(async move { retrying(network, within, || committed_once(network, group, partitions, stable)).await })
 }
 
+/// Fetches committed offsets without retries. With `stable`, pending transactional commits cause a retriable error.
 async fn committed_once(
     network: &NetworkClient,
     group: &str,
@@ -124,6 +125,7 @@ pub fn committed_request(
         topics.entry(&partition.topic).or_default().push(partition.partition);
     }
 
+    // Version 8 moved the topics into a list of groups.
     if version >= 8 {
         let topics = topics.into_iter().map(|(name, partition_indexes)| OffsetFetchRequestTopics {
             name: name.into(),
@@ -152,6 +154,7 @@ pub fn committed_request(
 /// # Errors
 /// The group's error, or the first partition error.
 pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<HashMap<TopicPartition, CommittedOffset>> {
+    // Depending on the version, the topics are either at the top level or inside the only group.
     let mut code = response.error_code;
     let mut entries: Vec<(Str, i32, Offset, LeaderEpoch, Option<Str>, ErrorCode)> = Vec::new();
     for topic in response.topics {
@@ -191,6 +194,7 @@ pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<Hash
     for (topic, partition, offset, leader_epoch, metadata, code) in entries {
         let partition = TopicPartition::new(topic.to_string(), partition);
         check(ApiKey::OffsetFetch, code, || format!("offset of group {group} in {partition}"))?;
+        // An offset of -1 means that nothing is committed.
         if offset >= 0 {
             let metadata = metadata.map(String::from).unwrap_or_default();
             found.insert(partition, CommittedOffset { offset, leader_epoch, metadata, topic_id: Uuid::ZERO });
@@ -243,6 +247,7 @@ pub fn commit_once<'a>(
         let id_of = |topic: &str| topic_ids.get(topic).copied().unwrap_or_else(|| view.topic_id(topic));
         let by_id = !topic_ids.is_empty() && offsets.keys().all(|name| !id_of(&name.topic).is_zero());
         let retention = network.config().offset_retention;
+        // Only old versions have a retention time. The version after `COMMIT_BY_NAME` needs every topic's id.
         let max_version = if retention.is_some() { COMMIT_WITH_RETENTION } else { COMMIT_BY_NAME + i16::from(by_id) };
         let version = connection.version_up_to(ApiKey::OffsetCommit, max_version)?;
 
@@ -259,6 +264,7 @@ pub fn commit_once<'a>(
             .await
             .inspect_err(|_| network.forget_coordinator(group))?;
 
+        // A response by id has no topic names, which error messages need.
         let names: HashMap<Uuid, &Str> = request.topics.iter().map(|topic| (topic.topic_id, &topic.name)).collect();
         for topic in response.topics.iter_mut().filter(|topic| topic.name.is_empty()) {
             topic.name = names.get(&topic.topic_id).copied().cloned().unwrap_or_default();
@@ -334,6 +340,7 @@ pub fn commit<'a>(
             names.into_iter().map(Arc::from).collect()
         };
 
+        // An outer error is retried, whereas an inner error is final.
         let attempt = || async {
             let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
             if error.is_missing_topic() {

@@ -59,8 +59,8 @@ impl FetchScheduler {
         self.planner.estimates()
     }
 
-    /// Returns the index of a range with its next chunk, or with the error that ends that range. Returns `None` after the
-    /// last range. Cancel safe.
+    /// Returns the index of a range with its next chunk, or with the error that ends that range. Returns `None` after
+    /// the last range. Cancel safe.
     ///
     /// # Errors
     /// [`ClientError::Closed`] if the runtime has shut down.
@@ -73,6 +73,7 @@ impl FetchScheduler {
                     self.complete(outcome.map_err(closed)?);
                 }
 
+                // Start new requests before returning a chunk, so that they run while the caller processes it.
                 let ready = self.planner.pop();
                 self.start_requests(ready.is_none());
                 if ready.is_some() {
@@ -162,6 +163,7 @@ async fn execute(network: Arc<NetworkClient>, request: PlannedRequest, options: 
     RequestOutcome { request, results, latency, lost_time }
 }
 
+/// Returns one result per partition of `request`. If the leader is unknown, fails them all without sending anything.
 async fn send(
     network: &NetworkClient,
     request: &PlannedRequest,

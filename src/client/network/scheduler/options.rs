@@ -44,7 +44,8 @@ pub enum FetchDemand {
 pub enum FetchMode {
     /// Delivers the ranges in order. Their offsets are known to exist, so a leader whose log is shorter is retried.
     Scan,
-    /// Delivers chunks as they arrive, so that an unavailable leader delays no other. A range stops at the end of its log.
+    /// Delivers chunks as they arrive, so that an unavailable leader delays no other. A range stops at the end of its
+    /// log.
     Survey,
 }
 

@@ -1,7 +1,7 @@
 //! Decides what to fetch next, and buffers the responses. A state machine without I/O.
 //!
-//! The window covers the ranges in order: a range is fetched only if the estimated size of all earlier ranges leaves room
-//! for it. So later ranges cannot fill the buffer while the reader waits for an earlier one.
+//! The window covers the ranges in order: a range is fetched only if the estimated size of all earlier ranges leaves
+//! room for it. So later ranges cannot fill the buffer while the reader waits for an earlier one.
 //!
 //! Large ranges would leave most leaders idle, so the leaders that have no range in the window share a second budget,
 //! from which each prefetches its own next ranges. That budget is reserved in order too, at most half of it per leader:
@@ -240,6 +240,7 @@ impl FetchPlanner {
 
             let offsets = state.range.end.abs_diff(state.fetch_offset).min(offsets_left);
             let size = self.fetch_size(state, offsets);
+            // The range that the reader is blocked on is exempt from the limits, which guarantees progress.
             let is_awaited = is_waiting && index == self.first_undelivered;
             if !is_awaited && (offsets == 0 || size.max > bytes_left) {
                 return index.max(self.first_undelivered + 1);
@@ -289,6 +290,7 @@ impl FetchPlanner {
 
             let size = self.fetch_size(state, state.range.end.abs_diff(state.fetch_offset));
             let unfetched_bytes = if state.needs_fetch() { size.remaining.max(size.max) } else { 0 };
+            // One leader may use at most half of the budget, which leaves room for the others.
             let leader_budget = leader_budgets.entry(leader).or_insert(budget / 2);
             let reserved = state.ready_bytes.saturating_add(unfetched_bytes).min(*leader_budget).min(unreserved);
             *leader_budget -= reserved;
@@ -324,6 +326,7 @@ impl FetchPlanner {
         FetchSize { remaining, min, max: remaining.min(estimates.window / 2).max(min) }
     }
 
+    /// Returns how far ahead of the reader to fetch, based on its expected demand.
     fn read_ahead(&mut self, is_waiting: bool) -> ReadAheadLimit {
         let window = self.options.estimates.window;
         match &mut self.options.demand {
@@ -332,6 +335,7 @@ impl FetchPlanner {
                 ReadAheadLimit { offsets: u64::MAX, bytes: window.min(bytes.saturating_sub(self.delivered_bytes)) }
             }
             FetchDemand::Offsets(offsets) => {
+                // The reader wants more than it announced, so grow the demand geometrically.
                 if is_waiting && *offsets <= self.delivered_offsets {
                     *offsets = self.delivered_offsets.saturating_mul(4).max(1);
                 }
@@ -400,6 +404,7 @@ impl FetchPlanner {
         }
     }
 
+    /// Buffers the batches fetched for range `index`. `is_first` marks the first partition of its request.
     fn accept(&mut self, index: usize, fetch: &PartitionFetch, fetched: &FetchedBatches, is_first: bool) -> Result<()> {
         let mut sizes = BatchSizes::default();
         let mut covered = fetch.offset..fetch.offset;
@@ -430,6 +435,8 @@ impl FetchPlanner {
         Ok(())
     }
 
+    /// Handles a fetch that returned no batches. `is_first` marks the first partition of its request, which is the only
+    /// one that receives a batch larger than its limit.
     fn accept_empty(&mut self, index: usize, fetch: &PartitionFetch, log_end: Offset, is_first: bool) -> Result<()> {
         let state = &mut self.ranges[index];
         if !is_first && fetch.offset < log_end {
@@ -451,6 +458,7 @@ impl FetchPlanner {
         Ok(())
     }
 
+    /// Buffers a chunk for the reader, advances its range, and resets the range's retry state.
     fn push(&mut self, index: usize, chunk: FetchedChunk, records: u64) {
         let state = &mut self.ranges[index];
         let bytes = chunk.batches.len();

@@ -9,8 +9,8 @@ const MIN_WINDOW: usize = 1 << 20;
 pub(super) const MAX_WINDOW: usize = 16 << 20;
 /// The maximum read-ahead of all leaders that have no range in the window, in bytes.
 pub(super) const MAX_BEYOND_WINDOW: usize = 32 << 20;
-/// The window grows while responses arrive within this time, and shrinks if they take twice as long. Responses in flight
-/// cannot be cancelled, so this bounds how long an abandoned read occupies a slow link.
+/// The window grows while responses arrive within this time, and shrinks if they take twice as long. Responses in
+/// flight cannot be cancelled, so this bounds how long an abandoned read occupies a slow link.
 const TARGET_LATENCY: Duration = Duration::from_millis(1500);
 /// The smallest fetch. It fits one batch of Kafka's default `batch.size`.
 const MIN_FETCH: usize = 17 << 10;
