@@ -126,6 +126,7 @@ fn add_to_assignment(shares: &mut MemberAssignments, member: &AssignorMember, pa
     shares.entry(member.id.clone()).or_default().push(partition);
 }
 
+/// Gives each subscriber a consecutive range of each topic's partitions. The first subscribers get any remainder.
 fn range(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignments: &mut MemberAssignments) {
     for (topic, count) in topics {
         let subscribers: Vec<_> = members.iter().filter(|member| member.topics.contains(topic)).collect();
@@ -188,6 +189,7 @@ fn partition_owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPart
     owners.into_iter().map(|(partition, (_, owner))| (partition, owner)).collect()
 }
 
+/// Keeps partitions with their current owners, gives the rest to the least loaded subscribers, and then rebalances.
 fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignments: &mut MemberAssignments) {
     let owners = partition_owners(members);
     let is_subscribed = |member: usize, partition: &TopicPartition| members[member].topics.contains(&partition.topic);

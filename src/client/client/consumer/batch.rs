@@ -307,6 +307,7 @@ impl FetchedPartition {
                 continue;
             }
 
+            // Defer decompression until the caller polls, so that buffered batches stay small.
             if batch.is_compressed() && batch.record_count() > 0 {
                 fetched.batches.push_back(BufferedBatch::Compressed(slice));
             } else {
@@ -317,8 +318,8 @@ impl FetchedPartition {
         Ok(fetched)
     }
 
-    /// Returns the leader epoch of the record before the next offset; `None` if nothing was fetched. This record may be a
-    /// control record or belong to an aborted transaction.
+    /// Returns the leader epoch of the record before the next offset; `None` if nothing was fetched. This record may be
+    /// a control record or belong to an aborted transaction.
     pub(super) fn leader_epoch(&self) -> Option<LeaderEpoch> {
         self.leader_epoch
     }

@@ -169,8 +169,9 @@ impl Consumer {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] without a group; [`strandline_protocol::ErrorCode::ILLEGAL_GENERATION`],
-    /// [`strandline_protocol::ErrorCode::UNKNOWN_MEMBER_ID`] and [`strandline_protocol::ErrorCode::REBALANCE_IN_PROGRESS`] if
-    /// the partitions belong to another member, or soon will.
+    /// [`strandline_protocol::ErrorCode::UNKNOWN_MEMBER_ID`] and
+    /// [`strandline_protocol::ErrorCode::REBALANCE_IN_PROGRESS`] if the partitions belong to another member, or soon
+    /// will.
     pub fn commit(&self, offsets: Option<OffsetsToCommit>) -> impl Future<Output = Result<()>> + Send + use<> {
         self.commit_with(offsets, SavedMetadata::Replace)
     }
@@ -201,6 +202,8 @@ impl Consumer {
         offsets
     }
 
+    /// Returns a future that commits `offsets`, or the current positions if `None`. `metadata` selects whether the
+    /// commit reuses the metadata strings of earlier commits or supplies its own.
     fn commit_with(
         &self,
         offsets: Option<OffsetsToCommit>,
@@ -216,6 +219,7 @@ impl Consumer {
 
         async move {
             let (committer, member) = committing?;
+            // Read the positions only after taking the lock, so that older positions cannot overwrite a newer commit.
             let mut saved_metadata = commit_lock.lock().await;
             let offsets = match offsets {
                 Some(positions) if metadata == SavedMetadata::Keep => {

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The next offset to fetch in each partition that has no fetch in flight.
 type UnfetchedPartitions = HashMap<TopicPartition, Offset>;
 
-/// Runs until it is aborted.
+/// Looks up the end offsets of partitions whose fetches have stalled, to keep their lag current. Runs until aborted.
 pub(super) async fn track(fetcher: Fetcher) {
     let mut previous = UnfetchedPartitions::new();
     loop {
@@ -43,6 +43,7 @@ fn unfetched(assignment: &Assignment) -> UnfetchedPartitions {
     unfetched.map(|partition| (TopicPartition::clone(&partition.name), partition.fetch_offset)).collect()
 }
 
+/// Updates the partitions' watermarks with the end offsets in `results`.
 fn store(fetcher: &Fetcher, results: Vec<(TopicPartition, Result<ListedOffset>)>) {
     for (name, result) in results {
         let end = match result {

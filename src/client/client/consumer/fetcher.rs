@@ -3,8 +3,8 @@
 //! Each broker has at most one fetch request in flight, and a fetch session that keeps requests small. A broker is
 //! fetched from only while all of its partitions have buffer space. Otherwise, a fetch that omits a full partition
 //! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Together, a broker's
-//! unpaused partitions must also hold less than `fetch.max.bytes`, so that memory usage does not grow with their number.
-//! Responses are validated on the runtime, and stay compressed until a poll takes their records.
+//! unpaused partitions must also hold less than `fetch.max.bytes`, so that memory usage does not grow with their
+//! number. Responses are validated on the runtime, and stay compressed until a poll takes their records.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -153,6 +153,7 @@ impl Fetcher {
             }
 
             let topic_id = view.topic_id(&partition.name.topic);
+            // A different topic id means that the topic was recreated, so the position no longer applies.
             if !partition.enter_topic(topic_id) {
                 recreated.push(partition.name.clone());
                 continue;
@@ -163,6 +164,7 @@ impl Fetcher {
                 has_leaderless = true;
                 continue;
             };
+            // After a leader change, the position must be checked for log truncation before fetching resumes.
             if partition.needs_validation(leader_epoch) {
                 continue;
             }
@@ -202,6 +204,7 @@ impl Fetcher {
         (requests, wake_at)
     }
 
+    /// Starts a background fetch from `node`, unless one is already in flight.
     fn fetch(&self, node: NodeId, mut requested: Vec<PartitionFetchRequest>) {
         // Another task may have started the same fetch since `collect_ready_requests`, and a record must not be
         // returned twice.
@@ -211,6 +214,7 @@ impl Fetcher {
 
         {
             let mut assignment = self.assignment.lock();
+            // Drop partitions that were sought, unassigned or fetched since the request was planned.
             requested.retain(|requested| {
                 let Some(partition) = assignment.get_if_unchanged(&requested.name, requested.seek_generation) else {
                     return false;
@@ -260,6 +264,7 @@ impl Fetcher {
     async fn send_fetch(&self, node: NodeId, requested: &[PartitionFetchRequest]) -> Result<FetchResponse> {
         let connection = self.network.connection_for(node, BrokerConnectionPurpose::Fetch).await?;
         let mut version = connection.version(ApiKey::Fetch)?;
+        // Newer versions identify topics only by id, so an unknown id requires a version that uses names.
         if requested.iter().any(|requested| requested.params.topic_id.is_zero()) {
             version = version.min(TOPIC_IDS - 1);
         }
@@ -274,6 +279,7 @@ impl Fetcher {
             .or_default()
             .limit(self.config.fetch_min_bytes, self.config.fetch_max_bytes);
         let request = self.build_request(session_request, max_bytes);
+        // The broker may hold the request for up to `fetch.max.wait.ms`.
         let timeout = self.network.config().request_timeout + self.config.fetch_max_wait;
         let sent_at = self.now();
         let response = connection.call_at(&request, version, timeout).await?;
@@ -354,6 +360,7 @@ impl Fetcher {
         self.network.note_response(node, has_records);
 
         for requested in requested {
+            // A response identifies topics by name or by id, depending on its version.
             let topic = response.responses.iter().position(|topic| {
                 *topic.topic == *requested.name.topic
                     || (topic.topic.is_empty() && topic.topic_id == requested.params.topic_id)
@@ -393,6 +400,7 @@ impl Fetcher {
         self.network.note_leader(&name.topic, name.partition, leader.leader_id, leader.leader_epoch, endpoint);
     }
 
+    /// Buffers one partition's fetched records, and updates its watermarks and preferred read replica.
     fn on_partition_response(&self, node: NodeId, requested: &PartitionFetchRequest, answer: PartitionData) {
         if answer.error_code != ErrorCode::NONE {
             let error = ClientError::fetch_failed(answer.error_code, &requested.name, answer.error_message.as_deref());
@@ -461,6 +469,8 @@ impl Fetcher {
         is_known
     }
 
+    /// Handles a partition's fetch error by resetting its position, falling back to the leader, or backing off. Errors
+    /// that are not transient are passed to the caller's next poll.
     fn on_partition_error(&self, requested: &PartitionFetchRequest, error: &ClientError) {
         let now = self.now();
         let mut needs_refresh = error.wants_metadata();

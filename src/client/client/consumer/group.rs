@@ -140,6 +140,7 @@ impl SharedGroupState {
         let mut state = self.state.lock();
         let (result, mut step) = event(&mut *state.member, now);
 
+        // Wake the background task only if it has requests to send, or its timer must fire sooner.
         let is_earlier = step.wake_at.is_some_and(|at| state.wake_at.is_none_or(|before| at < before));
         state.wake_at = step.wake_at;
         state.unsent_requests.append(&mut step.requests);
@@ -172,6 +173,7 @@ impl SharedGroupState {
         self.state.lock().member.committer()
     }
 
+    /// Drives the membership state machine: sends its requests, and feeds it their responses and its timer events.
     async fn run(self: Arc<Self>) {
         let clock = self.network.connector().clock.clone();
         let mut pending = FuturesUnordered::new();

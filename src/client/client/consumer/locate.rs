@@ -144,6 +144,7 @@ impl Fetcher {
         });
     }
 
+    /// Sets each partition's position to its committed offset, or applies `auto.offset.reset` if it has none.
     async fn find_committed(self, unknown: Vec<FetchPositionLookup>) {
         let names: Vec<_> = unknown.iter().map(|(name, _)| name.clone()).collect();
         let timeout = self.network.config().request_timeout;
@@ -176,11 +177,13 @@ impl Fetcher {
         }
     }
 
+    /// Sets each partition's position to the offset that its leader returns for the timestamp.
     async fn resolve_timestamps(self, resets: Vec<(FetchPositionLookup, Timestamp)>) {
         let view = self.network.view();
         if resets.iter().any(|((name, _), _)| view.leader(&name.topic, name.partition).is_none()) {
             let topics: BTreeSet<&str> = resets.iter().map(|((name, _), _)| name.topic.as_str()).collect();
             let topics: Vec<Arc<str>> = topics.into_iter().map(Arc::from).collect();
+            // If the refresh fails, the lookup below reports the missing leader.
             let _ = self.network.refresh(MetadataRequestScope::Topics(&topics)).await;
         }
 
@@ -230,6 +233,7 @@ impl Fetcher {
         join_all(by_leader.into_iter().map(|(leader, requested)| self.validate_with_leader(leader, requested))).await;
     }
 
+    /// Checks with a new leader that its log was not truncated below the fetch positions (KIP-320).
     async fn validate_with_leader(&self, leader: NodeId, requested: Vec<UnvalidatedFetchPosition>) {
         match self.epoch_ends(leader, &requested).await {
             Ok(Some(ends)) => {
@@ -263,6 +267,7 @@ impl Fetcher {
         }
     }
 
+    /// Asks the leader where each position's epoch ends. Returns `None` if the broker is too old for that request.
     async fn epoch_ends(
         &self,
         leader: NodeId,
@@ -295,6 +300,8 @@ impl Fetcher {
         Ok(Some(ends.collect()))
     }
 
+    /// Compares a position with the end of its epoch in the new leader's log. If records that were already consumed
+    /// have been truncated, rewinds the position, or fails if `auto.offset.reset` is `none`.
     fn on_epoch_end_offset(&self, unvalidated: &UnvalidatedFetchPosition, epoch_end: &EpochEndOffset) {
         let name = &unvalidated.lookup.0;
         let now = self.network.connector().clock.now();
@@ -311,6 +318,7 @@ impl Fetcher {
                          in-sync replicas; resuming from the new leader's log",
                         describe_lost_offsets(end, position)
                     );
+                    // The point of divergence is unknown, so there is no offset to rewind to.
                     if end < 0 {
                         return partition.reset(self.config.offset_reset, now);
                     }

@@ -146,6 +146,7 @@ impl Consumer {
 
         let assignment = Arc::new(Mutex::new(Assignment::default()));
         let caller_wakeup = Arc::new(Notify::new());
+        // If a background task panics, wake a blocked caller so that it sees the failure.
         let waiting_call = caller_wakeup.clone();
         network.supervisor().on_failure(move |_| waiting_call.notify_one());
 
@@ -355,6 +356,8 @@ impl Consumer {
                     }
                 }
 
+                // Return no records during the last commit before a revocation, because that commit would not cover
+                // them.
                 let batches =
                     if self.pre_revoke_commit.is_some() { Vec::new() } else { self.take_records(max_records)? };
                 // Taking records frees buffer space, so send the next fetch before the caller processes them.

@@ -60,6 +60,7 @@ pub(super) fn read_subscription(
     let (_, subscription): (_, Subscription) = read(bytes)?;
     let previous_assignment = match (assignor, subscription.user_data) {
         (PartitionAssignor::Sticky, Some(data)) if !data.is_empty() => {
+            // The user data has no version field, so try version 1 and then version 0.
             let newest = StickyUserData::decode(&mut Decoder::new(data.clone()), 1);
             let data = newest.or_else(|_| StickyUserData::decode(&mut Decoder::new(data), 0))?;
             (partitions(&data.previous_assignment), data.generation)

@@ -16,6 +16,7 @@ use crate::{ClientError, Result};
 impl Consumer {
     /// Advances the membership and applies any assignment changes.
     pub(super) fn advance_membership(&mut self) -> Result<Vec<RebalanceEvent>> {
+        // Partitions must not be given up until their final auto-commit has ended.
         if !self.has_last_commit_ended() {
             return Ok(Vec::new());
         }

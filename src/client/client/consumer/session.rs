@@ -57,6 +57,7 @@ impl FetchSession {
             self.epoch = 0;
         }
 
+        // Epoch 0 is a full fetch. Later epochs are incremental, and list only the changes (KIP-227).
         if self.epoch == 0 {
             let to_send = wanted.iter().map(|(partition, params)| (partition.clone(), *params)).collect();
             self.partitions = wanted;

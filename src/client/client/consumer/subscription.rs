@@ -233,6 +233,7 @@ impl Assignment {
         self.last_seek_generation += 1;
         self.errors.remove(name);
 
+        // A new generation invalidates the fetches and lookups that are in flight.
         partition.seek_generation = self.last_seek_generation;
         partition.buffered.clear();
         partition.is_fetching = false;
@@ -282,6 +283,7 @@ impl Assignment {
         let mut taken =
             TakenRecords { batches: Vec::new(), remaining: max_records, decompressed_bytes, uncompressed_bytes: 0 };
 
+        // Rotate the starting partition for fairness. A partition that the last poll had to skip goes first.
         self.rotation_index = self.postponed_index.take().unwrap_or(self.rotation_index + 1) % count;
         let (before, after): (Vec<_>, Vec<_>) =
             self.partitions.values_mut().enumerate().partition(|(index, _)| *index < self.rotation_index);
@@ -490,6 +492,7 @@ impl AssignedPartition {
         self.buffered.clear();
         self.fetch_offset = position;
         self.fetched_epoch = self.leader_epoch;
+        // If only buffered records were truncated, the caller has seen none of them, and fetching again is enough.
         if position <= end { LogDivergence::Nowhere } else { LogDivergence::At { position } }
     }
 

@@ -210,6 +210,7 @@ impl RecordAccumulator {
         }
 
         if !matches!(&inner.open_batch, Some(open) if open.builder.has_room(bound, open.batch_size)) {
+            // A partition that has just filled a batch is busy, so its next batch may be larger.
             let mut batch_size = batch_size;
             if let Some(full) = inner.open_batch.take() {
                 batch_size = batch_size.max(queue.busy_batch_size.load(Ordering::Relaxed));
@@ -217,6 +218,7 @@ impl RecordAccumulator {
                 self.sender_wakeup.notify_one();
             }
             inner.open_batch = Some(self.open_batch(topic, queue, bound, batch_size)?);
+            // Add the queue to the sender's ready list, unless it is already there.
             if !std::mem::replace(&mut inner.is_listed, true) {
                 self.ready_queues.lock().push(queue.clone());
                 self.sender_wakeup.notify_one();
@@ -244,6 +246,7 @@ impl RecordAccumulator {
         Ok(result)
     }
 
+    /// Reserves memory for a new batch with room for at least one record of `bound` bytes.
     #[cold]
     fn open_batch(
         &self,

@@ -197,6 +197,8 @@ impl<'a> BulkProducer<'a> {
         producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, taken)
     }
 
+    /// Retries a rejected record, blocking for buffer memory or topic metadata. Returns `false` if `deadline` passes
+    /// first, and `true` once the record is accepted or reported as failed under the caller's record `number`.
     #[cold]
     fn send_waiting(
         &mut self,
@@ -254,6 +256,7 @@ impl<'a> BulkProducer<'a> {
                         });
                         match fetched {
                             None => return Ok(false),
+                            // An invalid partition fails only this record, in the attempt below.
                             Some(Ok(()) | Err(ClientError::Invalid(_))) => self.has_fetched_metadata = true,
                             Some(Err(error)) => return Err(error),
                         }
@@ -339,6 +342,7 @@ impl<'a> BulkProducer<'a> {
             }
 
             let (sender, done) = tokio::sync::oneshot::channel();
+            // Any record's future can wait for the batch, so use the first. Its timestamp is never read.
             run.batch.delivery(0, -1).on_batch_done(move || {
                 let _ = sender.send(());
             });
@@ -428,6 +432,7 @@ impl BulkDeliveryTracker {
     fn report_batch(&mut self, mut run: BulkProducerBatchRecords) {
         let written = self.report.written.entry(run.batch.partition());
         match (run.batch.written_base_offset(), &run.records[..]) {
+            // The batch was written as a whole, so the records' results need not be checked individually.
             (Some(base), [(first, _), ..]) => {
                 let last = run.records.last().map_or(*first, |(last, _)| *last);
                 let offset_of = |index: u32| base.map(|base| base + i64::from(index));
@@ -453,6 +458,7 @@ impl BulkDeliveryTracker {
             }
         }
 
+        // Reuse the allocation for a later batch.
         run.records.clear();
         self.spare_lists.push(run.records);
     }

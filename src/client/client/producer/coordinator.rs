@@ -124,6 +124,7 @@ impl TransactionManager {
             TxnRequest::End(request) => connection.call_at(request, version, timeout).await.map(TxnResponse::End),
         };
 
+        // Without a response, the coordinator may have moved, so look it up again too.
         let code = response.as_ref().map_or(ErrorCode::NOT_COORDINATOR, TxnResponse::error);
         if matches!(code, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             self.forget_coordinator(network, request);
@@ -161,6 +162,7 @@ impl TransactionManager {
         };
 
         if !network.view().brokers.contains_key(&node) {
+            // A request for no topics returns only the brokers, which supplies the coordinator's address.
             network.refresh(MetadataRequestScope::Topics(&[])).await?;
         }
         network.connection(node).await.inspect_err(|_| self.forget_coordinator(network, request))

@@ -247,6 +247,7 @@ impl BatchDeliveryHandle {
         Vec::new()
     }
 
+    /// Runs `callback` once the batch is done, following any merge or split. It never runs under the batch's lock.
     fn on_done(&self, callback: DeliveryCallback) {
         let mut state = self.state.lock();
         match &mut *state {
@@ -328,6 +329,7 @@ impl RecordDeliveryFuture {
         mark_observed: bool,
         on_pending: impl FnOnce(&mut Vec<Waker>),
     ) -> Option<Result<DeliveredRecord>> {
+        // Follow splits and merges to the batch that contains the record, translating the record's index.
         let mut batch = self.batch.clone();
         let mut index = self.index;
         loop {

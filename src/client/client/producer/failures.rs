@@ -98,6 +98,8 @@ impl UnreportedSendFailures {
         self.take(|_, batch| Arc::strong_count(batch) == 1)
     }
 
+    /// Removes the failed batches that `select` accepts, and counts the errors that the application has not observed,
+    /// by topic and kind.
     fn take(&mut self, select: impl Fn(Duration, &Arc<BatchDeliveryHandle>) -> bool) -> Vec<TopicSendFailureSummary> {
         let mut by_topic: BTreeMap<Arc<str>, Vec<TopicSendFailureSummary>> = BTreeMap::new();
         // A batch is pushed just before its result is set, so it may not be done yet.

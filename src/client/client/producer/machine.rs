@@ -144,10 +144,10 @@ impl ProducerStateMachine {
             return requests.into_iter().map(|(node, sent)| self.build_request(node, sent)).collect();
         };
 
-        let raises_epoch = transactions.handle_event(|transaction| transaction.raises_epoch());
+        let is_transaction_v2 = transactions.handle_event(|transaction| transaction.raises_epoch());
         let may_write = |topic: &str, partition| {
             // With transaction version 2, producing to a partition adds it to the transaction implicitly.
-            raises_epoch || {
+            is_transaction_v2 || {
                 let partition = TopicPartition::new(topic, partition);
                 transactions.handle_event(|transaction| transaction.may_write(&partition))
             }
@@ -158,7 +158,7 @@ impl ProducerStateMachine {
             transactions.handle_event(|transaction| transaction.on_batch_sent(now));
         }
 
-        let max_version = if raises_epoch { i16::MAX } else { LAST_TXN_V1_PRODUCE_VERSION };
+        let max_version = if is_transaction_v2 { i16::MAX } else { LAST_TXN_V1_PRODUCE_VERSION };
         let requests = requests.into_iter().map(|(node, sent)| self.build_request(node, sent));
         requests
             .map(|request| OutgoingProduceRequest { max_version: request.max_version.min(max_version), ..request })

@@ -313,8 +313,8 @@ impl Producer {
     /// transaction they left open.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] without a `transactional.id` or while a transaction is open; the coordinator's error after
-    /// `max.block.ms`.
+    /// [`ClientError::Invalid`] without a `transactional.id` or while a transaction is open; the coordinator's error
+    /// after `max.block.ms`.
     pub fn begin_transaction(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.call_transaction(TxnStateMachine::begin).await.inspect(|()| self.encoding_failures.lock().clear())
@@ -340,8 +340,8 @@ impl Producer {
     ///
     /// # Errors
     /// TRANSACTION_ABORTABLE if a record was not written, or if the transaction was open for longer than
-    /// `transaction.timeout.ms`: then nothing is committed, and the transaction must be aborted. PRODUCER_FENCED if another
-    /// producer has the same `transactional.id`.
+    /// `transaction.timeout.ms`: then nothing is committed, and the transaction must be aborted. PRODUCER_FENCED if
+    /// another producer has the same `transactional.id`.
     pub fn commit_transaction(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.check_encoding_failures();

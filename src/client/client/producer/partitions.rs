@@ -263,18 +263,19 @@ impl ProduceBatchScheduler {
         let may_raise = epoch_bump == EpochBump::Allowed;
 
         self.partitions.iter_mut().for_each(PartitionProduceState::set_aside_after_removal);
-        let ended: Vec<usize> =
+        let gapped_slots: Vec<usize> =
             (0..self.partitions.len()).filter(|slot| self.partitions[*slot].needs_epoch()).collect();
         self.has_gaps = self.partitions.iter().any(PartitionProduceState::has_gap);
         let Some(mut identity) = self.identity else {
-            self.producer_id_request.is_needed |= may_raise && !ended.is_empty();
+            self.producer_id_request.is_needed |= may_raise && !gapped_slots.is_empty();
             return;
         };
 
-        if ended.iter().any(|slot| self.partitions[*slot].identity() == Some(identity)) {
+        if gapped_slots.iter().any(|slot| self.partitions[*slot].identity() == Some(identity)) {
             if !may_raise {
                 return;
             }
+            // The epochs are exhausted, so a new producer id is needed.
             if identity.epoch == i16::MAX {
                 self.identity = None;
                 self.producer_id_request.is_needed = true;
@@ -285,7 +286,7 @@ impl ProduceBatchScheduler {
             self.identity = Some(identity);
         }
 
-        for slot in ended {
+        for slot in gapped_slots {
             for (sealed, error) in self.partitions[slot].reset_sequence(identity) {
                 self.fail_out_of_sequence(sealed, error);
             }
@@ -340,6 +341,7 @@ impl ProduceBatchScheduler {
 
             match next {
                 PartitionSendAction::Batch(sealed) => {
+                    // Without sequence numbers, newer batches could overtake one that is rejected as too large.
                     if !self.config.idempotent && self.config.acks != 0 {
                         self.partitions[slot].hold_if_size_is_untested(&sealed);
                     }
@@ -366,6 +368,7 @@ impl ProduceBatchScheduler {
         partitions.for_each(|partition| partition.coalescing.set_limit(size));
     }
 
+    /// Requests metadata for a partition that has batches but no known leader. Fails the batches if it was deleted.
     fn note_leaderless(&mut self, slot: usize, view: &MetadataSnapshot) {
         let partition = &mut self.partitions[slot];
         if partition.oldest_created_at().is_none() {
@@ -420,6 +423,7 @@ impl ProduceBatchScheduler {
             match topics.iter_mut().find(|topic| *topic.name == *queue.topic) {
                 Some(topic) => topic.partition_data.push(data),
                 None => {
+                    // Newer versions identify topics only by id, so an unknown id requires one that uses names.
                     if topic_id.is_zero() {
                         max_version = TOPIC_IDS - 1;
                     }

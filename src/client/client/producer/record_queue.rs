@@ -112,6 +112,7 @@ impl ProducerBacklog {
         record: &ProducerRecord<'_>,
         taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<Option<RecordDeliveryFuture>> {
+        // A record must not overtake the queued records of its topic.
         let has_backlog = {
             let backlog = self.state.lock();
             !backlog.by_topic.is_empty() && backlog.by_topic.contains_key(record.topic)
@@ -140,6 +141,7 @@ impl ProducerBacklog {
         self.enqueue(record, Some(payload), taken)
     }
 
+    /// Copies a record into its topic's backlog, and starts a task to drain that backlog if none is running.
     #[cold]
     fn enqueue(
         self: &Arc<Self>,
@@ -168,6 +170,7 @@ impl ProducerBacklog {
         let size = queued.size();
         let limit = config.buffer_memory;
         let mut backlog = self.state.lock();
+        // An empty backlog accepts a record of any size.
         if backlog.bytes > 0 && backlog.bytes + size > limit {
             drop(backlog);
             return Err(self.producer.report_rejection(ClientError::BufferFull { limit, after: None }));

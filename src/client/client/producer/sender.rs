@@ -304,6 +304,7 @@ impl ProducerSender {
     ) {
         self.count_response(now, &sent, &result);
         self.brokers.on_request_completed(&self.network, node, now, result.as_ref().err());
+        // A broker that fails or times out may be isolated, so prefer other brokers for metadata.
         let should_deprioritize = match &result {
             Err(error) => error.wants_metadata(),
             Ok(response) => {
@@ -321,6 +322,7 @@ impl ProducerSender {
         self.machine.on_produce_response(now, sent, result);
     }
 
+    /// Updates the cached metadata with the new leaders that a response reports (KIP-951).
     fn note_leaders(&self, response: &ProduceResponse) {
         for topic in &response.responses {
             for result in topic.partition_responses.iter().filter(|result| result.current_leader.leader_id >= 0) {

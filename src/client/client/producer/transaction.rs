@@ -249,6 +249,7 @@ impl TxnStateMachine {
         let rejection = match &self.phase {
             _ if self.fatal_error.is_some() => self.fatal_error.clone(),
             TransactionPhase::Idle | TransactionPhase::Ended { .. } => None,
+            // The previous transaction's outcome is unknown and no caller waits for it, so abort it first.
             TransactionPhase::Ending { waiting: None, .. } => {
                 self.unresolved_commit_flag = Some(false);
                 self.needs_new_epoch = !self.raises_epoch;
@@ -335,6 +336,7 @@ impl TxnStateMachine {
             self.abandon();
         }
 
+        // After a stale epoch, the commit proceeds as an abort, to tell a timeout from being fenced.
         let cannot_commit = committed && self.must_abort() && !self.probe_for_timeout();
         let result = match self.phase {
             _ if self.fatal_error.is_some() => Err(self.rejection_error()),
@@ -354,6 +356,7 @@ impl TxnStateMachine {
             TransactionPhase::Ending { waiting: Some(_), .. } => {
                 Err(ClientError::invalid("the transaction is already ending"))
             }
+            // An earlier call gave up waiting, but its request has succeeded since.
             TransactionPhase::Ended { .. } => {
                 self.phase = TransactionPhase::Idle;
                 Ok(())

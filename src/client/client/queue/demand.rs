@@ -96,6 +96,7 @@ impl ShareFetchDemand {
             self.recent_takes.pop_front();
         }
 
+        // Prefetch as many records as were taken recently, plus one for each waiting caller.
         let recent: usize = self.recent_takes.iter().map(|(_, count)| count).sum();
         let batch = if self.is_urgent() { self.batch_size } else { 0 };
         let wanted = (recent + self.waiting_callers).max(batch).min(max_records);
@@ -112,6 +113,7 @@ impl ShareFetchDemand {
         let records = wanted - available;
         let mut should_wait = true;
         if let Some(position) = position {
+            // Brokers that have records take turns. The next is the first one without an outstanding request.
             let turn = self.brokers_with_records.iter().position(|(_, records)| *records == 0);
             if turn != Some(position) {
                 return None;

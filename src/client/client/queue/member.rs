@@ -124,7 +124,7 @@ impl ShareConsumerInner {
     /// is assigned all partitions.
     async fn advance(self: &Arc<Self>, member: &mut ShareMembership) -> Result<Duration> {
         let clock = &self.network.connector().clock;
-        let (over_at, has_locks, assigned_count) = {
+        let (demand_lapses_at, has_locks, assigned_count) = {
             let state = self.state.lock();
             let has_locks = !state.locks.is_empty()
                 || !state.acknowledging_brokers.is_empty()
@@ -132,7 +132,8 @@ impl ShareConsumerInner {
             (state.demand.lapses_at(), has_locks, state.assigned.len())
         };
 
-        let is_busy = over_at.is_some_and(|over_at| over_at <= clock.monotonic());
+        // Demand has lapsed: the caller has not asked for a job for a while.
+        let is_busy = demand_lapses_at.is_some_and(|demand_lapses_at| demand_lapses_at <= clock.monotonic());
         if is_busy && !has_locks {
             self.leave(member).await;
             *member = ShareMembership { is_group_configured: member.is_group_configured, ..ShareMembership::default() };
@@ -148,8 +149,8 @@ impl ShareConsumerInner {
         }
 
         let has_all_leaders = self.read_from_leaders().await?;
-        let wake_at = match over_at {
-            Some(over_at) if !is_busy => over_at.min(member.next_heartbeat_at),
+        let wake_at = match demand_lapses_at {
+            Some(demand_lapses_at) if !is_busy => demand_lapses_at.min(member.next_heartbeat_at),
             _ => member.next_heartbeat_at,
         };
         let delay = wake_at.saturating_sub(clock.monotonic());
@@ -163,6 +164,8 @@ impl ShareConsumerInner {
         topics.map(|topic| topic.partitions.len()).sum()
     }
 
+    /// Sends a heartbeat and applies its assignment. With member epoch 0, this joins the group. With `unsubscribes`,
+    /// the member gives up its partitions but stays in the group.
     async fn send_heartbeat(&self, member: &mut ShareMembership, unsubscribes: bool) -> Result<()> {
         // A member cannot join with an empty subscription.
         let unsubscribes = unsubscribes && member.epoch != 0;

@@ -320,6 +320,7 @@ impl ShareConsumer {
                 };
                 inner.wake_tasks();
 
+                // `Some(None)` means that the idle deadline cannot be set yet, so check again shortly.
                 let idle = async {
                     match until {
                         Some(Some(until)) => clock.sleep_until(until).await,

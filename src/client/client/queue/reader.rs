@@ -85,6 +85,7 @@ struct ShareFetchPartitionCache {
 }
 
 impl ShareFetchPartitionCache {
+    /// Returns the assigned partitions that `node` leads. Recomputes them only if the assignment or metadata changed.
     fn update(&mut self, inner: &ShareConsumerInner, node: NodeId) -> &BTreeSet<PartitionId> {
         let state = inner.state.lock();
         let assigned = state.assigned.clone();
@@ -182,6 +183,7 @@ impl ShareReader {
         set_pending(&mut state.acknowledging_brokers, node, self.acknowledge_request.is_some());
         if state.is_confirmed() {
             inner.acknowledgements_confirmed.notify_waiters();
+            // A record that may crash its worker is held back until no request is pending, so announce it now.
             if state.is_isolating() && state.fetching_brokers.is_empty() {
                 inner.record_arrived.notify_waiters();
             }
@@ -219,6 +221,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
     let mut partition_cache = ShareFetchPartitionCache::default();
     loop {
         let Some(inner) = weak.upgrade() else { return Ok(()) };
+        // Mark the revision as seen before reading the state, so that a later change ends the wait below.
         revisions.borrow_and_update();
         let now = network.connector().clock.monotonic();
 
@@ -360,6 +363,7 @@ impl ShareConsumerInner {
         for range in &data.acquired_records {
             state.locks.add(node, id, range.first_offset, range.last_offset, lock_duration, now);
         }
+        // Acquired offsets without a record, such as transaction markers, must be acknowledged too.
         for (first, last) in fetched.gaps {
             state.locks.acknowledge_range(id, first, last, AcknowledgeType::Gap);
         }
@@ -416,6 +420,7 @@ impl ShareConsumerInner {
             };
 
             let job_count = u64::try_from(report.last - report.first + 1).unwrap_or(0);
+            // A retry cannot help after a leader change, because the locks are lost with the old leader.
             let is_temporary = code.retriable() && !ClientError::kafka(code, "").wants_metadata();
             match (report.kind, code) {
                 (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.on_renewal_response(node, *report, true, now),

@@ -165,7 +165,7 @@ impl DeadLetterRedrive<'_> {
         Ok(true)
     }
 
-    /// Sends the letters one at a time, stopping at the first failure. Adds the offsets to commit to `passed`.
+    /// Sends the letters one at a time, stopping at the first failure. Adds the offsets to commit to `offsets`.
     async fn send_all(
         &mut self,
         batches: &[FetchedBatch],
@@ -185,6 +185,7 @@ impl DeadLetterRedrive<'_> {
         Ok(())
     }
 
+    /// Resends one dead letter to its original partition. Skips it if the original is gone or the broker rejects it.
     async fn send_one(&mut self, partition: &TopicPartition, letter: &RecordView<'_>) -> Result<()> {
         let origin = origin(letter).filter(|(name, _)| {
             self.partition_counts.get(&name.topic).is_some_and(|count| (0..*count).contains(&name.partition))

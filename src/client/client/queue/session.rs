@@ -55,6 +55,7 @@ impl ShareSession {
         limits: ShareFetchRequestLimits,
         config: &ShareConsumerConfig,
     ) -> ShareFetchRequest {
+        // The session remembers its partitions, so the request lists only the changes.
         let added = by_topic(partitions.difference(&self.partitions).map(|partition| (*partition, ())));
         let partition = |(partition_index, ())| FetchPartition { partition_index, ..Default::default() };
         let topics = added.into_iter().map(|(topic_id, partitions)| FetchTopic {
@@ -149,7 +150,7 @@ pub(super) struct ShareFetchedRecords {
 
 /// Extracts the records in the `acquired` ranges. The response may also contain records that were not acquired.
 ///
-/// Each batch is decompressed to find its records, but stays decompressed only until `room` bytes are used.
+/// Each batch is decompressed to find its records, but stays decompressed only within `decompression_budget` bytes.
 pub(super) fn acquired_records(
     partition: &Arc<TopicPartition>,
     records: &Bytes,

@@ -35,6 +35,7 @@ async fn watch(weak: Weak<ShareConsumerInner>, network: Arc<NetworkClient>, grou
         network.connector().clock.sleep(CHECK_INTERVAL).await;
         let Some(oldest) = oldest_jobs(&weak) else { return };
 
+        // Check only the jobs that were already the oldest in the previous round, and have not been reported.
         let mut slow = oldest.clone();
         slow.retain(|partition, offset| previous.get(partition) == Some(&*offset));
         slow.retain(|partition, offset| reported.get(partition) != Some(&*offset));

@@ -115,6 +115,8 @@ impl ShareConsumerState {
     /// Adds the records of a response.
     pub(super) fn add(&mut self, records: impl IntoIterator<Item = PrefetchedShareRecords>) {
         for ready in records {
+            // A suspect is a record that has used half of its delivery attempts, and may be crashing workers. Suspects
+            // go first, ordered by delivery count.
             let position = if self.is_suspect(ready.delivery_count) {
                 self.prefetched.iter().take_while(|known| known.delivery_count >= ready.delivery_count).count()
             } else {
@@ -123,6 +125,7 @@ impl ShareConsumerState {
             self.prefetched.insert(position, ready);
         }
 
+        // Hand other records back while a suspect is processed, so that a crash does not cost them a delivery attempt.
         let limit = self.limit();
         if self.is_over() {
             self.hand_back(|_| true);
@@ -144,6 +147,7 @@ impl ShareConsumerState {
         max_records: usize,
         now: Duration,
     ) -> Option<ShareFetchRequestLimits> {
+        // A suspect (a record that may crash its worker) is processed in isolation, so fetch nothing while one is next.
         if self.is_stopped || self.is_isolating() {
             return None;
         }
@@ -152,6 +156,7 @@ impl ShareConsumerState {
             return None;
         }
 
+        // Suspects tend to be adjacent, so fetch only for waiting callers after seeing one.
         let is_careful = self.was_last_suspect || !self.suspects.is_empty();
         let max_records = if is_careful { max_records.min(self.demand.waiting_callers()) } else { max_records };
         let ready = self.prefetched.iter().map(|ready| ready.records.len()).sum();

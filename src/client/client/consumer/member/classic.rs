@@ -161,6 +161,7 @@ impl ClassicMember {
         if matches!(self.rebalance, RebalanceProgress::Again(at) if at <= now) {
             self.join();
         }
+        // Heartbeats need a generation, and only one may be in flight.
         if self.generation >= 0 && self.heartbeat_ticket.is_none() && self.next_heartbeat_at <= now {
             self.send_heartbeat(now);
         }
@@ -236,6 +237,7 @@ impl ClassicMember {
     fn on_join_response(&mut self, response: &JoinGroupResponse, now: Duration) {
         match response.error_code {
             ErrorCode::NONE => {}
+            // The coordinator assigns a member id in the first response, and expects a second join with it (KIP-394).
             ErrorCode::MEMBER_ID_REQUIRED => {
                 self.member_id = response.member_id.to_string();
                 return self.join();
@@ -307,6 +309,7 @@ impl ClassicMember {
         match code {
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
                 self.end_membership(MemberRemovalReason::ByCoordinator(code));
+                // Lost partitions must be reported by a poll before the member rejoins.
                 if !self.is_assignment_lost {
                     self.join_again(now);
                 }
@@ -381,6 +384,7 @@ impl ClassicMember {
             Some(ErrorCode::ILLEGAL_GENERATION) if is_joining && !self.has_stale_generation => {
                 self.has_stale_generation = true
             }
+            // After a second such heartbeat, assume that the response was lost.
             Some(ErrorCode::ILLEGAL_GENERATION) if is_joining => self.join(),
             Some(code @ (ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID)) => {
                 self.end_membership(MemberRemovalReason::ByCoordinator(code));
@@ -453,6 +457,7 @@ impl ClassicMember {
         if self.common.settings.instance_id.is_some() {
             return;
         }
+        // Without an id, wait for the response to the JoinGroup in flight: `Err` holds that request's ticket.
         let member_id = match self.rebalance {
             _ if !self.member_id.is_empty() => Ok(self.member_id.clone()),
             RebalanceProgress::Requested { stage: RebalanceStage::Join, ticket, is_sent: true } => Err(ticket),
@@ -492,6 +497,7 @@ impl ClassicMember {
                 leave.member_id = Ok(response.member_id.to_string());
                 response.member_id.is_empty()
             }
+            // The JoinGroup failed, so there is no member id to leave with.
             _ if leave.member_id.is_err() => true,
             Ok(response) => !response.code().retriable(),
             Err(error) => !error.retriable(),
@@ -516,6 +522,7 @@ impl GroupMembership for ClassicMember {
         now: Duration,
     ) -> GroupMemberEffects {
         self.common.poll_timer = PollTimer::Now;
+        // The previous poll reported these as revoked, so the caller has had a chance to commit them.
         for name in std::mem::take(&mut self.revoked) {
             self.owned.remove(&name);
         }
@@ -574,6 +581,7 @@ impl GroupMembership for ClassicMember {
         let RebalanceProgress::Requested { stage, ticket: current, .. } = self.rebalance else {
             return self.run_timers(now);
         };
+        // Ignore the response to a request that has been superseded.
         if current != ticket {
             return self.run_timers(now);
         }
@@ -628,6 +636,8 @@ impl GroupMembership for ClassicMember {
         error: ClientError,
         now: Duration,
     ) -> (CommitErrorAction, GroupMemberEffects) {
+        // A commit may be repeated only if the member has owned all of its partitions since the commit's generation.
+        // Otherwise it could overwrite another member's progress.
         let is_kept = |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
         let keeps_all = !self.is_assignment_lost && partitions.iter().all(is_kept);
         let is_current = committer.member_id == self.commit_member_id && committer.generation == self.commit_generation;

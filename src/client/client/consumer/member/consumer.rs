@@ -153,6 +153,7 @@ impl ConsumerMember {
 
     /// Runs any timers that are due and returns the accumulated effects.
     fn run_timers(&mut self, now: Duration) -> GroupMemberEffects {
+        // Lost partitions must be reported by a poll before the member rejoins.
         if self.phase == GroupMemberPhase::Out && self.should_join && !self.is_assignment_lost {
             self.phase = GroupMemberPhase::Joining;
             self.last_sent_fields = None;
@@ -166,6 +167,7 @@ impl ConsumerMember {
             let is_unreported = self.last_sent_fields.as_ref().is_none_or(|reported| {
                 !reported.topics.eq(&self.topics) || !reported.owned.iter().eq(self.owned.keys())
             });
+            // Report changes without waiting for the interval, unless the member is backing off after a failure.
             let has_changed = self.heartbeat_failures == 0 && (self.must_acknowledge_assignment() || is_unreported);
             if has_changed || self.next_heartbeat_at <= now {
                 self.send_heartbeat();
@@ -182,6 +184,7 @@ impl ConsumerMember {
         self.common.take_effects(earliest([heartbeat_at, poll_deadline, leave_at]))
     }
 
+    /// Queues a heartbeat. As KIP-848 specifies, it omits the fields that are unchanged since the previous one.
     fn send_heartbeat(&mut self) {
         let is_join = self.phase == GroupMemberPhase::Joining;
         let settings = &self.common.settings;
@@ -233,6 +236,8 @@ impl ConsumerMember {
         }
     }
 
+    /// Handles a rejected heartbeat. Also tracks whether the coordinator may still list this member, which determines
+    /// whether the member must send a leave request.
     fn on_heartbeat_error(
         &mut self,
         response: &ConsumerGroupHeartbeatResponse,
@@ -245,6 +250,7 @@ impl ConsumerMember {
             .for_request(ApiKey::ConsumerGroupHeartbeat);
 
         self.postpone_heartbeat(now);
+        // A rejected heartbeat did not add the member, so restore the state from before it was sent.
         self.may_be_listed = heartbeat.was_listed;
         match code {
             ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID => {
@@ -256,6 +262,7 @@ impl ConsumerMember {
                     self.next_heartbeat_at = now;
                 }
             }
+            // This member's own earlier join may hold the instance id, so leave to release it, and join again.
             ErrorCode::UNRELEASED_INSTANCE_ID if heartbeat.was_listed => {
                 self.begin_leaving(now);
                 self.should_join = true;
@@ -266,6 +273,7 @@ impl ConsumerMember {
                     self.end_membership(MemberRemovalReason::ByCoordinator(code));
                 }
             }
+            // The heartbeat may have taken effect despite the error.
             _ if error.retriable() => self.may_be_listed = true,
             _ => {
                 self.common.error = Some(error);
@@ -326,6 +334,7 @@ impl ConsumerMember {
 
     fn send_leave(&mut self, now: Duration) {
         let GroupMemberPhase::Leaving { ticket: None, attempts, at } = self.phase else { return };
+        // Wait for a join that is in flight, which could otherwise add the member again after it has left.
         if self.heartbeat.is_some() || at > now {
             return;
         }
@@ -398,6 +407,7 @@ impl GroupMembership for ConsumerMember {
         now: Duration,
     ) -> GroupMemberEffects {
         self.common.poll_timer = PollTimer::Now;
+        // The previous poll reported these as revoked, so the caller has had a chance to commit them.
         for id in std::mem::take(&mut self.revoked) {
             self.owned.remove(&id);
         }
@@ -511,6 +521,8 @@ impl GroupMembership for ConsumerMember {
         error: ClientError,
         now: Duration,
     ) -> (CommitErrorAction, GroupMemberEffects) {
+        // A commit may be repeated only if the member has owned all of its partitions since the commit's epoch.
+        // Otherwise it could overwrite another member's progress.
         let kept = self.owned.values().filter(|owned| owned.assigned_epoch <= committer.generation);
         let kept: BTreeSet<&TopicPartition> = kept.map(|owned| &owned.name).collect();
         let keeps_all = !self.is_assignment_lost && partitions.iter().all(|name| kept.contains(name));
@@ -532,6 +544,7 @@ impl GroupMembership for ConsumerMember {
                 self.end_membership(MemberRemovalReason::ByCoordinator(code));
                 CommitErrorAction::Refused(offsets::with_commit_advice(error))
             }
+            // The member has yet to join.
             _ if committer.generation < 0 => CommitErrorAction::Refused(error),
             _ => CommitErrorAction::Refused(
                 self.common.removal_error().unwrap_or_else(|| offsets::with_commit_advice(error)),

@@ -12,8 +12,9 @@
 //! - After a batch is rejected as too large, the limit drops to half of that batch's size.
 //! - A fast response disables coalescing until the next slow one. A throttled response disables it permanently.
 //!
-//! With a fast broker no batches wait, but a request per 16 KiB is expensive in CPU time. So once a partition has filled many
-//! batches, a batch that directly follows a full batch is allocated larger. It is still sent after `linger.ms`.
+//! With a fast broker no batches wait, but a request per 16 KiB is expensive in CPU time. So once a partition has
+//! filled many batches, a batch that directly follows a full batch is allocated larger. It is still sent after
+//! `linger.ms`.
 
 use std::ops::Range;
 use std::time::Duration;

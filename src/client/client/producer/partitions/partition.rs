@@ -128,7 +128,8 @@ pub(crate) struct PartitionProduceState {
     newest_written: Option<(BatchOrderKey, Option<Offset>)>,
     /// The newest sequenced batch that has failed. Cleared once a newer batch is written.
     sequence_gap: Option<BatchOrderKey>,
-    /// The oldest batch of this epoch from which invalid records were removed, and the error for records that fail as a result.
+    /// The oldest batch of this epoch from which invalid records were removed, and the error for records that fail as a
+    /// result.
     removed_records: Option<(BatchOrderKey, ClientError)>,
     /// The newest batch that was ever sent.
     last_sent: BatchOrderKey,
@@ -230,6 +231,7 @@ impl PartitionProduceState {
         }
         self.leader = context.leader;
 
+        // Retries go before new batches, but only after all older batches have completed, which preserves the order.
         if let Some(first) = self.retry_queue.front() {
             if self.in_flight.first().is_some_and(|oldest| *oldest < first.order) {
                 return PartitionSendAction::Later(None);
@@ -242,6 +244,7 @@ impl PartitionProduceState {
             }
         }
 
+        // New batches must wait for a sequence gap to be closed, and for a batch that may have to be split.
         if self.has_gap() || self.size_probe.is_some() {
             return PartitionSendAction::Later(None);
         }
@@ -262,6 +265,7 @@ impl PartitionProduceState {
                     self.next_sequence = 0;
                     self.is_producer_known = false;
                 }
+                // A broker that does not know the producer accepts any sequence number, so send one batch at a time.
                 Some(_) if !self.is_producer_known && !self.in_flight.is_empty() => {
                     return PartitionSendAction::Later(None);
                 }
@@ -286,6 +290,7 @@ impl PartitionProduceState {
         self.in_flight.first().is_some_and(|(oldest, _)| self.next_order - oldest >= DEDUPLICATION_WINDOW)
     }
 
+    /// Assigns the batch its sequence numbers, encodes it, and marks it as in flight.
     fn seal_batch(&mut self, waiting: UnsentBatch) -> PartitionSendAction {
         let UnsentBatch { mut builder, delivery, created_at, reserved_bytes, .. } = waiting;
         let record_count = builder.record_count();
@@ -302,6 +307,7 @@ impl PartitionProduceState {
         };
         self.queue.record_compression_ratio(uncompressed, bytes.len());
 
+        // The second component orders the parts if the batch is split later.
         let order = (self.next_order, 0);
         self.next_order += 1;
         self.last_sent = order;
@@ -476,8 +482,8 @@ impl PartitionProduceState {
 }
 
 impl SealedBatch {
-    /// Splits the batch into two that share its position and its sequence numbers. Neither part may be empty. The second part
-    /// takes over the reserved memory.
+    /// Splits the batch into two that share its position and its sequence numbers. Neither part may be empty. The
+    /// second part takes over the reserved memory.
     pub(super) fn split(&self, cut: BatchSplitPoint, options: BatchOptions) -> Result<[SealedBatch; 2], BatchError> {
         let first_count = cut.count() as i32;
         let counts = [first_count, self.record_count - first_count];

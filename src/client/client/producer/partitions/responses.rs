@@ -83,7 +83,8 @@ impl ProduceBatchScheduler {
         let partition = &mut self.partitions[slot];
         partition.coalescing.on_response(latency, is_throttled);
 
-        // Only sequence numbers keep the order if a large batch has to be split. Compressed batches hold more records anyway.
+        // Only sequence numbers keep the order if a large batch has to be split. Compressed batches hold more records
+        // anyway.
         let may_enlarge = self.config.idempotent && self.config.compression.codec() == Codec::None;
         if may_enlarge && sealed.record_count > 1 && sealed.bytes.len() > self.config.batch_size / 2 {
             partition.coalescing.count_full_batch();
@@ -97,6 +98,7 @@ impl ProduceBatchScheduler {
         }
     }
 
+    /// Completes, splits, retries or fails a batch, according to the broker's result for its partition.
     fn handle_partition_response(
         &mut self,
         now: Duration,
@@ -124,6 +126,7 @@ impl ProduceBatchScheduler {
         }
 
         let context: Arc<str> = format!("produce to {}", self.partitions[slot].name()).into();
+        // The broker may identify the records that caused the rejection (KIP-467), so that only those need to fail.
         let mut record_errors = BTreeMap::new();
         for record_error in &result.record_errors {
             if (0..sealed.record_count).contains(&record_error.batch_index) {
@@ -153,7 +156,8 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Fails the invalid records of a batch. The others are resent if that is safe, and otherwise fail with `collateral`.
+    /// Fails the invalid records of a batch. The others are resent if that is safe, and otherwise fail with
+    /// `collateral`.
     fn remove_invalid(
         &mut self,
         slot: usize,
@@ -186,6 +190,7 @@ impl ProduceBatchScheduler {
         self.partitions[slot].queue_retry(sealed);
     }
 
+    /// Completes a written batch. Its success also settles the older batches that were rejected as out of sequence.
     fn on_batch_written(
         &mut self,
         slot: usize,
@@ -238,6 +243,7 @@ impl ProduceBatchScheduler {
         let in_time = now < self.expires_at(slot, sealed.created_at);
         let partition = &mut self.partitions[slot];
         let is_out_of_sequence = self.config.idempotent && is_out_of_sequence(&error);
+        // The gap was left by removing invalid records from an earlier batch, so this batch is not at fault.
         if is_out_of_sequence && let Some(cause) = partition.removal_error_before(&sealed) {
             if !sealed.may_be_written {
                 return self.resend(slot, sealed);
@@ -263,6 +269,7 @@ impl ProduceBatchScheduler {
         }
         partition.last_error = Some(error.clone());
 
+        // No older batch can fill the gap, so this batch must wait for a new epoch.
         if is_out_of_sequence && is_oldest {
             partition.set_aside_out_of_sequence(sealed, error);
             self.has_gaps = true;

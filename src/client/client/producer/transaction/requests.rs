@@ -217,6 +217,7 @@ impl TxnRequestFactory<'_> {
             group_instance_id: committer.instance_id.as_deref().map(Str::from),
             topics: topics.collect(),
         };
+        // The newer version implies transaction version 2, so it may be used only if the cluster has that enabled.
         let max_version = if self.raises_epoch { COMMIT_BY_NAME } else { OLD_COMMIT };
         VersionedTxnRequest { request: TxnRequest::CommitOffsets(request), max_version }
     }

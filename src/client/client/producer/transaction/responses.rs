@@ -113,6 +113,7 @@ impl TxnStateMachine {
         self.current.may_have_late_requests = true;
     }
 
+    /// Applies the successful response to `step`. `sent_at` is when that request was sent.
     fn on_success(&mut self, step: InFlightTxnRequest, sent_at: Duration, response: TxnResponse) {
         match (step, response) {
             (InFlightTxnRequest::Features, TxnResponse::Features(response)) => {
@@ -122,6 +123,7 @@ impl TxnStateMachine {
             (InFlightTxnRequest::Init, TxnResponse::Init(response)) => {
                 self.identity = Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
                 self.needs_new_epoch = false;
+                // Check `transaction.version` again for the new epoch.
                 self.knows_protocol = false;
             }
             (InFlightTxnRequest::AddPartitions(partitions), _) => {
@@ -142,6 +144,7 @@ impl TxnStateMachine {
                 }
             }
             (InFlightTxnRequest::End { .. }, TxnResponse::End(response)) => {
+                // With transaction version 2, EndTxn returns the producer id and epoch for the next transaction.
                 if response.producer_id >= 0 {
                     self.identity =
                         Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
@@ -165,6 +168,7 @@ impl TxnStateMachine {
             // A transaction that has written nothing cannot have timed out.
             InFlightTxnRequest::CommitOffsets if is_fenced && self.current.started_at.is_none() => self.fence(),
             InFlightTxnRequest::CommitOffsets => self.fail(error),
+            // With transaction version 2, a stale epoch means either a timeout or fencing. An abort tells which.
             InFlightTxnRequest::End { committed: true }
                 if self.raises_epoch
                     && matches!(self.phase, TransactionPhase::Ending { .. })
@@ -183,9 +187,12 @@ impl TxnStateMachine {
         }
     }
 
+    /// Handles a non-retriable EndTxn failure. `committed` is the outcome that the request asked for, and
+    /// `has_response` is set if the error came from the coordinator.
     fn on_end_txn_rejected(&mut self, committed: bool, error: ClientError, has_response: bool) {
         match self.phase {
             TransactionPhase::Ending { committed: true, .. } => {
+                // If the commit may have taken effect, fail only the call, so that the caller can repeat the commit.
                 let is_unclear = if has_response {
                     error.code() == Some(ErrorCode::UNKNOWN_SERVER_ERROR)
                 } else {
@@ -193,6 +200,7 @@ impl TxnStateMachine {
                 };
                 if is_unclear { self.fail_waiting_call(error) } else { self.on_commit_rejected(error) }
             }
+            // The coordinator has no open transaction, so there is nothing left to abort.
             TransactionPhase::Ending { .. } | TransactionPhase::Beginning(_) if has_ended(&error) => {
                 self.unresolved_commit_flag = None;
                 if is_forgotten(&error) {

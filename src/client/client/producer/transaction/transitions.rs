@@ -53,11 +53,13 @@ impl TxnStateMachine {
             TransactionPhase::Open | TransactionPhase::Ending { waiting: Some(_), .. }
                 if !self.current.offsets.is_empty() =>
             {
+                // With transaction version 2, committing offsets adds the group to the transaction implicitly.
                 let is_added =
                     self.raises_epoch || self.current.offsets.front().is_some_and(|first| first.is_group_added);
                 Some(if is_added { InFlightTxnRequest::CommitOffsets } else { InFlightTxnRequest::AddOffsets })
             }
             TransactionPhase::Ending { committed, waiting: Some(_) } => {
+                // A probe sends an abort, whose result distinguishes a timeout from being fenced.
                 Some(InFlightTxnRequest::End { committed: committed && !self.current.is_probing_timeout })
             }
             _ => None,
@@ -86,6 +88,7 @@ impl TxnStateMachine {
                 self.current = CurrentTransaction::default();
                 self.complete_operation(waiting, Ok(()));
             }
+            // The transaction failed while its commit was pending. Reopen it so that the caller can abort it.
             TransactionPhase::Ending { committed: true, waiting: Some(waiting) }
                 if self.current.failure.is_some() && !self.current.is_probing_timeout =>
             {
@@ -93,6 +96,7 @@ impl TxnStateMachine {
                 let error = self.abortable_error();
                 self.complete_operation(waiting, Err(error));
             }
+            // The coordinator never learned of this transaction, so no EndTxn is needed.
             TransactionPhase::Ending { .. } if self.current.started_at.is_none() && self.current.offsets.is_empty() => {
                 self.on_transaction_ended()
             }
@@ -103,6 +107,8 @@ impl TxnStateMachine {
     /// Handles the end of the transaction.
     pub(super) fn on_transaction_ended(&mut self) {
         if let TransactionPhase::Ending { committed, waiting } = self.phase {
+            // Without transaction version 2, the epoch stays the same, so a delayed request could join the next
+            // transaction. A new epoch fences such requests.
             if self.current.may_have_late_requests && !self.raises_epoch {
                 self.unresolved_commit_flag = Some(false);
                 self.needs_new_epoch = true;
