@@ -130,6 +130,7 @@ pub fn by_schema<'a>(
             Err(reason) => groups.push(Group::Bad(row, reason.to_owned())),
         }
     }
+    // Tombstones are valid rows without value columns.
     groups.push(Group::Typed(nulls, Fields::empty(), Vec::new()));
 
     for (key, rows) in by_key {
@@ -142,6 +143,7 @@ pub fn by_schema<'a>(
             Err(error) => return Err(error.into()),
         };
 
+        // A Protobuf schema may define several messages, each with its own columns. Other formats have one group.
         let mut by_message: BTreeMap<&[u8], Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
         for (row, framed) in rows {
             let indexes = match *schema {
@@ -192,6 +194,7 @@ fn push_typed_groups(
     let mut pending = vec![(rows, fields)];
     while let Some((mut rows, fields)) = pending.pop() {
         let mut builder = SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
+        // Decode about `PIECE` bytes at a time to bound memory use, and queue the remaining rows.
         let mut count = 0;
         while count < rows.len() && builder.size() < infer::PIECE {
             let row = rows[count] as usize;

@@ -174,10 +174,12 @@ impl SchemaBuilder {
         self.rows += 1;
     }
 
+    /// Decodes one non-null value into the next row. On failure, adds no row and returns the reason.
     fn read(&mut self, value: &[u8], header: Option<&[u8]>) -> Result<(), String> {
         let form = self.schemas.form();
         if let Some(schema) = self.schemas.plain() {
             let data = schema.data(value).map_err(str::to_owned);
+            // Data without a registry has a single schema, so its plan is always at index 0.
             if self.plans.is_empty() {
                 let indexes = schema.message_indexes.clone();
                 let parsed = schema.parsed.clone();
@@ -215,6 +217,7 @@ impl SchemaBuilder {
         let plan = &mut self.plans[index];
         let read = plan.read.as_ref().map_err(Clone::clone)?;
         if let Read::Json(how) = read {
+            // Fast path: decode the JSON directly if it needs no rewriting or checks.
             if let (AsJson::Value(preparer), Part::Json(json)) = (how, &mut self.part)
                 && preparer.keeps_plain()
                 && self.byte_columns.is_empty()
@@ -242,6 +245,7 @@ impl SchemaBuilder {
         match read.decode(&plan.schema, data, cells, row) {
             Ok(grown) => self.cell_bytes += grown,
             Err(reason) => {
+                // Discard the partially decoded row.
                 for cells in cells.iter_mut() {
                     cells.truncate(row);
                 }
@@ -278,10 +282,13 @@ impl SchemaBuilder {
         if let Some(object) = object
             && !self.byte_columns.is_empty()
         {
-            let beside = self.changes.declared().cloned();
-            let own =
-                plan.map(|index| self.plans[index].declared_fields.clone()).filter(|own| !own.is_empty()).or(beside);
-            self.byte_columns.check(object, &own.unwrap_or_default(), &mut self.overflows)?;
+            // Use the fields that the registry schema declares, or else those of the schema embedded in the value.
+            let embedded_fields = self.changes.declared().cloned();
+            let declared_fields = plan
+                .map(|index| self.plans[index].declared_fields.clone())
+                .filter(|declared_fields| !declared_fields.is_empty())
+                .or(embedded_fields);
+            self.byte_columns.check(object, &declared_fields.unwrap_or_default(), &mut self.overflows)?;
         }
         if matches!(self.part, Part::Cells(_)) {
             self.switch_part().map_err(|error| error.to_string())?;
@@ -310,6 +317,8 @@ impl SchemaBuilder {
         })
     }
 
+    /// Returns the index of the decoding plan for a schema and its Protobuf message `indexes`, compiling it on first
+    /// use.
     fn plan(&mut self, key: SchemaKey, indexes: &[u8], schema: RegisteredSchema) -> usize {
         if let Some(index) = self.by_key.get(&(key, indexes.to_vec())) {
             return *index;
@@ -332,6 +341,7 @@ impl SchemaBuilder {
         let read = Read::compile(&schema.parsed, form, indexes, fields, cells, &mut omitted_fields);
         self.needs_wider_types |= read.is_err();
 
+        // If the caller selected the columns, top-level fields without a column are omitted on purpose.
         if self.origin != SchemaOrigin::Fields {
             omitted_fields.clear();
         }
@@ -375,6 +385,7 @@ impl SchemaBuilder {
             for plan in &mut self.plans {
                 if plan.read.as_ref().is_ok_and(|read| !matches!(read, Read::Json(_))) {
                     let read = Read::compile(&plan.schema, form, &plan.message_indexes, fields, cells, &mut Vec::new());
+                    // The first compilation already recorded the unmapped fields, so discard the duplicates.
                     cells.iter_mut().for_each(|cells| cells.take_unmapped_fields("", &mut Vec::new()));
                     plan.read = read.map_err(str::to_owned);
                 }
@@ -383,6 +394,7 @@ impl SchemaBuilder {
         Ok(())
     }
 
+    /// Converts a part (a run of rows handled by one decoder) to arrays, and collects its errors and overflows.
     fn end_part(&mut self, part: Part) -> Result<(), ArrowError> {
         let first_row = std::mem::replace(&mut self.rows_before_part, self.rows);
         if first_row == self.rows {
@@ -433,6 +445,7 @@ impl SchemaBuilder {
             return None;
         }
         let (path, kind) = types::find(self.target_schema.fields(), &misfit.field)?;
+        // A long value is truncated for display.
         let value = misfit.value.trim_end_matches("...");
         let is_valid = match kind {
             _ if self.schemas.form() == ColumnForm::Debezium || self.schemas.is_connect() => true,

@@ -291,6 +291,7 @@ impl ValueSchemas {
         keys.into_iter().collect()
     }
 
+    /// Fetches schemas concurrently into the cache. A missing or invalid schema is recorded, but is not an error here.
     fn request<'a>(&'a self, keys: &'a [SchemaKey]) -> BoxFuture<'a, Result<(), RegistryError>> {
         Box::pin(async move {
             let Catalog::Registry(client, _) = &self.catalog else { return Ok(()) };
@@ -315,6 +316,7 @@ impl ValueSchemas {
         Some((data?, framing::id_header(record.headers, self.form.header())))
     }
 
+    /// Counts a successful download, or caches a schema error so that the lookup is not repeated. Returns `found`.
     fn record_lookup(
         &self,
         key: &SchemaKey,

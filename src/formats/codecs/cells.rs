@@ -141,6 +141,7 @@ impl Cells {
             _ => Store::Null,
         };
 
+        // Estimate the bytes that one null cell occupies, for the memory budget.
         let width = match &store {
             Store::Struct(children) => 1 + children.iter().map(Cells::width).sum::<usize>(),
             Store::Fixed(width, _) => 1 + *width,
@@ -186,8 +187,8 @@ impl Cells {
         }
     }
 
-    /// Drains `unmapped_fields` from this column and its nested columns into `found`, as dotted paths. `name` is this column's
-    /// path.
+    /// Drains `unmapped_fields` from this column and its nested columns into `found`, as dotted paths. `name` is this
+    /// column's path.
     pub(crate) fn take_unmapped_fields(&mut self, name: &str, found: &mut Vec<String>) {
         found.extend(self.unmapped_fields.drain(..).map(|field| format!("{name}.{field}")));
         let fields = if let DataType::Struct(fields) = &self.kind { fields.clone() } else { Fields::empty() };
@@ -320,6 +321,7 @@ impl Cells {
                 let width = i32::try_from(width).unwrap_or(i32::MAX);
                 Arc::new(FixedSizeBinaryArray::try_new_with_len(width, Buffer::from_vec(bytes), nulls, self.len)?)
             }
+            // Null cells use key 0, so an all-null column still needs one dictionary value.
             Store::Symbols(keys, symbols) => {
                 let values =
                     if symbols.texts.is_empty() && !keys.is_empty() { vec![String::new()] } else { symbols.texts };

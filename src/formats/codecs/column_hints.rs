@@ -187,6 +187,7 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
         format!("{{{}}}", all.map(field).collect::<Vec<_>>().join(", "))
     }
 
+    /// Returns the `pyarrow` expression that constructs `kind`, such as `pa.list_(pa.int64())`.
     fn spelled(kind: &DataType, is_protobuf: bool) -> String {
         use DataType::*;
         let unit = |unit: &TimeUnit| format!("{:?}", unit.to_string().replace('µ', "u"));

@@ -63,6 +63,7 @@ pub(crate) fn joinable_columns(schema: &ParsedSchema, indexes: &[u8], form: Colu
             return Some(vec![field(KEY, json_schema::column_type(schema))].into());
         }
         ParsedSchema::Json(schema) if form == ColumnForm::Debezium => {
+            // Only a schema with an operation field describes a change event.
             return json_schema::columns(schema)
                 .find(debezium::OPERATION)
                 .map(|_| Connect::of_json_schema(schema).columns());

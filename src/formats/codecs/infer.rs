@@ -133,6 +133,7 @@ impl<'a> Sample<'a> {
             Ok(Some(object)) => {
                 self.objects.push(&object);
                 let declared = self.declared.get_or_insert_default();
+                // The row type is replaced only when the embedded schema changes, so merge its columns only then.
                 if previous_row != Arc::as_ptr(&self.changes.row) {
                     *declared = joined_fields(declared, &self.changes.row.columns());
                 }
@@ -166,6 +167,7 @@ impl<'a> Sample<'a> {
 
         let is_protobuf = versions.iter().all(|(parsed, _)| matches!(parsed, ParsedSchema::Protobuf(_)));
         let version_columns = versions.iter().filter_map(|(parsed, indexes)| match parsed {
+            // All Avro versions are merged together, at the position of the first one.
             ParsedSchema::Avro(_) => avro_columns(&avro_schemas.take()?, form),
             _ => joinable_columns(parsed, indexes, form),
         });

@@ -15,6 +15,7 @@ pub fn json_text(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Str
     let mut out = Vec::new();
     match schema {
         ParsedSchema::Avro(schema) => match schema.get(schema.root()) {
+            // Confluent's serializers write top-level bytes without a length prefix.
             root if root.kind == Kind::Bytes && root.logical().is_none() => {
                 texts::text(&texts::hex(framed.data), &mut out, 1)
             }

@@ -50,6 +50,8 @@ impl AsJson {
             }
             (_, ColumnForm::Debezium) => {
                 let fields = columns::columns(schema, indexes, ColumnForm::Value)?;
+                // A change event whose rows are not records, such as MongoDB's JSON strings, must be converted through
+                // JSON.
                 let is_change = fields.find(debezium::OPERATION).is_some();
                 (is_change && debezium::row_columns(&fields).is_none()).then_some(AsJson::Documents)
             }

@@ -27,6 +27,7 @@ pub async fn written_columns(
     mut columns: Vec<(usize, Field)>,
 ) -> Result<Vec<(usize, Field)>, Error> {
     let settings = registry.settings();
+    // A null type is harmless if a later schema version can replace it. Protobuf uses placeholder fields instead.
     if !columns.iter().any(|(_, column)| is_result(column) && has_null(column))
         || kind == SchemaType::Protobuf
         || settings.auto_register && !rejects_widening(registry, topic).await
@@ -42,6 +43,7 @@ pub async fn written_columns(
     }
 
     let latest = registry.latest(&settings.value_subjects.subject(topic, &record_name(topic))).await?;
+    // Omit the all-null columns that the schema lacks, so that they can be added once their types are known.
     if latest.is_some() || kind == SchemaType::Avro {
         let known = latest
             .and_then(|version| crate::columns::columns(&version.parsed, &[], ColumnForm::Value))

@@ -61,6 +61,7 @@ pub(crate) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
     }
 
     let mut digits = groups.iter().rev().map(|group| format!("{group:09}")).collect::<Vec<_>>().concat();
+    // A negative scale appends zeros. A positive scale needs at least one digit before the point.
     digits.push_str(&"0".repeat(usize::try_from(-scale).unwrap_or(0)));
     let scale = usize::try_from(scale).unwrap_or(0);
     let digits = format!("{:0>width$}", digits.trim_start_matches('0'), width = scale + 1);

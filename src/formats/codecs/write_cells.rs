@@ -71,6 +71,7 @@ pub fn recast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError
         return cast_with_options(column, kind, &CastOptions { safe: false, ..CastOptions::default() });
     }
 
+    // The type contains a union, so cast the children one by one and reassemble the array.
     let data = column.to_data();
     let parts = data.child_data().iter().zip(children(kind));
     let parts = parts.map(|(part, field)| Ok(recast(&make_array(part.clone()), field.data_type())?.to_data()));

@@ -96,6 +96,7 @@ impl<'a> Compiler<'a> {
             }
             (_, Some(Logical::Uuid), _) if is_text => true,
             (_, Some(Logical::Decimal { .. }), _) => column.is_numeric(),
+            // Unless conversion is enabled, a decimal column matches only a decimal field.
             _ if column.is_decimal() && !self.converts_decimals => false,
             (_, Some(Logical::Timestamp(..) | Logical::Date), _) if column.is_integer() => true,
             (Kind::Int | Kind::Long, ..) => {
@@ -185,11 +186,14 @@ impl<'a> Compiler<'a> {
             return Ok(View::Kinds(views));
         }
         match first_misfit {
+            // No type matched, so try writing the numbers as text.
             Some(_) if has_mixed_numbers(kinds, all) => self.compile_mixed(id, kinds, &DataType::Utf8),
             misfit => misfit.map_or(Ok(View::Kinds(views)), Err),
         }
     }
 
+    /// Returns the view that encodes `column` as a union, or `None` if no branch can store it. `whole` is the merged
+    /// type of all values at this position. If a branch fits only after schema changes, those changes are recorded.
     fn union(
         &mut self,
         id: TypeId,
@@ -225,6 +229,7 @@ impl<'a> Compiler<'a> {
         let mut field_misfit = None;
         let has_choice = has_several_candidates(schema, branch_ids, column);
         for (index, branch) in branch_ids.iter().enumerate() {
+            // Try each branch with a scratch compiler, so that the schema changes of rejected branches are discarded.
             let mut compiler = Compiler { changes: Vec::new(), ..*self };
             let view = match (schema.kind(*branch), column) {
                 (Kind::Record(record), DataType::Struct(fields)) => compiler.record(record, fields, whole, has_choice),
@@ -260,6 +265,7 @@ impl<'a> Compiler<'a> {
             (false, ..) => {}
         }
 
+        // A union with one non-null branch is just a nullable type, so no choice is made per row.
         if branches(schema, id).count() == 1 {
             return Ok(Some(fitting.pop().map_or(View::Nothing, |(_, view)| view)));
         }
@@ -283,6 +289,7 @@ impl<'a> Compiler<'a> {
 
         let merged_column =
             |column: &FieldRef| retyped(column, merged_part(all, Some(column.name()), column.data_type()));
+        // With this view, only the rows that lack the key match this record.
         let only_absent = |column: &FieldRef| {
             if has_choice && absent_id(column.data_type()).is_some() { Some(View::Kinds(Vec::new())) } else { None }
         };
@@ -315,6 +322,7 @@ impl<'a> Compiler<'a> {
             self.has_objects = was_in_objects;
 
             let is_optional = matches!(schema.kind(field.schema), Kind::Union(all) if all.len() > 1);
+            // An all-null column has no meaningful type, so write nulls rather than change the schema.
             if is_empty(column) && is_optional && (view.is_err() || self.changes.len() > change_count) {
                 self.changes.truncate(change_count);
                 view = self.compile_nested(field.schema, &DataType::Null, &DataType::Null);
@@ -341,6 +349,7 @@ impl<'a> Compiler<'a> {
             }
         }
 
+        // The columns that remain in `by_name` have no field yet.
         for column in columns.iter().filter(|column| by_name.contains_key(column.name())) {
             if let Some(view) = only_absent(column) {
                 fields.push(Member { name: column.name().clone(), index: by_name[column.name()], view });

@@ -47,6 +47,7 @@ pub(crate) fn put_default(
                 .ok_or("its default is not an enum symbol")?;
             long(out, index as i64);
         }
+        // JSON has no literals for NaN and the infinities, so such defaults are strings.
         (Kind::Float, Value::String(word)) => out.extend(word.parse::<f32>().map_err(|_| invalid())?.to_le_bytes()),
         (Kind::Double, Value::String(word)) => out.extend(word.parse::<f64>().map_err(|_| invalid())?.to_le_bytes()),
         (kind @ (Kind::Bytes | Kind::Fixed(_)), Value::String(text)) => {
@@ -58,6 +59,7 @@ pub(crate) fn put_default(
                 _ => run(out, &bytes),
             }
         }
+        // Each item of an array or map is written as a block of one. A count of 0 ends the sequence.
         (Kind::Array(kind), Value::Array(items)) => {
             for item in items {
                 long(out, 1);

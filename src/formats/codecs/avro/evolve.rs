@@ -36,6 +36,7 @@ pub(crate) fn changed(
         let fields =
             fields.ok_or_else(|| format!("{reason}, and it is defined in a referenced schema: update that schema"))?;
 
+        // Nested types are named after `path`, so extend it until it cannot collide with a name in the schema.
         let mut path = record.name.clone();
         while text.contains(&format!("\"{path}_{}", column.name())) {
             path.push('_');
@@ -47,6 +48,7 @@ pub(crate) fn changed(
             Some(field) if !is_new => {
                 let needs_doubles = has_fractions(column) && (converts_decimals || !has_decimal(column.data_type()));
                 let is_promoted = needs_doubles && promote(&mut field["type"], column.data_type());
+                // Replace the type only if it can be neither promoted to `double` nor widened from null.
                 if !is_promoted && !widen_null(&mut field["type"], &new_field["type"]) {
                     field["type"] = new_field["type"].clone();
                     field["default"] = Value::Null;
@@ -134,6 +136,8 @@ pub(crate) fn generate_schema(fields: &[&Field], name: &Name, alone: bool) -> Re
     Ok(schema)
 }
 
+/// Returns an Avro field for each column, nullable and with a null default. `record` prefixes the names of nested
+/// types, and `taken` contains the names already in use.
 fn generate_fields<'a>(
     fields: impl Iterator<Item = &'a Field>,
     record: &str,

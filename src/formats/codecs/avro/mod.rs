@@ -80,6 +80,7 @@ impl<'a, 's> Input<'a, 's> {
             }
 
             let count = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+            // Items such as nulls take no bytes, so a tiny input can claim a huge count. Charge before looping.
             self.budget.charge_work(count.saturating_sub(self.bytes.rest().len()).saturating_mul(STEP))?;
             self.budget.charge_work(count)?;
             self.budget.charge_growth(count.saturating_mul(width))?;
@@ -140,6 +141,7 @@ impl<'a, 's> Input<'a, 's> {
                 values.push(number);
             }
             (Read::Integer, Store::F64(values)) => match self.long()? {
+                // Accept only an integer that a double represents exactly. An overflow marks the column for widening.
                 number if number as f64 as i128 == i128::from(number) => values.push(number as f64),
                 _ => return cells.push_overflow(&self.budget),
             },
@@ -263,6 +265,7 @@ impl<'a, 's> Input<'a, 's> {
 /// magnitude reaches `limit`.
 #[inline]
 fn push_unscaled_decimal(bytes: &[u8], factor: i128, limit: i256, store: &mut Store) -> Option<()> {
+    /// Sign-extends or shortens `bytes` to `N` bytes. Returns `None` if the number does not fit.
     fn extended<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
         let sign = if bytes.first().is_some_and(|first| first & 0x80 != 0) { 0xff } else { 0 };
         let (extra, significant) = bytes.split_at(bytes.len().saturating_sub(N));

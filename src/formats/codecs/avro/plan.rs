@@ -165,6 +165,8 @@ pub(crate) fn whole(
 ) -> Decoded<Whole> {
     let targets = Targets::new(fields);
     let root = schema.root();
+    // A union with several non-null branches has one column per branch. Otherwise, a record's fields become the
+    // columns, and any other type goes in the `value` column.
     let is_choice = branches(schema, root).count() > 1;
 
     let mut compile_top = |id: TypeId| {
@@ -197,6 +199,7 @@ pub(crate) fn whole(
 /// Fails if the column cannot store values of that type.
 pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     let kind = cells.kind().clone();
+    // A struct whose fields are marked `BRANCH` represents a union, with one field per branch.
     let branch_columns = match &kind {
         DataType::Struct(fields) if fields.first().is_some_and(|field| field.metadata().contains_key(BRANCH)) => {
             Some(Targets::new(fields))
@@ -281,6 +284,7 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
         }
         (Kind::Float, Store::F32(_) | Store::F64(_)) => Read::Float,
         (Kind::Double, Store::F64(_)) => Read::Double,
+        // Confluent's serializers write top-level bytes without a length prefix.
         (Kind::Bytes, Store::Binary(_)) if id == schema.root() => Read::Rest,
         (Kind::Bytes, _) if id == schema.root() => return Err(MISFIT),
         (Kind::String, Store::Text(_)) | (Kind::String | Kind::Bytes, Store::Binary(_)) => Read::Bytes,
@@ -295,6 +299,7 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
             let DataType::Struct(fields) = &kind else { return Err(MISFIT) };
             Read::Record(record(schema, id, &Targets::new(fields), columns, &mut cells.unmapped_fields)?)
         }
+        // A string column can store any other value as JSON.
         (_, Store::Text(_)) => Read::Json(id),
         _ => return Err(MISFIT),
     })
@@ -310,6 +315,7 @@ pub(crate) fn record(
 ) -> Decoded<Fields> {
     let Kind::Record(record) = schema.kind(id) else { return Err("its schema is not a record") };
     let targets = targets.for_fields(record.fields.iter().map(|field| field.name.as_str()));
+    // Each writer field is either `Ok` with its column and plan, or `Err` with the type to skip.
     let mut written = Vec::with_capacity(record.fields.len());
     for field in &record.fields {
         written.push(match targets.field(&field.name) {

@@ -46,6 +46,7 @@ pub async fn avro_rows(
     alone: bool,
 ) -> Result<DeclaredRows, Error> {
     let attempt = |decimals| find(registry, topic, columns, alone, decimals);
+    // Prefer to keep decimals exact. Convert them to the field's numeric type only if that attempt is rejected.
     match attempt(Decimals::Keep).await {
         Err(Error::Invalid(_) | Error::Registry(RegistryError::Refused { .. }))
             if columns.iter().any(|(_, column)| has_decimal(column.data_type())) =>
@@ -63,6 +64,8 @@ enum Decimals {
     Convert,
 }
 
+/// Returns a row encoder for the subject's latest schema if the columns match it. Otherwise, registers a version that
+/// is evolved from that schema, or generated from the columns. See [`avro_rows`] for the parameters.
 async fn find(
     registry: &RegistryClient,
     topic: &str,
@@ -130,6 +133,7 @@ async fn find(
         }
     };
 
+    // Verify that the columns match the new schema before registering it.
     let ParsedSchema::Avro(schema) = &parsed else { return Err(invalid("its schema is not Avro".to_owned())) };
     let mut compiler = Compiler::new(schema, converts_decimals);
     let view = compiler.compile(schema.root(), &kind, &all);

@@ -35,6 +35,7 @@ impl Input<'_, '_> {
     /// JSON.
     pub(crate) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
         let schema = self.schema;
+        // `kinds` is a bit set of the JSON value kinds that the branch can produce, or 0 if it is never ambiguous.
         let kinds = json_kinds(self.schema.get(id));
         let branches =
             if let (Kind::Union(branches), 1..) = (schema.kind(union), kinds) { branches.as_slice() } else { &[] };
@@ -48,6 +49,7 @@ impl Input<'_, '_> {
         self.budget.charge_growth(name.len() + STEP)?;
         out.push(b'{');
         put_name(out, &name);
+        // Depth 0 would write a string without quotes, which is invalid inside the object.
         self.json(id, out, depth.max(1))?;
         out.push(b'}');
         Ok(())

@@ -88,6 +88,8 @@ fn grouped<'a>(named: impl Iterator<Item = (String, TypeInSchema<'a>)>) -> Vec<(
     groups
 }
 
+/// Returns one column type for `types`, the types that a position has across schema versions. A union with several
+/// non-null branches becomes a struct with one field per branch.
 fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let branch_types = types.iter().flat_map(|(schema, id)| branches(schema, *id).map(|branch| (*schema, branch)));
     if types.iter().all(|(schema, id)| branches(schema, *id).count() <= 1) {
@@ -123,6 +125,7 @@ fn key((schema, id): TypeInSchema<'_>) -> (usize, TypeId) {
     (std::ptr::from_ref(schema) as usize, id)
 }
 
+/// Returns the common column type of several non-union types, or the string type if they have none.
 fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let mut items = Vec::new();
     let mut values = Vec::new();
@@ -139,6 +142,7 @@ fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataTyp
         }
     }
 
+    // A list adds one level of Arrow nesting, and a map adds two.
     if !items.is_empty() {
         kinds.push(enclosing.inside(1, |enclosing| list(kind_of(&items, enclosing))));
     }

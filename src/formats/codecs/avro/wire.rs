@@ -17,6 +17,7 @@ pub(crate) fn run(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Writes a decimal's unscaled value: sign-extended to `size` bytes if given, otherwise in as few bytes as possible.
 pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) -> EncodeResult {
     let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xff };
+    // A leading byte is redundant if it only repeats the sign bit of the next byte.
     let is_extra = |index: usize| bytes[index] == sign && (bytes[index + 1] & 0x80 != 0) == (sign != 0);
     let start = (0..bytes.len() - 1).find(|index| !is_extra(*index)).unwrap_or(bytes.len() - 1);
     let significant = &bytes[start..];

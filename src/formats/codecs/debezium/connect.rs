@@ -69,6 +69,8 @@ impl Connect {
         Connect::of_node(schema, schema.root(), 0, &mut { MAX_TYPES }).row()
     }
 
+    /// Converts a JSON Schema node to a Kafka Connect type. `remaining` limits the number of nodes visited, because
+    /// references can be cyclic.
     fn of_node(schema: &JsonSchema, node: Node<'_>, depth: usize, remaining: &mut usize) -> Connect {
         *remaining = remaining.saturating_sub(1);
         if depth > MAX_DEPTH || *remaining == 0 {
@@ -96,6 +98,7 @@ impl Connect {
 
         match json["connect.type"].as_str().or(json["type"].as_str()).unwrap_or_default() {
             "array" => Connect::List(Box::new(convert(Node { value: &json["items"], ..node }))),
+            // Connect represents a map with non-string keys as a list of entries.
             "map" if json["items"].is_object() => {
                 Connect::List(Box::new(convert(Node { value: &json["items"], ..node })))
             }
@@ -121,6 +124,8 @@ impl Connect {
         }
     }
 
+    /// Returns the type for a Connect scalar. `name` is its logical type name, if any, which takes precedence over
+    /// `kind`.
     fn of_scalar(kind: &str, name: &Value, parameters: &Value) -> Connect {
         let name = name.as_str().unwrap_or_default();
         let number = |key: &str| parameters[key].as_i64().or_else(|| parameters[key].as_str()?.parse().ok());
@@ -217,6 +222,7 @@ impl Connect {
             (Connect::Plain(DataType::Float64), _)
                 if matches!(value, b"\"NaN\"" | b"\"Infinity\"" | b"\"-Infinity\"") =>
             {
+                // Strip the quotes, so that the decoder reads the word as a number.
                 out.extend_from_slice(&value[1..value.len() - 1]);
             }
             (Connect::Logical(Logical::Decimal { scale, .. }), Some(b'"')) => {
@@ -320,6 +326,7 @@ impl Changes {
 
         let mut change = raw::members(json).ok_or("it is not a JSON object")?;
         let mut row = row.unwrap_or(&Connect::Unknown);
+        // Unwrap the envelope that `JsonConverter` adds when schemas are enabled.
         if raw::get(&change, OPERATION).is_none() && change.iter().any(|(name, _)| name == "payload") {
             if let Some(schema) = raw::get(&change, "schema") {
                 if schema != self.schema {
@@ -342,6 +349,7 @@ impl Changes {
             return Err(FLATTENED);
         }
 
+        // A delete has only a `before` row. An update never falls back to `before`, which contains the old values.
         let is_update = || operation.get(1..operation.len() - 1) == Some(UPDATE);
         let before = || match raw::get(&change, "before") {
             Some(_) if is_update() => None,
@@ -352,6 +360,7 @@ impl Changes {
         let document = raw::string(content);
         let content = document.as_ref().map_or(content, |document| document.as_bytes());
         let mut fields = raw::members(content).ok_or("its row is not a JSON object")?;
+        // An event without a new row, such as a MongoDB update, carries its content in the `DETAILS` fields.
         if raw::get(&change, "after").is_none() {
             let details = DETAILS.iter().filter_map(|name| Some((Cow::Borrowed(*name), raw::get(&change, name)?)));
             let details: Vec<Member<'_>> = details.filter(|(name, _)| raw::get(&fields, name).is_none()).collect();
@@ -371,11 +380,12 @@ impl Changes {
             row.field(name, index).write(value, &mut out)?;
         }
 
-        if let Some(name) = &self.metadata_columns[0] {
+        let [operation_column, time_column] = &self.metadata_columns;
+        if let Some(name) = operation_column {
             raw::put_name(&mut out, name);
             out.extend_from_slice(operation);
         }
-        if let Some(name) = &self.metadata_columns[1]
+        if let Some(name) = time_column
             && let Some(source) = raw::get(&change, "source").and_then(raw::members)
             && let Some(time) = raw::get(&source, "ts_ms")
         {

@@ -227,6 +227,7 @@ impl Plan {
 
         let operation = number(message, OPERATION).ok_or(NO_CHANGE)?;
         let (row_name, row) = inner("after").ok_or(NO_CHANGE)?;
+        // Protobuf field numbers start at 1, so 0 stands for a missing field and never matches.
         let [before, after, source] = ["before", "after", "source"].map(|field| number(message, field).unwrap_or(0));
         let time = inner("source").and_then(|(_, source)| number(source, "ts_ms")).unwrap_or(0);
 
@@ -248,6 +249,8 @@ impl Plan {
                 let steps = if input.branch(schema.root())? == *record { steps.as_slice() } else { &[] };
                 for step in steps {
                     match step {
+                        // The operation decides which row is decoded, and it may come later. Save the position and
+                        // skip.
                         Step::Before(id) | Step::After(id) => {
                             rows[usize::from(matches!(step, Step::Before(_)))] = Some((input.bytes, *id));
                             input.skip(*id, 0)?;
@@ -267,6 +270,7 @@ impl Plan {
                 input.end()?;
 
                 let [after_start, before_start] = rows;
+                // Decode the first non-null row. An update never falls back to `before`, which contains the old values.
                 let before_start = if operation == Some(UPDATE) { None } else { before_start };
                 for (start, row_plan) in [(after_start, after), (before_start, before)] {
                     let (Some((start, id)), Some(row_plan)) = (start, row_plan) else { continue };
@@ -294,6 +298,7 @@ impl Plan {
             _ => Err(NO_CHANGE),
         }?;
 
+        // An event without a row leaves the row's columns unwritten, so fill them with nulls.
         cells.iter_mut().filter(|cells| cells.len() == row).for_each(Cells::push_null);
         Ok(grown)
     }

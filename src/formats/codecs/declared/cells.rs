@@ -105,6 +105,7 @@ impl<'a> Cells<'a> {
         take(datum)
     }
 
+    /// Calls `take` with the value in `row`, for the nested and rare types that `cell` does not handle inline.
     #[inline(never)]
     fn uncommon_cell(&self, row: usize, take: Take<'_>) -> EncodeResult {
         let range = |ends: &[i64]| ends[row] as usize..ends[row + 1] as usize;
@@ -147,6 +148,7 @@ impl<'a> Cells<'a> {
         (!has_null && !vector.has_nan()).then_some(vector)
     }
 
+    /// Calls `take` with the value in `row`, interpreting the column's physical type as `view` specifies.
     fn viewed_cell(&self, view: &View, row: usize, take: Take<'_>) -> EncodeResult {
         use DataType::*;
         let column = self.column;
@@ -166,6 +168,7 @@ impl<'a> Cells<'a> {
             (View::Single(_), Interval(IntervalUnit::MonthDayNano)) => {
                 let interval = column.as_primitive::<IntervalMonthDayNanoType>().value(row);
                 match interval.months {
+                    // A month has no fixed length, so only an interval without months is a duration.
                     0 => take(Datum::Duration(i128::from(interval.days) * DAY + i128::from(interval.nanoseconds))),
                     _ => self.mismatched_cell(row, take),
                 }
@@ -207,6 +210,8 @@ impl<'a> Cells<'a> {
 }
 
 impl<'a> Values<'a> {
+    /// Downcasts `column` once for its `view`, so that reading a row needs no type checks. Other combinations become
+    /// `Rare`, which is resolved row by row.
     fn new(view: &'a View, column: &'a ArrayRef) -> Values<'a> {
         use DataType::*;
         let longs = || &column.as_primitive::<Int64Type>().values()[..];

@@ -216,7 +216,9 @@ impl DeclaredSchema {
             .map_err(|problem| format!("the schema is not valid {kind}: {problem}"))?;
 
         let declared = DeclaredSchema::compiled(Arc::new(parsed), kind, declaration)?;
-        if named == Some(None) || declared.is_plain() {
+        // Formats without a registry have no schema ID, so their prefix is empty.
+        let is_plain_json = named == Some(None);
+        if is_plain_json || declared.is_plain() {
             declared.prefix.get_or_init(Vec::new);
         }
         Ok(declared)
@@ -310,6 +312,8 @@ impl DeclaredSchema {
 
             let mut references = Vec::<Reference>::new();
             let mut id = 0;
+            // Imports come first, so that each file can reference earlier ones. The schema itself is last, and sets
+            // `id`.
             for (name, text) in files.chain([(&subject, &self.declaration.text)]) {
                 let mut definition = Definition::new(self.kind, text);
                 let imports = ProtoFile::from_base64(text).and_then(|file| Some(file.ok()?.imports));
@@ -325,6 +329,7 @@ impl DeclaredSchema {
                         Err(error) => return Err(self.with_strategy_advice(error, registry, name).await.into()),
                     };
                 }
+                // A reference needs the import's version number, which only a lookup returns.
                 if !registry.settings().auto_register || *name != subject {
                     let version;
                     (id, version) = registry.look_up(name, &definition).await?;

@@ -23,7 +23,8 @@ pub struct DeclaredRows {
     /// The view of the single column if `is_single_column` is set, otherwise the view of a struct of all columns.
     view: View,
     is_single_column: bool,
-    /// With `is_single_column`, whether a null cell is encoded with the schema instead of producing a null record value.
+    /// With `is_single_column`, whether a null cell is encoded with the schema instead of producing a null record
+    /// value.
     writes_null: bool,
     warnings: Mutex<FieldWarnings>,
 }
@@ -146,6 +147,7 @@ impl RowWriter<'_> {
 
         let mut found = FieldWarnings::new();
         match (&self.field_order, self.cells.fields()) {
+            // Fast path: the columns were matched to the record's fields in advance.
             (Some((record, order)), Some(columns)) => {
                 let cells = order.iter().map(|index| index.map(|index| &columns[index].1));
                 write::write_row(declared, record, cells, row, out, &mut found).map_err(described)?;

@@ -19,6 +19,8 @@ use crate::avro::wire::{long, put_decimal};
 use crate::texts::{decimal, nanos};
 
 impl Writer<'_> {
+    /// Writes a scalar as the type of `node`, converting it if the coercion mode allows. Returns `None` if the value
+    /// does not fit.
     pub(super) fn scalar(&mut self, node: &Node, datum: Datum<'_>) -> Option<()> {
         let converts = self.coercion == TypeCoercion::Exact;
         match (&node.kind, datum) {
@@ -70,6 +72,7 @@ impl Writer<'_> {
                     _ => return None,
                 };
 
+                // A 256-bit decimal holds at most 76 digits.
                 let digits = NumberParts::parse(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
                 let bytes = i256::from_string(&digits)?.to_be_bytes();
                 match self.schema_type {
@@ -80,6 +83,7 @@ impl Writer<'_> {
             (Type::Bytes(size), Datum::Bytes(bytes)) => self.bytes(*size, bytes)?,
             _ if !converts => return None,
             (Type::Bytes(size), Datum::Uuid(bytes)) => self.bytes(*size, bytes)?,
+            // Bytes in JSON are hexadecimal strings.
             (Type::Bytes(size), Datum::Text(text)) if self.is_from_json => {
                 let digit = |digit: u8| char::from(digit).to_digit(16);
                 let byte = |pair: &[u8]| Some((digit(pair[0])? * 16 + digit(*pair.get(1)?)?) as u8);
@@ -155,6 +159,7 @@ impl Writer<'_> {
         match datum {
             Datum::Float(number) => (self.coercion != TypeCoercion::SchemaOrigin || !number.is_nan()).then_some(number),
             Datum::Int(number) if self.coercion != TypeCoercion::Own => {
+                // The cast back saturates, so `i128::MAX` would appear to round-trip although it is rounded.
                 Some(number as f64).filter(|double| *double as i128 == number && number != i128::MAX)
             }
             Datum::Digits(digits) if self.is_from_json => number::exact(digits.as_bytes()),
@@ -220,6 +225,7 @@ impl Writer<'_> {
             _ => return None,
         };
 
+        // Reject a value that is finer than the field's unit, rather than truncate it.
         if nanos % unit_nanos != 0 {
             return None;
         }
@@ -231,6 +237,7 @@ impl Writer<'_> {
                 // In Protobuf, a timestamp's nanoseconds are never negative, while a duration's have the sign of its
                 // seconds.
                 let seconds = if let Timestamp(..) = kind { nanos.div_euclid(SECOND) } else { nanos / SECOND };
+                // Field 1 is `seconds`, and field 2 is `nanos`.
                 put_number(self.out, 1, i64::try_from(seconds).ok()? as u64);
                 put_number(self.out, 2, (nanos - seconds * SECOND) as u64);
             }

@@ -126,9 +126,11 @@ pub(super) struct CompiledTypes {
 }
 
 impl CompiledTypes {
+    /// Compiles a schema into the format-independent types that the writer uses.
     pub(super) fn compile_schema(parsed: &ParsedSchema, declaration: &Declaration) -> Result<CompiledTypes, String> {
         let defaults = declaration.defaults.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let mut compiler = Compiler { nodes: Vec::new(), index_by_address: HashMap::new(), defaults, depth: 0 };
+        // These two nodes must come first, at the indexes `ANY` and `TEXT`.
         compiler.add(Type::Any, "a JSON-compatible value");
         compiler.add(Type::Text, "string");
 
@@ -274,6 +276,7 @@ impl Compiler {
         if self.depth == MAX_DEPTH {
             return Err(format!("the types of the schema are nested more than {MAX_DEPTH} deep"));
         }
+        // Reserve the index before compiling, so that a recursive type can refer to itself.
         let id = self.add(Type::Any, "");
         self.index_by_address.insert(address, id);
         self.depth += 1;
@@ -283,6 +286,7 @@ impl Compiler {
         Ok(id)
     }
 
+    /// Compiles an Avro type, and returns the index of its node.
     fn avro(&mut self, schema: &AvroSchema, id: TypeId) -> Result<usize, String> {
         let avro_type = schema.get(id);
         self.compile_once(std::ptr::from_ref(avro_type) as usize, &mut |this| {
@@ -344,6 +348,7 @@ impl Compiler {
         })
     }
 
+    /// Compiles the fields of a Protobuf message, whose full name is `scope`.
     fn fields(&mut self, schema: &ProtoSchema, scope: &str, message: &Message) -> Result<Vec<Field>, String> {
         let mut fields = Vec::new();
         for field in schema.fields(scope, message) {
@@ -354,6 +359,8 @@ impl Compiler {
             let is_message = matches!(schema.type_of(&field.kind, scope), Some((_, ResolvedType::Message(_))));
             let is_many = field.is_repeated() || matches!(field.kind, FieldType::Map(..));
 
+            // Decide what to write if a value lacks the field. A generated schema uses its model's defaults. Otherwise,
+            // an optional field is omitted.
             let missing = match &self.defaults {
                 Some(defaults) => defaults
                     .get(full(scope, &field.name))
@@ -379,6 +386,7 @@ impl Compiler {
         Ok(fields)
     }
 
+    /// Compiles a Protobuf field's type, ignoring its `repeated` label, and returns the index of its node.
     fn field_type(&mut self, schema: &ProtoSchema, scope: &str, kind: &FieldType) -> Result<usize, String> {
         Ok(match (kind, schema.type_of(kind, scope)) {
             (FieldType::Scalar(scalar), _) => self.scalar(*scalar),
@@ -446,6 +454,7 @@ impl Compiler {
         })
     }
 
+    /// Compiles the JSON Schema type `name` for `node`. A type that is left to the validator becomes `Type::Any`.
     fn json_type(&mut self, schema: &JsonSchema, node: json::Node<'_>, name: &str) -> Result<Type, String> {
         let value = node.value;
         let is_generated = self.defaults.is_some();
@@ -477,6 +486,7 @@ impl Compiler {
                         (false, true) => Missing::Json(property["default"].to_string()),
                         (false, false) => Missing::Bytes(Vec::new()),
                     };
+                    // An optional property that does not allow null is omitted when its value is null.
                     let omits_null = !is_required
                         && !is_generated
                         && property["type"].as_str().is_some_and(|type_name| type_name != "null");

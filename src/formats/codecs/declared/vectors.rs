@@ -52,6 +52,7 @@ pub(super) fn write_avro(nodes: &[Node], item: usize, vector: Vector<'_>, out: &
     true
 }
 
+/// Writes `items` as an Avro array in a single block. `branch` is the encoded union index that precedes each item.
 fn put_array<T: Copy, const N: usize>(
     items: &[T],
     branch: Option<u8>,
@@ -64,6 +65,7 @@ fn put_array<T: Copy, const N: usize>(
 
     let start = out.len();
     if let Some(branch) = branch {
+        // Filling with `branch` sets the first byte of every slot.
         out.resize(start + items.len() * (N + 1), branch);
         for (slot, item) in out[start..].chunks_exact_mut(N + 1).zip(items) {
             slot[1..].copy_from_slice(&encode(*item));

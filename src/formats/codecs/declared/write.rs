@@ -60,6 +60,7 @@ pub(super) struct Writer<'a> {
     attempts: usize,
 }
 
+/// Encodes `datum` as the schema's root type, and appends it to `out`. `fit` selects the allowed conversions.
 pub(super) fn write(
     declared: &DeclaredSchema,
     datum: Datum<'_>,
@@ -221,9 +222,11 @@ impl<'a> Writer<'a> {
         written
     }
 
+    /// Writes a union, wrapper, record, list or map as the type at index `id`.
     fn nested(&mut self, id: usize, datum: Datum<'_>) -> EncodeResult {
         match (&self.nodes[id].kind, datum) {
             (Type::Union(branches), _) => self.union(id, branches, datum),
+            // A Protobuf wrapper, such as `Int32Value`, stores its value in field 1.
             (Type::Wrapper(inner), _) => self.write_tagged(1, false, *inner, datum),
             (Type::Record(record), Datum::Map(parts, _)) => self.record(id, record, parts),
             (Type::List(item), Datum::List(parts)) => {
@@ -270,6 +273,7 @@ impl<'a> Writer<'a> {
             Ok(())
         })?;
 
+        // An Avro block starts with its item count, which zigzag encoding doubles. A zero byte ends the collection.
         if self.schema_type == Avro && count > 0 {
             self.insert(start, 2 * count);
         }
@@ -334,6 +338,8 @@ impl<'a> Writer<'a> {
         let tag_start = self.out.len();
 
         match (&node.kind, datum) {
+            // Length-delimited items cannot be packed, so each has its own tag. Protobuf ignores the brackets, `[0;
+            // 2]`.
             (Type::List(item), Datum::List(parts)) if wire_type(&self.nodes[*item]) == BYTES => {
                 if let Some(length) = node.length {
                     self.check_length(length, datum)?;
@@ -362,8 +368,10 @@ impl<'a> Writer<'a> {
         self.value(id, datum)?;
 
         match wire_type {
+            // An empty packed list is omitted, including its tag.
             _ if matches!(node.kind, Type::List(_)) && self.out.len() == start => self.out.truncate(tag_start),
             BYTES => self.insert(start, self.out.len() - start),
+            // The end-group wire type follows the start-group wire type.
             GROUP => put_varint(self.out, tag | (GROUP + 1)),
             _ => {}
         }
@@ -389,6 +397,7 @@ impl<'a> Writer<'a> {
 
         let walked = parts.each_field(&look_up, &mut |name, part| {
             let Datum::Text(name) = name else { return Err(format!(" has the name {name}: names must be text")) };
+            // Fields usually arrive in schema order, so try the next one before looking up the name.
             let is_next = fields.get(next).is_some_and(|field| field.name == name);
             let found = if is_next { Some(next) } else { record.by_name.get(name).copied() };
             let field_start = self.out.len();
@@ -442,6 +451,7 @@ impl<'a> Writer<'a> {
                 None => self.write_missing_field(field, first, fields)?,
             }
         }
+        // Only additional properties remain, which the schema does not name.
         written.for_each(|(_, bytes)| self.out.extend_from_slice(bytes));
         Ok(())
     }
@@ -543,11 +553,14 @@ impl<'a> Writer<'a> {
         written
     }
 
+    /// Writes a record field on the general path. `first` is the index in `written_fields` of the record's first field,
+    /// and `fields` are all of the record's fields.
     fn write_converted(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
         let has_floats = || matches!(self.declared.types.without_null(field.kind), Type::Float | Type::Double);
         match (datum, self.schema_type) {
             (Datum::Json(json), _) => self.json(json, &mut |this, datum| this.field(field, datum, first, fields)),
             (Datum::Null, _) if field.omits_null => Ok(()),
+            // pandas uses NaN for a missing value of any type.
             (Datum::Float(number), _)
                 if number.is_nan() && field.omits_null && self.coercion == TypeCoercion::Exact && !has_floats() =>
             {

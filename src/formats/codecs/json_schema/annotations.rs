@@ -173,6 +173,8 @@ impl Marks {
             }
         }
 
+        // A whole value is a top-level value that is not an object. It shares the `value` column with any property of
+        // that name, so the mark records which of the two the sample contained.
         let may_be_whole = || schemas.iter().any(|schema| !schema.root().value["type"].is_string());
         let mark = |name: &str, kind: &DataType| match (name, self.has_whole, self.has_property) {
             // A string keeps its quotes only as a whole value, not as a list item.

@@ -31,6 +31,7 @@ impl ByteColumns {
     /// Returns [`OVERFLOW`] if the object has non-binary values in binary columns, and adds those columns to
     /// `overflows`.
     pub(crate) fn check(&self, object: &[u8], declared: &Fields, overflows: &mut HashSet<Path>) -> Decoded {
+        // Parse the object lazily: it matters only if a binary column is not declared as bytes.
         let mut members = None;
         let mut found = Vec::new();
         for (index, column) in &self.0 {

@@ -40,6 +40,8 @@ pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
         });
     }
 
+    // The keyword counts how often the property has been widened. At the limit, the empty schema accepts any value,
+    // which stops the stream of new versions.
     let versions = property[INFERRED].as_u64()?;
     let mut wider = Some(either(property.clone(), &of_kinds(column))).filter(|wider| wider != property)?;
     if versions >= MAX_VERSIONS {
@@ -105,6 +107,7 @@ fn either(mut known: Value, generated: &Value) -> Value {
         // An empty dict may be either a map or an object.
         (Some("object"), Some("object")) if generated["properties"] == json!({}) => {}
         _ if is_map_as_list(&known, generated) => {}
+        // The types conflict, so fall back to the empty schema, which accepts any value.
         _ if known_type != generated_type || known[EXACT] != generated[EXACT] => return json!({}),
         (Some("array"), _) => widen(&mut known["items"], &generated["items"]),
         _ if generated["additionalProperties"].is_object() => {

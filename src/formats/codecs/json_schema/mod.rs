@@ -168,7 +168,9 @@ pub(crate) fn is_single(schema: &JsonSchema) -> bool {
 fn allows_other(schema: &JsonSchema, node: Node<'_>, remaining: &mut usize, depth: usize) -> bool {
     *remaining = remaining.saturating_sub(1);
     match node.value.get("type") {
+        // References can be cyclic, so the search is bounded.
         _ if *remaining == 0 || depth > 20 => false,
+        // A null alternative only makes the object nullable, but a schema that is only null counts as another type.
         Some(Value::String(name)) => name != "object" && (depth == 0 || name != "null"),
         Some(Value::Array(names)) => names.iter().all(|name| name != "object"),
         _ => {
@@ -265,6 +267,7 @@ fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, arou
             kinds.reduce(|one, other| joined(&one, &other)).unwrap_or(DataType::Utf8)
         }
         _ => properties(schema, node, around).map_or(DataType::Utf8, |fields| {
+            // Without a `type` keyword, non-object values are valid too. A marker field records that.
             let mark = marked(UNTYPED, DataType::Null, UNTYPED, "");
             DataType::Struct(fields.iter().cloned().chain([mark]).collect())
         }),
@@ -282,6 +285,7 @@ fn named(schema: &JsonSchema, node: Node<'_>, name: &str, around: &mut Schemas) 
         "object" if node.value[EXACT] == MAP && node.value["properties"].is_null() => around.inside(1, |around| {
             map(DataType::Utf8, kind_of(schema, Node { value: &node.value["additionalProperties"], ..node }, around))
         }),
+        // A value without a fixed structure gets `Utf8`, and is stored as JSON text.
         "object" if allows_no_property(node.value) => fieldless(DataType::Utf8),
         "object" => properties(schema, node, around).map_or(DataType::Utf8, DataType::Struct),
         "array" => match node.value.get("items") {

@@ -52,9 +52,9 @@ impl RowLayout {
 
         let parts = parts(schema, schema.root());
         let mark = Mark::from_column(column);
-        let is_declared = declares_value(schema);
+        let has_value_property = declares_value(schema);
         if is_single(schema) {
-            return if columns.len() == 1 && (mark.is_some() || !is_declared) {
+            return if columns.len() == 1 && (mark.is_some() || !has_value_property) {
                 RowLayout::Single
             } else {
                 RowLayout::Object
@@ -63,8 +63,8 @@ impl RowLayout {
 
         let names = || parts.iter().flat_map(|part| types(part.value));
         let lists_values = parts.iter().any(|part| part.value.get("enum").or(part.value.get("const")).is_some());
-        let names_others = lists_values || names().any(|name| name != "object");
-        match (mark, names_others, is_declared) {
+        let allows_non_objects = lists_values || names().any(|name| name != "object");
+        match (mark, allows_non_objects, has_value_property) {
             (_, false, _) if names().next().is_some() => RowLayout::Object,
             (Some(Mark::Text | Mark::Untyped), ..) | (None, false, true) => RowLayout::Object,
             (Some(Mark::Whole), ..) | (None, true, false) => RowLayout::Either,
@@ -106,6 +106,7 @@ impl<'a> Texts<'a> {
         let marked = Mark::from_column(column).map(|_| scanned_places(column).unwrap_or(Value::Bool(true)));
         let scanned = marked.as_ref().unwrap_or(scanned);
 
+        // A boolean applies to every nested position.
         let part = |child| if scanned.is_boolean() { scanned } else { child };
         let each = |keywords: &[&str], kind: &DataType, column: &Field| {
             let get = |part: &'a Value| {
@@ -197,6 +198,8 @@ impl<'a> Restorer<'a> {
             return Ok(());
         };
 
+        // A row in which only `value` is set may stand for a top-level non-object value. Try its string as embedded
+        // JSON first, then as it is, and take the first reading that the schema accepts.
         let whole = only_value(&members).and_then(|value| {
             let text = if self.has_json_value { None } else { json_in(value) };
             let readings = text.as_deref().map(str::as_bytes).into_iter().chain([value]);
@@ -245,13 +248,14 @@ fn put<'a>(texts: Option<&Texts<'a>>, name: &str, json: &[u8], context: &mut Con
         Some(Texts::Here(nodes, is_scanned)) => {
             let mut allows = |json: &[u8]| nodes.iter().any(|node| context.0.check(*node, json).is_ok());
             if let Some(text) = json_in(json).filter(|text| allows(text.as_bytes())) {
+                // Unquote only if the string is known to be JSON from a scan, or is invalid as a string.
                 if *is_scanned || !allows(json) {
                     return out.extend_from_slice(text.trim().as_bytes());
                 }
                 context.1.get_or_init(|| {
                     format!(
-                        "the text {text:.40} of {name:?} was written as a string, and the schema also allows it as JSON. \
-                         {ADVICE}. Or give the column the type pyarrow.json_(), with quotes around strings"
+                        "the text {text:.40} of {name:?} was written as a string, and the schema also allows it as \
+                         JSON. {ADVICE}. Or give the column the type pyarrow.json_(), with quotes around strings"
                     )
                 });
             }
@@ -275,6 +279,8 @@ fn put<'a>(texts: Option<&Texts<'a>>, name: &str, json: &[u8], context: &mut Con
     out.extend_from_slice(json);
 }
 
+/// Writes an object's members, restoring embedded JSON at the positions in `texts`. `around` is the name of the
+/// enclosing property, for warnings.
 fn put_members<'a>(
     texts: Option<&Texts<'a>>,
     around: &str,

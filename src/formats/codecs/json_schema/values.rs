@@ -80,6 +80,7 @@ struct Needs<'a> {
 }
 
 impl Preparer {
+    /// Creates a preparer for values of `schema`. If `alone` is set, the whole value goes in the column with that name.
     pub(crate) fn new(schema: &JsonSchema, alone: Option<&'static str>) -> Preparer {
         let mut new = Preparer {
             root: Expected::Typed,
@@ -96,6 +97,8 @@ impl Preparer {
         new
     }
 
+    /// Returns the handling that values of type `kind` need before decoding, where `Typed` means none. `name` is the
+    /// field's dotted path.
     fn expected(&mut self, kind: &DataType, name: &str) -> Expected {
         match kind {
             kind if *kind == STRING => Expected::String,
@@ -173,6 +176,7 @@ impl Preparer {
         let json = strandline_columns::data(data).trim_ascii();
         let check = || Validator::new(schema).check(schema.root(), json);
         let (root, alone) = match self.whole_value_field {
+            // A valid top-level value that is not an object goes in the `value` column.
             None if !json.starts_with(b"{") && json != b"null" && check().is_ok() => {
                 (if self.for_table { &Expected::Typed } else { &Expected::Any }, Some(VALUE))
             }
@@ -193,6 +197,7 @@ impl Preparer {
         let mut out = alone.map(|name| format!("{{\"{name}\":").into_bytes()).unwrap_or_default();
         let mut copied = 0;
         for part in needs.quoted {
+            // Each part is a subslice of `json`, so the pointer difference is its offset.
             let start = part.as_ptr() as usize - json.as_ptr() as usize;
             out.extend_from_slice(&json[copied..start]);
             quote(part, &mut out);
@@ -204,11 +209,13 @@ impl Preparer {
         Ok(Cow::Owned(out))
     }
 
+    /// Walks `value`, and records in `needs` the parts to quote and whether a string field contains a non-string.
     fn visit<'a>(&self, expected: &Expected, value: &'a [u8], needs: &mut Needs<'a>) {
         let is_string_of_json = || raw::string(value).is_some_and(|text| is_json(text.as_bytes()));
         match (expected, value.first()) {
             (_, None | Some(b'n')) | (Expected::String, Some(b'"')) => {}
             (Expected::String, _) => needs.has_non_string = true,
+            // In a column of JSON text, a string that looks like JSON keeps its quotes, so that "1" differs from 1.
             (Expected::Any, Some(b'"')) => needs.quoted.extend(is_string_of_json().then_some(value)),
             (Expected::Object(_, true), Some(b'"')) if !self.for_table => {
                 needs.quoted.extend(is_string_of_json().then_some(value));

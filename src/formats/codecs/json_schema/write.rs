@@ -101,6 +101,7 @@ pub async fn framing(
     let wider: Vec<_> = columns.iter().map(wider).collect();
     let depends_on_versions =
         wider.iter().any(Option::is_some) || columns.iter().any(|column| is_first_inferred(column, known));
+    // The compatibility level matters only if a property is widened here or may be widened later.
     let is_fixed = depends_on_versions && rejects_widening(registry, topic).await;
 
     let mut changes = Vec::new();
@@ -117,6 +118,7 @@ pub async fn framing(
         let is_lenient = false;
         let needs_rows =
             |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, layout).is_some();
+        // Validate each row only if the column types alone do not guarantee that it matches the schema.
         let is_checked = is_loose
             || matches!(&*reader, ParsedSchema::Json(reader) if needs_rows(reader))
             || !reader.differences(&schema, roles, is_lenient).is_empty();
@@ -207,6 +209,7 @@ fn row_schema(columns: &[&Field], described: &[Field], known: Option<&JsonSchema
 
     for column in columns.iter().filter(|column| is_inferred(column)) {
         if let Some(property) = generated.get_mut("properties").and_then(|all| all.get_mut(column.name())) {
+            // Mark the property as inferred, and as widened zero times so far.
             mark(property, 0);
         }
     }
@@ -283,6 +286,7 @@ pub async fn has_property(registry: &RegistryClient, topic: &str, name: &str) ->
 /// subschema has type null, and the third element contains the keywords that widen it.
 type Change<'a> = (&'a Value, Option<String>, Value);
 
+/// Converts schema changes to document edits. A change without a property name widens a null-typed subschema.
 fn edits(changes: Vec<Change<'_>>) -> DocumentEdits {
     let mut edits = DocumentEdits::new();
     for (object, name, property) in changes {
@@ -386,6 +390,7 @@ fn compare<'a>(
     changes: &mut Vec<Change<'a>>,
 ) -> Result<bool, String> {
     let is_null = |schema: &Value| schema["type"] == "null" || schema["type"] == json!(["null"]);
+    // Document 0 is the schema itself. The others are referenced schemas, which cannot be edited here.
     if is_null(node.value) && !is_null(generated) && node.document == 0 {
         changes.push((node.value, None, generated.clone()));
         return Ok(true);
@@ -496,6 +501,8 @@ impl<'a> RowValidator<'a> {
         self.validator.check(root, &buffer[start..]).map_err(|error| ValueMismatch(error.0))
     }
 
+    /// Copies `json` to `out` with the fixes that `node` calls for: drops disallowed null properties, converts lists of
+    /// pairs to maps, and unquotes JSON strings where an object or array is expected.
     fn repair(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
         let Some(node) = node else { return out.extend_from_slice(json) };
 
@@ -558,6 +565,7 @@ pub(super) fn value_schema(column: &Field) -> Value {
     schema
 }
 
+/// Returns the nullable JSON Schema for a column's type. The empty schema accepts any value.
 fn plain_schema(column: &Field) -> Value {
     use DataType::*;
     let kind = flat(column.data_type());

@@ -172,6 +172,7 @@ fn add_fields(
             None => message.fields.push(field),
             Some(existing) if (existing.label, &existing.kind) == (field.label, &field.kind) => {}
             Some(existing) => {
+                // The placeholder's type changes, so retire its number: old records use it with the old type.
                 message.reserved.push((existing.number, existing.number));
                 *existing = field;
             }
@@ -184,6 +185,7 @@ fn add_fields(
 /// Returns a field number above those of `message` and its `earlier` versions, outside their reserved ranges.
 fn next_field_number(message: &Message, earlier: &[&Message]) -> Result<i32, &'static str> {
     let versions = || earlier.iter().copied().chain([message]);
+    // Protobuf itself reserves the numbers 19000 to 19999.
     let highest = versions().flat_map(|version| &version.fields).map(|field| field.number).max().unwrap_or(0);
     let reserved = || {
         versions()

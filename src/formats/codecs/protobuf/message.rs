@@ -58,6 +58,8 @@ pub(crate) async fn choose<E: From<Error>>(
     }
 
     let used = names_of(registry, subject, newest.await?).await?;
+    // The first rule that matches any message applies. `used` names the messages in the topic's recent records, and the
+    // path `[0]` is the file's first message.
     let rules = [
         matching(&|candidate| candidate.fits && used.contains(&candidate.name)),
         matching(&|candidate| candidate.fits && !candidate.is_field_type),
@@ -70,6 +72,7 @@ pub(crate) async fn choose<E: From<Error>>(
 
     let names: HashSet<&str> = columns.iter().map(|(name, _)| *name).collect();
     let fitting_count = found.iter().filter(|candidate| candidate.fits).count();
+    // If no candidate fits, prefer the one that shares most field names. If all fit, prefer an exact field count.
     let rank = |candidate: &Candidate<'_>| match fitting_count {
         0 => candidate.message.fields.iter().filter(|field| names.contains(field.name.as_str())).count(),
         _ => usize::from(fitting_count == found.len() && candidate.message.fields.len() == names.len()),

@@ -106,12 +106,14 @@ impl<'s> Input<'s> {
                     let Value::Bytes(entry) = value else { return Err(WRONG_WIRE_TYPE) };
                     self.decode_map_entry(entry, key, &column.read, keys, values, depth)?;
                 }
+                // A JSON column is written below, from all occurrences of its field.
                 (Shape::Json, _) => {}
                 (Shape::Item { .. }, Store::List(_, items)) => self.decode_value(&column.read, value, items, depth)?,
                 _ => return Err(MISFIT),
             }
         }
 
+        // Complete the row. An absent field gets its default if it has no presence tracking, and null otherwise.
         for column in &plan.columns {
             let cells = &mut cells[column.index];
             match column.shape {
@@ -146,6 +148,7 @@ impl<'s> Input<'s> {
         Ok(())
     }
 
+    /// Decodes a map entry into `keys` and `values`. An absent key or value gets its type's default.
     fn decode_map_entry(
         &self,
         entry: &[u8],
@@ -189,6 +192,7 @@ impl<'s> Input<'s> {
             (Read::Enum(constants), Value::Varint(number), Store::Symbols(keys, symbols)) => {
                 let number = number as i32;
                 let key = constants.iter().find(|(constant, _)| *constant == number).map(|(_, key)| *key);
+                // A number that the enum does not define is kept as its digits.
                 keys.push(key.unwrap_or_else(|| symbols.key(&number.to_string())));
             }
             (Read::Name(constants), Value::Varint(number), Store::Text(run)) => {

@@ -129,6 +129,8 @@ impl Plan {
             if !seen_numbers.insert(number) || !seen_names.insert(&field.name) {
                 return Err("its schema has a duplicate field");
             }
+            // The fields of a `oneof` share a bit, and each embedded message gets one below. A bit that is seen twice
+            // while decoding means that the message may need merging.
             if let Some(oneof) = field.oneof {
                 bits.get_or_insert_default().insert(number, 63 - oneof % 64);
             }
@@ -144,6 +146,7 @@ impl Plan {
             };
             let is_single = !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
             let read = |kind, cells: &mut Cells| match read(schema, kind, scope, cells) {
+                // A placeholder field was created for an all-null column, so its type matters only if it has a value.
                 Err(_) if is_placeholder(message, &field.name) => Ok(Read::Overflow),
                 read => read,
             };
@@ -205,6 +208,7 @@ impl Plan {
     }
 }
 
+/// Returns the plan for decoding one value of type `kind` into `cells`. Fails if the column cannot store it.
 fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) -> Decoded<Read> {
     if let (FieldType::Scalar(Scalar::String), DataType::Decimal128(precision, scale)) = (kind, cells.kind()) {
         return Ok(Read::Decimal(*precision, *scale));
@@ -222,6 +226,7 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
                     Ok(Read::Time(1_000_000_000 / per_second(*unit), range_of(cells.kind())))
                 }
                 (Some(Special::Wrapper(scalar)), _) if can_store(cells, scalar) => Ok(Read::Wrapper(scalar)),
+                // A message without fields carries only its presence.
                 (None, DataType::Boolean) if schema.fields(name, message).next().is_none() => Ok(Read::Presence),
                 _ => whole(schema, name, message, cells),
             };

@@ -96,6 +96,7 @@ pub async fn protobuf_rows<E: From<Error>>(
                 Err(misfit) => check_can_register(registry, &subject, &misfit)?,
             }
 
+            // The columns do not match, so extend the message. Earlier versions show which field numbers were used.
             let history = registry.history(&subject).await.map_err(Error::from)?;
             let known = schema.message_at(&path).map(|(_, message)| message);
             let typed: Vec<DataType> =
@@ -168,6 +169,7 @@ fn compile_message(
 
         let is_enum = matches!(schema.type_of(&field.kind, scope), Some((_, ResolvedType::Enum(_))));
         let is_scalar = is_enum || matches!(field.kind, FieldType::Scalar(_));
+        // A plain field cannot represent null: it is required, or it has no presence tracking.
         let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
         let is_text = matches!(field.kind, FieldType::Scalar(Scalar::String)) && !field.is_repeated();
         let all = if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(all, Some(name), &kind) };
@@ -184,6 +186,7 @@ fn compile_message(
             Err(reason) => return Err(reason),
         };
 
+        // pandas conflates NaN and null, so convert to whichever of the two the field can store.
         let may_have_nan = kind.is_floating() || matches!(kind, DataType::Union(..));
         let view = match (is_plain, place.takes_nan()) {
             (true, true) if has_nan_as_null(column) => View::NullAsNan(Box::new(view)),
@@ -279,6 +282,7 @@ impl Place<'_> {
         })
     }
 
+    /// Returns the view that encodes a column as one value of type `kind`, or `None` if the column does not match.
     fn single(&self, kind: &FieldType, column: &DataType, all: &DataType) -> Result<Option<View>, String> {
         use DataType::*;
         let Place { schema, scope, field, .. } = *self;

@@ -95,6 +95,7 @@ impl Input<'_> {
         Ok(())
     }
 
+    /// Writes a field as JSON, from all of its occurrences on the wire. For a singular field, the last one wins.
     fn field_json(&self, field: &Field, scope: &str, values: &[Value<'_>], out: &mut Vec<u8>, depth: usize) -> Decoded {
         match &field.kind {
             FieldType::Map(key, value) => self.json_map(*key, value, scope, values, out, depth),
@@ -105,6 +106,7 @@ impl Input<'_> {
                     out.extend_from_slice(std::mem::replace(&mut separator, b","));
                     self.json_value(kind, scope, value, out, depth)
                 };
+                // Repeated numbers may be packed into one length-delimited value.
                 let packed = self.number_type(kind, scope);
                 for value in values {
                     match (packed, *value) {
@@ -145,6 +147,7 @@ impl Input<'_> {
             let mut name = Vec::new();
             scalar_json(key, own.unwrap_or(zero(key)), &mut name, 0)?;
             strandline_json::raw::put_name(out, &String::from_utf8_lossy(&name));
+            // An absent value has its type's default.
             let value = value.unwrap_or_else(|| self.number_type(kind, scope).map_or(Value::Bytes(&[]), zero));
             self.json_value(kind, scope, value, out, depth)?;
         }

@@ -39,6 +39,8 @@ pub(crate) fn columns(schema: &ProtoSchema, name: &str, message: &Message) -> Fi
     fields
 }
 
+/// Returns the Arrow fields for a message. A placeholder field, which was created for an all-null column, gets the null
+/// type.
 fn fields_of<'a>(
     schema: &'a ProtoSchema,
     name: &'a str,
@@ -68,6 +70,8 @@ fn fields_of<'a>(
     schema.fields(name, message).filter(|field| names.insert(&field.name)).map(column).collect()
 }
 
+/// Returns the Arrow type for one value of a Protobuf type. `enclosing` tracks the nesting, so that a recursive or very
+/// deep type becomes a string column.
 fn kind_of<'a>(
     schema: &'a ProtoSchema,
     kind: &'a FieldType,
@@ -86,6 +90,7 @@ fn kind_of<'a>(
                 Some(Special::Duration) => DataType::Duration(TimeUnit::Nanosecond),
                 Some(Special::Wrapper(scalar)) => scalar_type(scalar),
                 Some(Special::Json) => DataType::Utf8,
+                // A message without fields carries only its presence, unless it is a placeholder for an empty struct.
                 None if schema.fields(name, message).next().is_none() && !is_placeholder(message, "") => {
                     fieldless(DataType::Boolean)
                 }

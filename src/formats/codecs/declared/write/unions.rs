@@ -14,6 +14,7 @@ impl<'a> Writer<'a> {
         let has_choice = branches.len() > 1 + usize::from(null_index.is_some());
 
         let write_branch = |this: &mut Self, index: usize, datum: Datum<'_>| {
+            // Discard the output of a previous attempt.
             this.out.truncate(start);
             if this.schema_type == Avro {
                 long(this.out, index as i64);
@@ -74,6 +75,7 @@ impl<'a> Writer<'a> {
                 let written = write_branch(self, index, datum);
                 self.coercion = fit;
                 let Err(problem) = written else { return Ok(()) };
+                // Backtracking through nested unions can take exponential time, so the failed attempts are limited.
                 self.attempts += usize::from(is_nested && has_choice);
                 if self.attempts > MAX_ATTEMPTS {
                     return Err(problem);
