@@ -63,6 +63,7 @@ pub fn map_array(entry: FieldRef, sorted: bool, ends: Vec<i32>, pair: [ArrayRef;
     for (start, length) in maps.offsets().iter().zip(maps.offsets().lengths()) {
         let start = *start as usize;
         let end = start + length;
+        // Walk backwards, so that the last entry for each key is the one kept.
         for index in (start..end).rev().filter(|index| keys.is_valid(*index)) {
             is_kept[index] = if length < HASH_LOOKUP_THRESHOLD {
                 (index + 1..end).all(|other| keys.value(other) != keys.value(index))

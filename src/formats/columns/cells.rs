@@ -114,6 +114,7 @@ pub(crate) struct Object {
 }
 
 impl Column {
+    /// Creates an empty builder for `field`. `path` is the field's dotted name, for messages.
     fn new(field: &FieldRef, path: &str, rules: Rules) -> Column {
         use DataType::*;
         let kind = flat(field.data_type());
@@ -137,6 +138,7 @@ impl Column {
             _ => item_of(&kind).map_or(Cells::Unsupported, |item| Cells::Lists(Box::new(inner(item)), vec![0])),
         };
 
+        // Without a schema, the unit of a numeric timestamp is an assumption, so implausible values trigger a warning.
         let checks_unit = matches!(kind, Timestamp(..) | Date64) && !rules.has_schema;
         let nulls = NullBufferBuilder::new(0);
         let field = field.clone();
@@ -157,6 +159,7 @@ impl Column {
             }
             Cells::Objects(object) => object.fill_with_nulls(self.rows),
         }
+        // Non-null rows do not update the null buffer, so catch up first.
         if self.rows > self.nulls.len() {
             self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
         }
@@ -235,6 +238,7 @@ impl Column {
             has_more = json.more(close)?;
         }
 
+        // A list of the wrong length is reported as one mismatch, which replaces those of its items.
         if matches!(self.kind, DataType::FixedSizeList(_, size) if items.rows - first_item != size as usize) {
             items.truncate(first_item);
             notes.mismatches.truncate(misfit_count);
@@ -267,9 +271,11 @@ impl Column {
         Some(())
     }
 
+    /// Converts a JSON value to the column's type and appends it. Returns `None` if no conversion applies.
     fn convert(&mut self, value: &[u8], notes: &mut Notes) -> Option<()> {
         match &mut self.cells {
             Cells::Integers(cells, parse) => cells.push(parse.value(value)?.as_i128() as i64),
+            // The parser returns a double as its bit pattern.
             Cells::Doubles(cells, _, parse) => cells.push(f64::from_bits(parse.value(value)?.as_i128() as u64)),
             Cells::Numbers(cells, width, parse) => {
                 cells.extend_from_slice(&parse.value(value)?.to_le_bytes()[..*width])
@@ -331,6 +337,7 @@ impl Column {
         self.rows = rows;
     }
 
+    /// Returns the column as an array of its field's type.
     fn finish(mut self) -> Result<ArrayRef, ArrowError> {
         self.nulls.append_n_non_nulls(self.rows - self.nulls.len());
         let nulls = self.nulls.finish();
@@ -384,6 +391,8 @@ pub(crate) fn is_unreadable(value: &[u8]) -> bool {
 }
 
 impl Object {
+    /// Creates the builders for an object's `fields`. `prefix` is the object's dotted path. With `notes_others`, JSON
+    /// fields without a column are reported.
     pub(crate) fn new(fields: &Fields, prefix: &str, rules: Rules, notes_others: bool) -> Object {
         let columns = fields.iter().map(|field| Column::new(field, &format!("{prefix}{}", field.name()), rules));
         let has_aliases = fields.iter().any(|field| model::names(field).is_some());
@@ -414,6 +423,7 @@ impl Object {
         let mut guess = 0;
         for position in 0.. {
             let name_start = json.position();
+            // Fast path: objects usually repeat the previous object's names in order, so compare the raw bytes first.
             let column = match self.predicted_fields.get(position) {
                 Some((lead, column)) if (column.is_some() || !self.reports_unknown_fields) && json.lead(lead) => {
                     *column
@@ -428,6 +438,7 @@ impl Object {
 
             let index = index as usize;
             let column = &mut self.columns[index];
+            // The column already has a value in this row. The later value wins, unless its alias has a lower priority.
             if column.rows > row {
                 if rank > column.alias_rank {
                     json.skip()?;
@@ -474,14 +485,15 @@ impl Object {
     ) -> Option<Option<Target>> {
         let name = json.name()?;
         let mut column = self.find(&name, guess);
+        // A name with invalid UTF-8 or a NUL byte is sanitized in its column's name, so retry with that form.
         if column.is_none() && (self.reports_unknown_fields || !name.is_ascii() || name.contains(&0)) {
             let is_utf8 = str::from_utf8(&name).is_ok();
             let name = raw::lossy(name);
             column = self.find(column_name(&name).as_bytes(), guess);
             if column.is_some() && !is_utf8 {
                 notes.warnings.insert(format!(
-                    "the name of field {}{name} is not UTF-8, and of names that look the same only the last is read: read the \
-                     value as bytes, and decode it",
+                    "the name of field {}{name} is not UTF-8, and of names that look the same only the last is read: \
+                     read the value as bytes, and decode it",
                     self.prefix
                 ));
             }

@@ -52,6 +52,8 @@ impl Dates {
         self.has_other_text = self.has_other_text || self.add(string).is_none();
     }
 
+    /// Records the properties of a JSON string that is an ISO 8601 date or timestamp. Returns `None` if the string is
+    /// neither, or if no time unit can represent all strings so far.
     fn add(&mut self, string: &[u8]) -> Option<()> {
         let text = strandline_json::raw::string(string)?;
         let rest = after(text.as_bytes(), b"9999-99-99")?;

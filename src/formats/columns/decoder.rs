@@ -120,8 +120,8 @@ impl JsonBuilder {
         self.size
     }
 
-    /// Returns whether a column has accepted a value from which a wider type would be inferred: a number such as `2.0` as
-    /// an integer, a time as a date, or a time with a zone as one without.
+    /// Returns whether a column has accepted a value from which a wider type would be inferred: a number such as `2.0`
+    /// as an integer, a time as a date, or a time with a zone as one without.
     pub fn has_loose_values(&self) -> bool {
         self.notes.has_loose_values
     }
@@ -154,6 +154,7 @@ impl JsonBuilder {
                 self.push(None);
             }
         }
+        // Report the original bytes rather than the wrapped list.
         if let Some(error) = self.bad_values.get_mut(first_error) {
             error.bytes = value.to_vec();
         }
@@ -172,12 +173,14 @@ impl JsonBuilder {
         is_plain
     }
 
+    /// Decodes a value, which must be one JSON object or null, into the current row.
     #[inline]
     fn read(&mut self, value: &[u8]) -> Result<(), String> {
         let mut json = Reader::new(value);
         let read = match json.peek() {
             Some(b'{') => self.object.read(&mut json, self.rows, &mut self.notes),
             Some(b'n') => json.literal(b"null").map(|()| self.object.fill_with_nulls(self.rows)),
+            // Any other value is rejected. Skipping it first detects a syntax error.
             _ => json.skip().and(None),
         };
         if read.is_none() {
@@ -196,6 +199,7 @@ impl JsonBuilder {
         self.notes.omitted_fields.clear();
     }
 
+    /// Records the current row's errors and omitted fields. If `read` failed, the whole row becomes null.
     #[cold]
     fn report(&mut self, value: &[u8], read: Result<(), String>) {
         let row = self.rows;

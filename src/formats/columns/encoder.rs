@@ -159,6 +159,8 @@ macro_rules! with {
     }};
 }
 
+/// Returns the JSON writer for a non-nested, non-temporal column, or `None` if its type is unsupported. `extension` is
+/// the column's Arrow extension type name.
 fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> Option<Cells> {
     use DataType::*;
     let options = format.options;
@@ -256,6 +258,7 @@ fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> O
     })
 }
 
+/// Returns the JSON writer for a column of dates, times, timestamps, durations or intervals.
 fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
     let kind = column.data_type().clone();
     let data = column.to_data();
@@ -268,6 +271,7 @@ fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
                 with!(array = column, move |row| array_value_to_string(&array, row).map_err(|error| error.to_string()));
             return Some(fallible(move |row, out| shown(row).map(|text| write::text(&text, out))));
         }
+        // `Date64` counts milliseconds. `Date32` counts days, and does not use the unit.
         _ => TimeUnit::Millisecond,
     };
 
@@ -291,6 +295,7 @@ fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
     }))
 }
 
+/// Returns the JSON writer for a list, struct, map or union column, or `None` if a child type is unsupported.
 fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
     let encoder_for = |field: &FieldRef, column: &ArrayRef| Encoder::new(field, column, format);
 
@@ -319,6 +324,7 @@ fn nested_cells(column: &ArrayRef, format: Format) -> Option<Cells> {
                 separated(*b"[]", row * size..(row + 1) * size, out, |index, out| items.write(index, out))
             })
         }
+        // These structs came from dicts with different keys, so each row omits the keys that its dict lacked.
         DataType::Struct(fields) if fields.iter().any(|field| absent_id(field.data_type()).is_some()) => {
             let columns = column.as_struct().columns().to_vec();
             let ObjectEncoder(members) = ObjectEncoder::new(fields, &columns, format)?;

@@ -151,6 +151,8 @@ impl Inference {
             self.root.keep_dates_at(&paths);
         }
 
+        // A sparse struct with more cells than this is treated as a map. A sample gets its share of the fixed
+        // allowance.
         let max_cells = (CELLS_PER_BYTE * self.bytes).max(FREE_CELLS * self.rows / rows.max(self.rows).max(1));
         for field in &mut self.root.fields {
             field.kind.find_maps(self.rows, max_cells);
@@ -179,6 +181,7 @@ impl Kind {
         })
     }
 
+    /// Fixes this value's list and struct nesting to that of `kind`, so that values of another shape are ignored.
     fn keep_shape(&mut self, kind: &DataType) {
         match kind {
             DataType::List(item) => {
@@ -219,6 +222,7 @@ impl Kind {
                 }
             }
             Type::Object => self.observe_object(&raw::members(value).unwrap_or_default(), level, parses_dates),
+            // A whole number in floating-point notation, such as `1.0`, may still share a column with integers.
             Type::Double | Type::Json => match number::integer(value).map(Type::of_integer) {
                 Some(Type::Small) => {
                     value_type = Type::Small;
@@ -236,6 +240,7 @@ impl Kind {
         self.joined_type = join_json(self.joined_type, value_type).unwrap_or(Type::Json);
     }
 
+    /// Observes the members of an object at nesting depth `level`.
     fn observe_object(&mut self, members: &[Member<'_>], level: usize, parses_dates: bool) {
         if self.fields.len() > MAX_FIELDS {
             return;
@@ -249,6 +254,7 @@ impl Kind {
             indexes.push(self.field_index(name, indexes.last().map_or(0, |last| last + 1)));
         }
 
+        // For a duplicate name only the last value counts, so walk backwards and skip the fields already seen.
         for (index, (_, value)) in indexes.into_iter().zip(members).rev() {
             let field = &mut self.fields[index];
             if std::mem::replace(&mut field.last_object_number, self.object_count) != self.object_count {

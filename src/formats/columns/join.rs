@@ -40,6 +40,7 @@ fn join_ordered(one: &DataType, other: &DataType) -> Option<DataType> {
         (Null, kind) => kind.clone(),
         (Int32, Int64 | UInt32) | (UInt32, Int64) => Int64,
         (UInt32, UInt64) => UInt64,
+        // No integer type holds both negative numbers and the largest `u64`, which has 20 digits.
         (Int32 | Int64, UInt64) => Decimal128(20, 0),
         (Int32 | UInt32 | Float16 | Float32, Float16 | Float32 | Float64) => Float64,
         (Timestamp(one, zone), Timestamp(other, other_zone)) if zone == other_zone => {
@@ -74,6 +75,7 @@ pub fn join_json(one: Type, other: Type) -> Option<Type> {
     JOINS[one as usize][other as usize]
 }
 
+/// Joins two JSON types by applying the rules for Arrow types. Returns `None` if they conflict.
 fn join_as_arrow_types(one: Type, other: Type) -> Option<Type> {
     let column = |kind: Type| match kind {
         Type::Unknown => DataType::Null,
@@ -100,6 +102,8 @@ pub fn joined(one: &DataType, other: &DataType) -> DataType {
     join_schema_types(one, other, false)
 }
 
+/// Returns a column type for values of either type, falling back to strings. `is_protobuf` also allows the changes that
+/// are wire-compatible in Protobuf, such as boolean to integer and singular to repeated.
 fn join_schema_types(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
     use DataType::*;
     let inner = |one: &DataType, other: &DataType| join_schema_types(one, other, is_protobuf);

@@ -246,7 +246,8 @@ pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String
         DataType::Date32 if number <= LAST_DAY => return None,
         DataType::Date32 => {
             return Some(format!(
-                "field {path} is read as days since 1970, so {number} is after the year 9999: convert its numbers to dates"
+                "field {path} is read as days since 1970, so {number} is after the year 9999: convert its numbers to \
+                 dates"
             ));
         }
         DataType::Timestamp(TimeUnit::Second, _) => "seconds",
@@ -292,6 +293,7 @@ pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
                     after(field_name).is_some_and(|after| after.is_empty() || after.starts_with('.'))
                 };
                 let found = fields.iter().enumerate().filter(|(_, field)| is_prefix(field.name()));
+                // Field names may contain dots, so prefer the longest match.
                 let (index, field) = found.max_by_key(|(_, field)| field.name().len())?;
                 remaining.drain(..=field.name().len());
                 (index, field)
