@@ -50,8 +50,8 @@ pub struct DataWriter {
 }
 
 impl DataWriter {
-    /// Creates a writer for `schema` that produces files of about `full` bytes.
-    pub fn new(schema: Schema, by: Partitioning, full: usize) -> DataWriter {
+    /// Creates a writer for `schema` that produces files of about `file_bytes` bytes.
+    pub fn new(schema: Schema, by: Partitioning, file_bytes: usize) -> DataWriter {
         let mut properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::try_new(1).unwrap_or_default()))
             .set_statistics_enabled(EnabledStatistics::Chunk)
@@ -77,7 +77,7 @@ impl DataWriter {
             arrow: schema.to_arrow(),
             schema,
             partitioning: by,
-            target_file_bytes: full,
+            target_file_bytes: file_bytes,
             options,
             open_files: Vec::new(),
             closed_files: Vec::new(),
@@ -117,6 +117,7 @@ impl DataWriter {
         while start < rows {
             let row_partition = partition(start);
             let end = (start + 1..rows).find(|row| partition(*row) != row_partition).unwrap_or(rows);
+            // All rows belong to one partition, so the batch needs no copy.
             if start == 0 && end == rows {
                 return self.write_to(row_partition, &batch);
             }
@@ -131,6 +132,7 @@ impl DataWriter {
         Ok(())
     }
 
+    /// Appends `batch` to the partition's open file. `open_files` is ordered from least to most recently used.
     fn write_to(&mut self, partition: Option<i32>, batch: &RecordBatch) -> Result<(), IcebergError> {
         let mut writer = match self.open_files.iter().position(|(open, _)| *open == partition) {
             Some(index) => self.open_files.remove(index).1,
@@ -205,6 +207,7 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
         (kind, current) if kind == current => Ok(array.clone()),
         (DataType::Struct(fields), DataType::Struct(_)) => {
             let source = array.as_struct();
+            // A source column's key is `Ok(field ID)` if it has an ID, and `Err(name)` otherwise.
             let keys = source.fields().iter().map(|field| id(field).ok_or(field.name()));
             let columns_by_key: HashMap<Result<i32, &String>, &ArrayRef> = keys.zip(source.columns()).collect();
             let find = |field: &FieldRef| {
@@ -239,6 +242,7 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
             let nulls = source.nulls().cloned();
             Ok(Arc::new(MapArray::try_new(pair.clone(), offsets, pairs, nulls, *sorted)?))
         }
+        // A nested value without any typed leaf, such as an empty struct, is stored as JSON text.
         (DataType::Utf8, current) if current.is_nested() && is_untyped(current) => {
             Ok(Arc::new(as_json(array).map_err(ArrowError::JsonError)?))
         }
@@ -295,6 +299,7 @@ pub fn rows_before(
         let time =
             |row: usize| times.filter(|times| times.is_valid(row)).map(|times| times.value(row).div_euclid(1000));
         let rows = rows.filter(|(row, (partition, offset))| {
+            // From offset `from` onwards, only rows older than the timestamp `limit` are kept.
             let is_older =
                 |(from, limit): &(i64, i64)| *offset < from || time(*row as usize).is_none_or(|time| time < *limit);
             limits.end_offsets.get(partition).is_some_and(|end| *offset < end)
@@ -369,6 +374,8 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
             };
             let all_null = nulls == Some(column.num_values());
 
+            // Merge the bounds across row groups. A group that has values but no bounds makes the file's bounds
+            // unknown.
             summary.bounds = match (summary.bounds.take(), bounds) {
                 (None, bounds) if is_first => bounds,
                 (Some((low, high)), Some((other_low, other_high))) => Some((

@@ -97,6 +97,8 @@ impl ColumnAnnotations {
         self.settle_names_in(&mut schema.fields, first_new, Nesting::TopLevel);
     }
 
+    /// Renames the columns in `fields` whose names are invalid or collide, ignoring case, and recurses into nested
+    /// fields. Columns with IDs of at least `first_new` are new.
     fn settle_names_in(&mut self, fields: &mut [Field], first_new: i32, nesting: Nesting) {
         let is_top = nesting == Nesting::TopLevel;
         let mut taken: HashSet<String> = HashSet::new();
@@ -114,10 +116,12 @@ impl ColumnAnnotations {
             let is_valid = if field.id >= first_new {
                 !lower.is_empty() && clean(&field.name) == field.name
             } else {
+                // An existing name is invalid only if it reads as a path into a sibling column.
                 !lower.match_indices('.').any(|(at, _)| parents.contains(&lower[..at]))
             };
             is_valid && taken.insert(lower)
         };
+        // Reserve all valid names first, so that a replacement name cannot take one of them.
         let kept: Vec<bool> = fields.iter().map(&mut keeps_name).collect();
 
         for (field, is_kept) in fields.iter_mut().zip(kept) {

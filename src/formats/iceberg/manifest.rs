@@ -106,6 +106,7 @@ fn by_column(key: i32, value: i32, kind: &str) -> Value {
     json!({"type": "array", "logicalType": "map", "items": pair})
 }
 
+/// Returns the Avro schema of a manifest entry. The numbers are the field IDs in the Iceberg specification.
 fn entry_schema(spec: &PartitionSpec) -> Value {
     let partition = spec.fields.iter().map(|field| {
         let kind = match field.transform.as_str() {
@@ -140,6 +141,7 @@ fn entry_schema(spec: &PartitionSpec) -> Value {
     json!({"type": "record", "name": "manifest_entry", "fields": fields})
 }
 
+/// Returns the Avro schema of a manifest list entry. The numbers are the field IDs in the Iceberg specification.
 fn list_schema() -> Value {
     let summary = [
         required(509, "contains_null", "boolean".into()),
@@ -196,6 +198,7 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
     for entry in entries {
         let file = &entry.file;
         out.long(entry.status as i64);
+        // The sequence number is written twice: as the data sequence number and as the file sequence number.
         out.optional(entry.snapshot_id, Encoder::long);
         out.optional(entry.sequence_number, Encoder::long);
         out.optional(entry.sequence_number, Encoder::long);
@@ -262,10 +265,10 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
 
         let snapshot_id = input.optional(Decoder::long)?;
         let sequence_number = input.optional(Decoder::long)?;
-        input.optional(Decoder::long)?;
-        input.long()?;
+        let _file_sequence_number = input.optional(Decoder::long)?;
+        let _content_type = input.long()?;
         let path = input.text()?;
-        input.text()?;
+        let _file_format = input.text()?;
         let partition = if has_partition { input.optional(Decoder::int)? } else { None };
 
         let mut file =
@@ -305,6 +308,7 @@ pub fn write_list(
         out.text(&manifest.path);
         out.long(manifest.length);
         out.long(i64::from(manifest.spec_id));
+        // Content type 0 is a manifest of data files, as opposed to delete files.
         out.long(0);
         out.long(manifest.sequence_number);
         out.long(manifest.min_sequence_number);
@@ -314,6 +318,7 @@ pub fn write_list(
         out.optional(manifest.partitions, |out, (has_null, limits)| {
             out.list([(has_null, limits)].into_iter(), |out, (has_null, limits)| {
                 out.boolean(has_null);
+                // This is `contains_nan`. Partition values are integers, so they are never NaN.
                 out.optional(Some(false), Encoder::boolean);
                 out.optional(limits, |out, (low, _)| out.bytes(&low.to_le_bytes()));
                 out.optional(limits, |out, (_, high)| out.bytes(&high.to_le_bytes()));
@@ -339,7 +344,7 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
         let path = input.text()?;
         let length = input.long()?;
         let spec_id = input.int()?;
-        input.long()?;
+        let _content_type = input.long()?;
         let sequence_number = input.long()?;
         let min_sequence_number = input.long()?;
         let snapshot_id = input.long()?;

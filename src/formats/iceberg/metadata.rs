@@ -233,6 +233,7 @@ impl TableMetadata {
             current_schema_id: schema.id,
             schemas: vec![schema],
             default_spec_id: spec.spec_id,
+            // Iceberg's partition field IDs start at 1000.
             last_partition_id: spec.fields.last().map_or(999, |field| field.field_id),
             partition_specs: vec![spec],
             properties: BTreeMap::new(),

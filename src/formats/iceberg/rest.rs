@@ -32,6 +32,7 @@ pub fn stage(name: &str, own: &TableMetadata) -> Value {
 }
 
 /// Returns the commit that creates an empty table with the UUID assigned at staging. Field IDs are preserved.
+/// An ID of -1 refers to the schema, partition spec or sort order that was added last.
 pub fn create(own: &TableMetadata, uuid: &str) -> Value {
     json!({
         "requirements": [{"type": "assert-create"}],
@@ -82,11 +83,16 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
     }
 
     let Some((own, copy)) = parts(&own.location).zip(parts(&copy.location)) else { return TableOwner::Other };
-    match (copy.0 == own.0 || Some(copy.0) == replaced, copy.1 == own.1) {
+    let (own_cluster, own_table, _) = own;
+    let (copy_cluster, copy_table, _) = copy;
+    let is_same_cluster = copy_cluster == own_cluster || Some(copy_cluster) == replaced;
+    let is_same_name = copy_table == own_table;
+    match (is_same_cluster, is_same_name) {
+        // The copy is this very table, so there is no conflict to resolve.
         _ if own == copy => TableOwner::Other,
         (true, true) => TableOwner::EarlierTopic,
         (true, false) => TableOwner::OtherTopic,
-        (false, true) => TableOwner::OtherCluster(copy.0),
+        (false, true) => TableOwner::OtherCluster(copy_cluster),
         (false, false) => TableOwner::Other,
     }
 }
@@ -106,6 +112,7 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
     // Some catalogs use -1 for "no snapshot".
     let current = copy.current_snapshot_id.filter(|id| *id != -1);
     let is_ours = |id: i64| own.snapshots.iter().any(|snapshot| snapshot.snapshot_id == id);
+    // A copy that lags far behind may point to a snapshot that has since expired here, which is not a conflict.
     let is_older = own.snapshots.first().is_some_and(|first| first.sequence_number > copy.last_sequence_number);
     if let Some(id) = current.filter(|id| !is_ours(*id) && !is_older) {
         return Err(TableConflict(format!(

@@ -186,6 +186,7 @@ impl Type {
                 PrimitiveType::Int
             }
             DataType::Int64 | DataType::UInt32 => PrimitiveType::Long,
+            // Iceberg has no unsigned types, and the largest `u64` has 20 digits.
             DataType::UInt64 => PrimitiveType::Decimal(20, 0),
             DataType::Float16 | DataType::Float32 => PrimitiveType::Float,
             DataType::Float64 => PrimitiveType::Double,
