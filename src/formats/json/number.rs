@@ -41,6 +41,7 @@ impl NumberParts {
         let exponent = exponent.parse::<i32>().ok()?;
 
         let digits = format!("{whole}{fraction}");
+        // Normalize, so that equal numbers have equal parts: trailing zeros move into the exponent.
         let kept = digits.trim_end_matches('0');
         let exponent = i64::from(exponent) - fraction.len() as i64 + (digits.len() - kept.len()) as i64;
         let digits = kept.trim_start_matches('0').to_owned();
@@ -119,6 +120,7 @@ fn short_decimal(text: &[u8]) -> Option<(i64, usize)> {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
+    // JSON forbids leading zeros, and requires digits on both sides of the point.
     if digits.len() > 16 || matches!(digits, [b'0', b'0'..=b'9', ..] | [b'.', ..] | [.., b'.'] | []) {
         return None;
     }
@@ -171,6 +173,7 @@ pub fn exact(text: &[u8]) -> Option<f64> {
     nearest(text).filter(|value| text.len() <= 16 || keeps_digits(text, *value))
 }
 
+/// Returns whether `value`, the double nearest to `text`, preserves the digits of `text`.
 fn keeps_digits(text: &[u8], value: f64) -> bool {
     let is_digit = |byte: &&u8| byte.is_ascii_digit();
     let sign = usize::from(text.starts_with(b"-"));
@@ -178,6 +181,7 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
     let point = usize::from(text.get(whole) == Some(&b'.'));
     let decimals = text[whole + point..].iter().take_while(is_digit).count();
 
+    // A fixed-point number with few decimals, or with a long whole part, must print back exactly.
     if point == 1 && whole + point + decimals == text.len() && (decimals <= 6 || whole > 15) {
         return decimals < 1_100 && format!("{value:.decimals$}").as_bytes() == text;
     }
@@ -188,6 +192,7 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
     } else {
         0
     };
+    // A printed double has up to 17 significant digits, so accept that many.
     if (whole - sign + decimals).saturating_sub(zeros) <= 17 {
         return true;
     }

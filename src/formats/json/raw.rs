@@ -56,6 +56,7 @@ pub fn put_compact(mut value: &[u8], out: &mut Vec<u8>) {
         let mut used = 1;
         match first {
             b' ' | b'\n' | b'\r' | b'\t' => {}
+            // Drop a trailing comma, which the lenient reader accepts.
             b',' if matches!(value[1..].trim_ascii_start().first(), Some(b']' | b'}')) => {}
             b'"' => {
                 let mut json = Reader::new(value);

@@ -234,6 +234,7 @@ impl<'a> Reader<'a> {
             end += 1;
         }
 
+        // 18 digits cannot overflow. A leading zero is valid only in `0` itself, which also excludes `-0`.
         let is_usual = (1..=18).contains(&(end - sign)) && ((end == 1) | (rest[sign] != b'0'));
         (is_usual && matches!(rest.get(end), Some(b',' | b'}' | b']'))).then(|| {
             self.position += end;
@@ -318,6 +319,7 @@ impl<'a> Reader<'a> {
             b't' => '\t',
             b'u' => {
                 let mut code = self.utf16_code_unit()?;
+                // Combine a high surrogate with the escaped low surrogate (DC00 to DFFF) that follows it.
                 if let (0xD800..0xDC00, [b'\\', b'u', b'd' | b'D', b'c'..=b'f' | b'C'..=b'F', ..]) = (code, self.rest())
                 {
                     self.position += 1;
@@ -355,6 +357,7 @@ impl<'a> Reader<'a> {
         Some(self.since(start))
     }
 
+    /// Skips a scalar whose first byte is `first`.
     #[inline(always)]
     fn skip_single(&mut self, first: u8) -> Option<()> {
         match first {
@@ -363,6 +366,7 @@ impl<'a> Reader<'a> {
             b'f' => self.literal(b"false"),
             b'n' => self.literal(b"null"),
             _ => {
+                // Fast path: a short positive integer that is directly followed by a delimiter needs no validation.
                 let digits = Digits::scan(self.rest()).count;
                 if matches!(first, b'1'..=b'9') && matches!(self.rest().get(digits), Some(b',' | b'}' | b']')) {
                     self.position += digits;

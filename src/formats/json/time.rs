@@ -75,8 +75,11 @@ pub fn duration(nanos: i128, style: Style, out: &mut Vec<u8>) {
     out.extend_from_slice(b"S\"");
 }
 
+/// Appends the date that is `days` after 1970-01-01 as `YYYY-MM-DD`, using Howard Hinnant's `civil_from_days`
+/// algorithm. Returns `None` if the date is out of range.
 fn put_date(days: i64, out: &mut Vec<u8>) -> Option<()> {
     // The calendar repeats every 400 years. Years are counted from March, so that the leap day comes last.
+    // 719,468 days separate 0000-03-01 from 1970-01-01, and 400 years have 146,097 days.
     let days = DAYS.contains(&days).then_some(days + 719_468)?;
     let cycle = days.div_euclid(146_097);
     let day = days.rem_euclid(146_097);

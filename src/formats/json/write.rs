@@ -70,6 +70,7 @@ pub fn double(number: f64, options: Options, out: &mut Vec<u8>) {
         [b'0', b'.', b'0', b'0', b'0', b'0', digits @ ..] => {
             [sign, &digits[..1], if digits.len() > 1 { b"." } else { b"" }, &digits[1..], b"e-05"]
         }
+        // Pad a one-digit exponent with a zero.
         [.., b'-', _] => [sign, &text[..text.len() - 1], b"0", &text[text.len() - 1..], b""],
         _ => [sign, text, b"", b"", b""],
     };
