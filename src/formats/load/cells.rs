@@ -92,6 +92,7 @@ impl Seen {
     }
 
     /// The general path of [`Seen::observe`].
+    /// Returns whether the cell is one of the column's first few words, which may indicate a unit or total row.
     fn observe_slow(&mut self, cell: &str, row: u64, line: u64) -> bool {
         let odd = || Odd { row, line, cell: cell.to_owned() };
         if is_missing(cell) {
@@ -149,6 +150,7 @@ impl Seen {
         self.cell_count -= 1;
         self.not_booleans -= u64::from(boolean(cell).is_none());
         let is_text = DecimalSeparator::Point.number(cell).or(DecimalSeparator::Comma.number(cell)).is_none();
+        // Counting stops above `MAX_ODD`, so a count beyond that limit must stay there.
         self.text_count -= u64::from(is_text && self.text_count <= MAX_ODD);
         self.first_texts.retain(|odd| odd.row != row);
     }

@@ -78,6 +78,7 @@ impl InputFile {
             }
             // A zstd frame, or the skippable frame that pzstd writes first.
             [0x28, 0xB5, 0x2F, 0xFD, ..] | [0x50..=0x5F, 0x2A, 0x4D, 0x18, ..] => (Packing::Zstd, None),
+            // A zip archive starts with a file header, or with its end record if it is empty.
             [b'P', b'K', 3 | 5, 4 | 6, ..] => {
                 let mut archive = ZipArchive::new(file.try_clone().map_err(to_message)?).map_err(unreadable)?;
                 let (index, name) = only_entry(&mut archive)?;

@@ -247,6 +247,7 @@ fn find_separator(beginning: &[u8]) -> Result<u8, String> {
     }
 }
 
+/// Scores how well `separator` splits a sample of the file. Returns `None` if no row has several cells.
 fn split(beginning: &[u8], separator: u8) -> Option<Split> {
     // The last line may be incomplete.
     let is_cut = beginning.len() as u64 == SAMPLE_BYTES;
@@ -523,6 +524,7 @@ fn survey<R: Read>(
         }
 
         rows.check(names.len())?;
+        // An odd row has a word in a column of numbers, so it may be a unit or total row.
         let mut is_odd = false;
         for (index, cell) in rows.cells().enumerate().filter(|(_, cell)| !cell.is_empty()) {
             if names[index].is_empty() {
@@ -585,6 +587,7 @@ fn skip_non_data_rows(
         skipped.remove(position);
     }
 
+    // Warn about a trailing row that is sent although it contains the column's only words.
     if let Some((row, column)) = sent
         .first()
         .filter(|(_, column)| count_words(&skipped, *column) + count_words(&sent, *column) == seen[*column].words())

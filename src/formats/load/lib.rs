@@ -89,11 +89,13 @@ impl Pairs {
     }
 }
 
-/// Returns the records of a file in batches. `read` adds at most one record, and returns `false` at the end of the file.
+/// Returns the records of a file in batches. `read` adds at most one record, and returns `false` at the end of the
+/// file.
 fn batches<'a>(mut read: impl FnMut(&mut Pairs) -> Result<bool, ArrowError> + 'a) -> RecordBatches<'a> {
     let mut previous_bytes = 0;
     let mut has_more = true;
     Box::new(std::iter::from_fn(move || {
+        // Batches tend to have similar sizes, so reserve slightly more than the previous one needed.
         let values = LargeStringBuilder::with_capacity(ROWS, previous_bytes + previous_bytes / 8);
         let mut pairs = Pairs { keys: LargeStringBuilder::new(), values };
         while has_more && pairs.values.len() < ROWS {

@@ -33,6 +33,7 @@ impl DecimalSeparator {
                 if is_whole_part(whole) && !fraction.is_empty() && fraction.iter().all(u8::is_ascii_digit) =>
             {
                 let (before, after) = cell.split_at(cell.len() - rest.len());
+                // The other separator is valid only as a thousands separator, as in `1,234`.
                 let may_be_grouped = fraction.len() == 3 && whole.len() <= 3 && whole != b"0";
                 match (self, *separator) {
                     (DecimalSeparator::Point, b'.') => Some(Cow::Borrowed(cell)),
@@ -40,6 +41,7 @@ impl DecimalSeparator {
                     _ => may_be_grouped.then(|| Cow::Owned([before, &after[1..]].concat())),
                 }
             }
+            // A non-ASCII byte may start a non-breaking space, which groups thousands.
             [b'.' | b',' | b'e' | b'E' | 0x80..=0xFF, ..] => self.any_number(cell).map(Cow::Owned),
             _ => None,
         }

@@ -133,6 +133,7 @@ impl OddRows {
         };
 
         let mut skipped = Vec::new();
+        // Unit rows must directly follow the header, and total rows must end the file, without gaps.
         for (row, expected) in first.into_iter().zip(0..) {
             match unit_column(&row) {
                 Some(column) if row.row == expected => skipped.push((row, column)),
@@ -144,7 +145,8 @@ impl OddRows {
         let mut sent = Vec::new();
         for (row, rows_after) in last.into_iter().rev().zip(0..) {
             let Some(column) = label_column(&row) else { break };
-            if row.row + rows_after + 1 != count {
+            let is_trailing = row.row + rows_after + 1 == count;
+            if !is_trailing {
                 break;
             }
             let mut words = row.cells[column].split(|letter: char| !letter.is_alphabetic());

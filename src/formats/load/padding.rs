@@ -92,6 +92,7 @@ impl<R: Read> Unpadded<R> {
             return Ok(0);
         }
 
+        // The cell is quoted only if its closing quote also ends the cell. A doubled quote is an escape.
         let mut ahead = blanks + 1;
         while ahead < LONGEST_CELL
             && let Some(byte) = self.peek(ahead)?

@@ -64,6 +64,7 @@ impl<'a> Utf8Reader<'a> {
         }
     }
 
+    /// Reads the next block, and replaces the buffer with its UTF-8 form. The first block determines the encoding.
     fn fill(&mut self) -> io::Result<()> {
         let mut block = vec![0; BLOCK];
         let mut len = 0;
@@ -155,6 +156,7 @@ pub fn without_mark(mut source: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     }
 
     Ok(match MARKS.iter().position(|mark| **mark == beginning) {
+        // The UTF-8 mark is dropped. A UTF-16 mark is put back, so that the decoder can detect the byte order.
         Some(0) => source,
         Some(_) => Box::new(Utf8Reader::new(io::Cursor::new(beginning).chain(source), None)),
         None => Box::new(io::Cursor::new(beginning).chain(source)),

@@ -47,6 +47,7 @@ impl<R: Read> Values<R> {
     pub(crate) fn next(&mut self) -> Result<Option<Found>, String> {
         loop {
             match (self.block.get(self.consumed_bytes), self.array_start_line) {
+                // A top-level array is unwrapped, so that its items are returned one by one.
                 (Some(b'['), None) => self.array_start_line = Some(self.line),
                 (Some(b']'), Some(_)) => self.array_start_line = None,
                 // Some tools write JSON Lines with trailing commas.
@@ -71,6 +72,7 @@ impl<R: Read> Values<R> {
         // The value is sent verbatim, so validate it strictly enough that other programs can parse it.
         let mut json = Reader::with(rest, Strictness::Python);
         match (json.skip(), json.error()) {
+            // The parser reached the end of the buffer. Doubling the buffer keeps reparsing linear overall.
             (_, error) if error.position.is_none() && !self.is_at_end => {
                 self.block.drain(..std::mem::take(&mut self.consumed_bytes));
                 let read_len = self.block.len().max(BLOCK) as u64;
