@@ -97,6 +97,8 @@ impl Document {
         out
     }
 
+    /// Appends `value` as compact JSON with `edits` applied. Numbers that a double would round keep their original
+    /// digits.
     fn write(&self, value: &Value, key_order: KeyOrder, edits: &DocumentEdits, out: &mut String) {
         match value {
             Value::Object(object) => {
@@ -177,6 +179,7 @@ impl Parser {
         }
     }
 
+    /// Parses the next JSON value. Returns `None` if it is malformed or nested too deeply.
     fn value(&mut self, json: &mut Reader<'_>, depth: usize) -> Option<Value> {
         self.is_too_deep = depth > MAX_DEPTH;
         let utf8 = |bytes: Cow<'_, [u8]>| String::from_utf8(bytes.into_owned()).ok();
@@ -209,6 +212,8 @@ impl Parser {
                 let text = str::from_utf8(json.skip()?).ok()?;
                 let value: Value = text.parse().ok()?;
 
+                // A double preserves any 15 significant digits, so only longer numbers and exponents need the exact
+                // check.
                 let may_be_rounded = value.is_f64() && (text.len() > 15 || text.contains(['e', 'E']));
                 let is_rounded = may_be_rounded
                     && NumberParts::parse(text.as_bytes()) != NumberParts::parse(value.to_string().as_bytes());

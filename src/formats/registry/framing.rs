@@ -58,11 +58,13 @@ pub fn id_header<'a>(headers: Headers<'a>, name: &[u8]) -> Option<&'a [u8]> {
 #[inline]
 pub fn split<'a>(value: &'a [u8], header: Option<&'a [u8]>) -> Result<(SchemaKey, FramedPayload<'a>), &'static str> {
     if let Some(header) = header {
+        // A header is magic byte 1, a 16-byte GUID, and any Protobuf message indexes.
         let [1, rest @ ..] = header else { return Err("its header has no schema id of a known form") };
         let (hash, indexes) = rest.split_first_chunk().ok_or("the schema id in its header is truncated")?;
         return Ok((SchemaKey::Guid(*hash), FramedPayload { indexes: Some(indexes), data: value }));
     }
     match value {
+        // Magic byte 0 precedes a big-endian ID of 4 bytes. IDs are never 0, so four more zero bytes mean an 8-byte ID.
         [0, 0, 0, 0, 0, a, b, c, d, data @ ..] | [0, a, b, c, d, data @ ..] => {
             match i32::from_be_bytes([*a, *b, *c, *d]) {
                 0 => Err("its schema id is 0"),

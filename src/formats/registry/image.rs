@@ -89,6 +89,7 @@ impl RegistryImage {
         }
     }
 
+    /// Stores `schema` as version `number` of `subject`, replacing any previous record of that version.
     fn add(&mut self, subject: Subject, number: i32, schema: StoredSchema) {
         let StoredSchema { id, definition, is_deleted } = schema;
         let ids = self.contexts.entry(subject.context.clone()).or_default();
@@ -305,6 +306,7 @@ impl RegistryImage {
 
             let (target, number) = referred(&reference, &parent);
             let version = match number {
+                // Version -1 means the latest version.
                 -1 => self.live_versions(&target).next_back().map(|(_, version)| version),
                 number => self.subjects.get(&target).and_then(|versions| versions.get(&number)),
             };

@@ -215,6 +215,7 @@ impl RegistryImage {
         self.subjects
             .iter()
             .filter(move |(subject, versions)| {
+                // The prefix `:*:` matches subjects in every context.
                 let is_named = match prefix.strip_prefix(":*:") {
                     Some(prefix) => subject.name.starts_with(prefix),
                     None => {
@@ -284,12 +285,14 @@ impl RegistryImage {
         parsed.and_then(|parsed| parsed.formatted(format)).unwrap_or_else(|| definition.text.clone())
     }
 
+    /// Returns the newest version of `subject` whose metadata contains all `wanted` properties.
     fn with_metadata(
         &self,
         subject: &Subject,
         wanted: &[(String, String)],
         shown: &VersionFilter,
     ) -> Result<RegistryResponse, RegistryApiError> {
+        // Report a missing subject with its own error code.
         self.version(subject, None, shown.includes_deleted)?;
         let has = |version: &Version| {
             let properties = version.definition.metadata.as_ref().and_then(|metadata| metadata.get("properties"));
@@ -323,6 +326,7 @@ impl RegistryImage {
         Ok(versions.collect())
     }
 
+    /// Returns the IDs of the schemas that reference a version of `subject`.
     fn referenced_by(
         &self,
         subject: &Subject,
@@ -345,6 +349,7 @@ impl RegistryImage {
         Ok(list(ids.into_iter().map(Value::from)))
     }
 
+    /// Returns the config of `scope`. With `or_global`, a scope without its own config reports the inherited level.
     fn config(&self, scope: &Subject, or_global: bool) -> Result<RegistryResponse, RegistryApiError> {
         let level = || Value::from(self.level_name(scope));
         let own = self.own_config(scope).cloned();
@@ -416,6 +421,7 @@ impl RegistryImage {
     ) -> Result<Definition, RegistryApiError> {
         let mut definition = posted.definition.clone();
         for reference in &mut definition.references {
+            // Version -1 means the latest version. Pin it, so that the stored schema does not change later.
             if reference.version == -1
                 && let (target, _) = referred(reference, subject)
                 && let Some((latest, _)) = self.live_versions(&target).next_back()
@@ -465,6 +471,8 @@ impl RegistryImage {
         Ok(RegistryResponse::Json(self.version_json(subject, number, version, &posted.filter.format)))
     }
 
+    /// Tests a posted schema's compatibility without registering it. `version` is `None` to check the versions that the
+    /// compatibility level requires, and `Some(None)` to check the latest version.
     fn check(
         &self,
         subject: &Subject,

@@ -337,8 +337,8 @@ fn number(text: &str) -> Result<Number, RegistryApiError> {
             RegistryApiError::new(
                 42202,
                 format!(
-                    "The specified version '{text}' is not a valid version id. Allowed values are between [1, 2^31-1] and \
-                     the string \"latest\""
+                    "The specified version '{text}' is not a valid version id. Allowed values are between [1, 2^31-1] \
+                     and the string \"latest\""
                 ),
             )
         }),

@@ -106,6 +106,8 @@ impl RegistryImage {
         Ok(())
     }
 
+    /// Plans the registration of a schema. If the subject already has an equivalent version, returns that version
+    /// instead.
     fn register(&self, subject: &Subject, posted: &PostedSchema) -> Result<WritePlan, RegistryApiError> {
         let import = if self.mode(subject) == Mode::Import { posted.id } else { None };
         // Registering an existing schema succeeds even in read-only mode, so that a producer can restart.
@@ -226,6 +228,7 @@ impl RegistryImage {
         Err(RegistryApiError::new(40901, message))
     }
 
+    /// Plans a subject's deletion. As in Confluent's registry, a permanent deletion must follow a soft deletion.
     fn delete_subject(&self, subject: &Subject, permanent: bool) -> Result<WritePlan, RegistryApiError> {
         self.check_writable(subject)?;
         let all: Vec<i32> = self.versions(subject).map(|(number, _)| number).collect();
@@ -282,6 +285,8 @@ impl RegistryImage {
         config.into_iter().chain(mode).collect()
     }
 
+    /// Plans a version's deletion, where `None` means the latest version. A permanent deletion must follow a soft
+    /// deletion.
     fn delete_version(
         &self,
         subject: &Subject,
@@ -311,6 +316,7 @@ impl RegistryImage {
 
         let records = if permanent {
             let mut records = self.removal_records(subject, &[number]);
+            // Deleting the last version removes the subject, so delete its config and mode too.
             if self.versions(subject).count() == 1 {
                 records.extend(self.settings_tombstones(subject));
             }
@@ -323,6 +329,7 @@ impl RegistryImage {
         Ok(WritePlan { records, response: RegistryResponse::Json(number.into()) })
     }
 
+    /// Plans a mode change. Entering import mode requires `force` if the scope has live versions.
     fn put_mode(&self, scope: &Subject, mode: Mode, force: bool) -> Result<WritePlan, RegistryApiError> {
         let mut records = Vec::new();
         if mode == Mode::Import && self.mode(scope) != Mode::Import {

@@ -97,6 +97,8 @@ impl Check<'_> {
         self.remaining_pairs = self.remaining_pairs.saturating_sub(pairs);
     }
 
+    /// Applies Avro's schema resolution rules to a reader type and a writer type, and records the differences at
+    /// `path`.
     fn compare_kinds(&mut self, reader: TypeId, writer: TypeId, path: &str) {
         let ours = self.reader.kind(reader);
         let theirs = self.writer.kind(writer);
@@ -119,6 +121,7 @@ impl Check<'_> {
                     self.compare_records(ours, theirs, path);
                 }
             }
+            // A reader with a default symbol can read any symbol that it lacks.
             (Kind::Enum(ours), Kind::Enum(theirs)) => {
                 if !self.compare_names(&ours.named, &theirs.named, path) || ours.default.is_some() {
                     return;
@@ -227,6 +230,7 @@ impl Check<'_> {
         is_same
     }
 
+    /// Checks that each field of the reader's record, `ours`, can be read from the writer's record or has a default.
     fn compare_records(&mut self, ours: &Record, theirs: &Record, path: &str) {
         self.spend_budget(ours.fields.len().max(theirs.fields.len()));
         let by_name: HashMap<&String, &Field> = theirs.fields.iter().map(|field| (&field.name, field)).collect();

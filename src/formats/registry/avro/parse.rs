@@ -170,6 +170,7 @@ impl Parser {
         Ok(self.add(Kind::Union(ids), Map::new()))
     }
 
+    /// Parses a type that is written as a JSON object. Keys that Avro does not define are kept as properties.
     fn object(&mut self, object: &Map<String, Value>, namespace: &str, depth: usize) -> Result<TypeId, String> {
         let word = match object.get("type") {
             Some(Value::String(word)) => word.as_str(),

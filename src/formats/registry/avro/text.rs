@@ -41,6 +41,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// Returns the JSON for type `id`, with names relative to the enclosing `namespace`.
     fn schema(&mut self, id: TypeId, namespace: &str) -> Value {
         let avro_type = self.schema.get(id);
         let mut object = Map::new();
@@ -63,6 +64,8 @@ impl Writer<'_> {
                     object.insert("type".to_owned(), kind.word().into());
                 }
                 Some(named) => {
+                    // A named type is defined only once. Later uses, and types from referenced schemas, are written by
+                    // name.
                     let is_referenced = id.0 < self.schema.referenced_type_count && !self.with_references;
                     if is_referenced || !self.written.insert(id) {
                         return relative(&named.name, namespace).into();
@@ -81,6 +84,7 @@ impl Writer<'_> {
         Value::Object(object)
     }
 
+    /// Adds the definition of a record, enum or fixed type to `object`.
     fn named(&mut self, kind: &Kind, named: &Named, namespace: &str, object: &mut Map<String, Value>) {
         let word = if matches!(kind, Kind::Record(record) if record.is_error) { "error" } else { kind.word() };
         object.insert("type".to_owned(), word.into());

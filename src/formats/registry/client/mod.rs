@@ -185,6 +185,7 @@ impl RegistryClient {
         };
 
         let id = if let SchemaKey::Id(id) = key { *id } else { 0 };
+        // IDs are unique only within a context, so a URL that names a context removes any ambiguity.
         let names_context = self.settings.urls.iter().any(|url| url.path.contains("/contexts/"));
         let ambiguous_subjects = match response[AMBIGUOUS_SUBJECTS_FIELD].as_array() {
             Some(subjects) if !names_context => subjects.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
@@ -195,6 +196,7 @@ impl RegistryClient {
         }
 
         let registered = RegisteredSchema { id, parsed: self.parse(id, &response, key).await?.parsed };
+        // Never cache an ambiguous ID, or a later lookup would skip the check above.
         if ambiguous_subjects.is_empty() {
             self.cached_schemas.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
         }

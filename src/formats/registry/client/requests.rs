@@ -32,6 +32,7 @@ impl RegistryClient {
         let mut attempt_start = self.clock.monotonic();
         for attempt in 0..=retries.max_retries {
             if attempt > 0 {
+                // Only the attempts count against the budget, not the pauses between them.
                 spent += self.clock.monotonic().saturating_sub(attempt_start);
                 if spent >= retries.budget {
                     break;
@@ -104,6 +105,7 @@ impl RegistryClient {
             let tls = settings.tls.as_ref();
             let (response, headers) = self.connections.exchange(proxy, tls, &url, &headers, content).await?;
 
+            // Statuses 301 to 303 may change the method to GET, so follow them only for a request without a body.
             let is_moved =
                 matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();
             if !is_moved {
@@ -114,6 +116,7 @@ impl RegistryClient {
                 if location.starts_with('/') {
                     Some(HttpUrl { path: location.to_owned(), ..url.clone() })
                 } else {
+                    // Never follow a redirect from HTTPS to HTTP.
                     HttpUrl::parse(location).filter(|next| next.is_secure || !url.is_secure)
                 }
             });

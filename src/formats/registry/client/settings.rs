@@ -215,6 +215,7 @@ impl Settings {
         let tokens = match issuer {
             None => None,
             Some(url) => {
+                // OAuth tokens replace any static credentials.
                 headers.retain(|(name, _)| name != "authorization");
                 let client = format!("{}:{}", for_oauth(&keys, "client.id")?, for_oauth(&keys, "client.secret")?);
                 let authorization = Secret::new(format!("Basic {}", STANDARD.encode(client)));

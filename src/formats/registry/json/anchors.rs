@@ -27,6 +27,8 @@ impl Anchors {
         if anchors.by_name.is_empty() { Anchors::default() } else { anchors }
     }
 
+    /// Indexes the anchors of `value` and of its nested definitions. `index` is the position of `value` in
+    /// `definitions`, or `None` for the root.
     fn add(&mut self, value: &Value, index: Option<usize>, depth: usize) {
         for anchor in ["$anchor", "$id"].into_iter().filter_map(|keyword| value[keyword].as_str()) {
             self.by_name.entry(anchor.trim_start_matches('#').to_owned()).or_insert(index);

@@ -77,6 +77,7 @@ impl JsonSchema {
         self.node(self.root(), &Path(None, &"#"), 0)
     }
 
+    /// Checks that a subschema's keywords have valid values and that its `$ref` resolves, recursively.
     fn node(&self, node: Node<'_>, path: &Path<'_>, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH {
             return Err(format!("its parts are nested more than {MAX_DEPTH} deep"));

@@ -110,7 +110,10 @@ impl<'a> Check<'a> {
         found
     }
 
+    /// Compares one reader constraint, `part`, with the writer's constraints. No differences means that every written
+    /// value satisfies `part`.
     fn compare_condition(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
+        // A writer that allows no value cannot violate anything.
         if written.iter().any(|constraint| matches!(constraint, Part::Never)) {
             return Vec::new();
         }
@@ -155,6 +158,8 @@ impl<'a> Check<'a> {
             Part::Choice { schemas, .. } => self.compare_choice(schemas, written, path),
             Part::Plain(plain) => {
                 let found = self.compare_plain(plain, &merged(written), path);
+                // A written value satisfies all of the writer's constraints, so one that implies the reader's is
+                // enough.
                 let is_one_enough = !found.is_empty()
                     && written.len() > 1
                     && written.iter().any(|constraint| match constraint {
@@ -172,6 +177,7 @@ impl<'a> Check<'a> {
         }
     }
 
+    /// Checks that the writer also excludes the values that the reader's `not` subschema, `inner`, excludes.
     fn compare_not(&mut self, inner: Node<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
         let excluded: Vec<Node<'a>> = written
             .iter()
@@ -206,6 +212,7 @@ impl<'a> Check<'a> {
         vec![self.difference("NOT_TYPE_EXTENDED", &format!("{path}/not"), problem, "exclude no more than before", KEEP)]
     }
 
+    /// Checks that at least one of the reader's `anyOf` or `oneOf` alternatives accepts every written value.
     fn compare_choice(&mut self, schemas: &[Node<'a>], written: &[Part<'a>], path: &str) -> Vec<Difference> {
         let mut last_differences = Vec::new();
         for (index, schema) in schemas.iter().enumerate() {
@@ -229,6 +236,8 @@ impl<'a> Check<'a> {
         vec![self.difference("COMBINED_TYPE_SUBSCHEMAS_CHANGED", path, problem, reads, "keep to these choices")]
     }
 
+    /// Compares the keywords other than combinators: allowed values, types, limits, properties and items. `ours` is the
+    /// reader, and `theirs` is the writer.
     fn compare_plain(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
@@ -286,6 +295,8 @@ impl<'a> Check<'a> {
         found
     }
 
+    /// Compares the properties of the reader, `ours`, and the writer, `theirs`. A property that only one side names is
+    /// compared with the other side's schema for unnamed properties.
     fn properties(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
@@ -389,6 +400,7 @@ impl<'a> Check<'a> {
         Otherwise(matching.unwrap_or_else(|| others(plain)))
     }
 
+    /// Reports the properties that the reader, `ours`, requires and the writer may omit.
     fn required(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let needed = strings(ours.get("required"));
         let given = strings(theirs.get("required"));
@@ -418,6 +430,7 @@ impl<'a> Check<'a> {
         found
     }
 
+    /// Reports the property dependencies of the reader, `ours`, that the writer does not guarantee.
     fn dependencies(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
@@ -430,6 +443,7 @@ impl<'a> Check<'a> {
             for (name, value) in ours {
                 let path = format!("{path}/{keyword}/{name}");
                 let old = written.and_then(|(document, map)| Some(Node { document, value: map.get(name)? }));
+                // A dependency is either a list of required names or a subschema.
                 let fits = match (value.as_array(), old) {
                     (Some(needed), Some(old)) => {
                         needed.iter().all(|one| old.value.as_array().is_some_and(|given| given.contains(one)))
@@ -452,6 +466,7 @@ impl<'a> Check<'a> {
         found
     }
 
+    /// Compares the array items of the reader, `ours`, and the writer: first the positional items, then the rest.
     fn items(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let (first, rest) = items(ours);
         let (old_first, old_rest) = items(theirs);

@@ -73,6 +73,7 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
         let code = if theirs.is_none() { added } else { changed };
         found.push(Tightened { code, keyword, reader: ours.to_string(), writer: theirs.map(|old| old.to_string()) });
     };
+    // The writer's step must be a nonzero multiple of the reader's, within floating-point error.
     let divides = |ours: &Value, theirs: &Value| {
         let ratio = theirs.as_f64().unwrap_or_default() / ours.as_f64().unwrap_or(1.0);
         (ratio - ratio.round()).abs() < 1e-9 && ratio.abs() >= 0.5

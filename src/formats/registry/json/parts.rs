@@ -126,6 +126,8 @@ pub(super) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Part<'a>>
     parts
 }
 
+/// Flattens `node` into `parts`, the constraints that a value must all satisfy. `steps` counts the `$ref` and `allOf`
+/// links followed so far.
 fn collect<'a>(
     schema: &'a JsonSchema,
     node: Node<'a>,

@@ -54,10 +54,13 @@ impl<'a> Patterns<'a> {
 
         let parts = self.compiled.get(&key)?.as_ref()?;
         let size: usize = parts.iter().map(|part| part.size).sum();
+        // In the worst case, matching takes time proportional to the program's size times the text's length.
         *steps_left = steps_left.saturating_sub(size.saturating_mul(text.len() + 1) >> 14);
         (*steps_left > 0).then(|| parts.iter().all(|part| part.regex.is_match(text.as_bytes()) == part.must_match))
     }
 
+    /// Compiles `pattern`. The `regex` crate has no lookaheads, so leading ones become separate expressions that must,
+    /// or must not, match at the start. Returns `None` for any other unsupported syntax.
     fn parts(&mut self, pattern: &str, is_ascii: bool) -> Option<Vec<Part>> {
         if let Some(whole) = self.part(pattern, is_ascii, true) {
             return Some(vec![whole]);
@@ -88,6 +91,7 @@ impl<'a> Patterns<'a> {
         let has_flags = pattern.split("(?").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()));
         for is_unicode in [false, true].into_iter().skip(usize::from(!is_ascii)) {
             let parsing = pattern.len().saturating_mul(if is_unicode && has_flags { 200 } else { 2 });
+            // Try increasing size limits, so that a small pattern is charged little.
             for size in SIZES {
                 self.remaining_steps = self.remaining_steps.saturating_sub(parsing.saturating_add(50 + size / 128));
                 if self.remaining_steps == 0 {

@@ -68,6 +68,7 @@ pub struct Validator<'a> {
 impl<'a> Validator<'a> {
     /// Creates a validator for `schema`.
     pub fn new(schema: &'a JsonSchema) -> Validator<'a> {
+        // Ignore the keywords that the schema's draft does not define.
         let ignored: &[&str] = match schema.root().value["$schema"].as_str().unwrap_or_default() {
             draft if draft.contains("draft-04") => {
                 &["contains", "propertyNames", NEWER[0], NEWER[1], NEWER[4], NEWER[5]]
@@ -135,6 +136,9 @@ struct Run<'r, 'a, 'v> {
 }
 
 impl<'a, 'v> Run<'_, 'a, 'v> {
+    /// Validates `value` against a subschema. Returns the properties and items that the subschema evaluated, which
+    /// `unevaluatedProperties` and `unevaluatedItems` need. Running out of steps counts as success here, and is
+    /// reported by the caller.
     fn validate_node(&mut self, node: Node<'a>, value: &'v Value, depth: usize) -> Valid<'a, 'v> {
         self.remaining_steps = if depth < MAX_DEPTH { self.remaining_steps.saturating_sub(1) } else { 0 };
         let mut seen = Evaluated::new();
@@ -191,6 +195,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             "$ref" => {
                 let target = wanted.value.as_str().and_then(|name| self.validator.schema.resolve(name, node.document));
                 let Some(target) = target else { return Ok(true) };
+                // Memoize the result, because shared references could otherwise take exponential time.
                 let key = (address(target.value), address(value));
                 let valid =
                     self.ref_results.get(&key).cloned().unwrap_or_else(|| self.validate_node(target, value, depth));
@@ -203,6 +208,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 }
             }
             "anyOf" | "oneOf" => {
+                // Stop once the result is known: a second match fails `oneOf`, and one match satisfies `anyOf`, unless
+                // every match must contribute its evaluated properties.
                 let enough = match keyword {
                     "oneOf" => 2,
                     _ if self.validator.tracks_evaluated => usize::MAX,
@@ -320,7 +327,9 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         }
     }
 
+    /// Validates an array's items, and adds the evaluated ones to `seen`.
     fn items(&mut self, node: Node<'a>, items: &'v [Value], depth: usize, seen: &mut Evaluated) -> Valid<'a, 'v, ()> {
+        // Before draft 2020-12, positional schemas are an array in `items` instead of `prefixItems`.
         let (first, rest) = match node.value.get("items") {
             Some(first @ Value::Array(_)) => (Some(first), node.value.get("additionalItems")),
             rest => (node.value.get("prefixItems"), rest),
@@ -337,6 +346,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         Ok(())
     }
 
+    /// Validates an object's properties, and adds the evaluated ones to `seen`.
     fn fields(
         &mut self,
         node: Node<'a>,

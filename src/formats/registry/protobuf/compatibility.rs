@@ -28,6 +28,7 @@ pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair
 
     let scopes = (ours.clone(), theirs.clone());
     check.messages(&reader.file().messages, &writer.file().messages, &scopes, "");
+    // Compare the imported messages that fields refer to.
     while let Some((scopes, path)) = check.pending_pairs.pop() {
         if let (Some(ResolvedType::Message(ours)), Some(ResolvedType::Message(theirs))) =
             (reader.get(&scopes.0), writer.get(&scopes.1))
@@ -107,6 +108,7 @@ impl Check<'_> {
         self.differences.push(Difference::new(code, path, problem, &advice));
     }
 
+    /// Checks that the reader's messages, `ours`, include each of the writer's, and compares each pair recursively.
     fn messages(&mut self, ours: &[Message], theirs: &[Message], scopes: &Scopes, path: &str) {
         let by_name: HashMap<&String, &Message> = ours.iter().rev().map(|message| (&message.name, message)).collect();
         for written in theirs.iter().filter(|written| !written.is_map_entry()) {
@@ -133,6 +135,7 @@ impl Check<'_> {
         }
     }
 
+    /// Compares the reader's message, `ours`, with the writer's. Fields are matched by number.
     fn message(&mut self, ours: &Message, theirs: &Message, scopes: &Scopes, path: &str) {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
@@ -188,6 +191,7 @@ impl Check<'_> {
         }
     }
 
+    /// Compares a field's type and label. Each pair lists the reader's first and the writer's second.
     fn field(
         &mut self,
         (ours, theirs): (&FieldType, &FieldType),
@@ -201,6 +205,8 @@ impl Check<'_> {
 
         match (shape(self.reader, ours, &scopes.0), shape(self.writer, theirs, &scopes.1)) {
             (Shape::Scalar(our_set), Shape::Scalar(their_set)) => {
+                // Scalars in the same set share a wire encoding. Repeated numbers may be packed, so their label matters
+                // too.
                 if our_set != their_set {
                     let problem = format!("field {name} is {ours} in {reader} and {theirs} in {writer}");
                     self.add("FIELD_SCALAR_KIND_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);

@@ -23,6 +23,7 @@ impl ProtoSchema {
     }
 
     /// Returns the file as a descriptor.
+    /// The numbers are the field numbers of `FileDescriptorProto` in `descriptor.proto`.
     pub fn descriptor(&self) -> Vec<u8> {
         let file = self.file();
         let mut out = Vec::new();
@@ -87,6 +88,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Returns the descriptor of a message, whose full name is `scope`.
+    /// The numbers are the field numbers of `DescriptorProto`, whose ranges have exclusive ends.
     fn message(&self, message: &Message, scope: &str) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, message.name.as_bytes());
@@ -152,6 +154,8 @@ impl Writer<'_> {
         out
     }
 
+    /// Encodes a `FieldDescriptorProto`, using its field numbers in `descriptor.proto`. `extendee` is set for an
+    /// extension, and `own_oneof` is the index of a proto3 `optional` field's synthetic `oneof`.
     fn field(&self, field: &Field, scope: &str, extendee: Option<&String>, own_oneof: Option<usize>) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, field.name.as_bytes());
@@ -175,6 +179,7 @@ impl Writer<'_> {
             FieldType::Group(name) => (GROUP, Some(self.qualified_name(name, scope))),
             FieldType::Named(name) => {
                 let full = self.qualified_name(name, scope);
+                // A qualified name starts with a dot, which the lookup does not expect.
                 let is_enum = matches!(self.schema.get(&full[1..]), Some(ResolvedType::Enum(_)));
                 (if is_enum { ENUM } else { MESSAGE }, Some(full))
             }
@@ -201,6 +206,7 @@ impl Writer<'_> {
             put_number(&mut out, 9, index as u64);
         }
         if own_oneof.is_some() {
+            // Set `proto3_optional`.
             put_number(&mut out, 17, 1);
         }
 
@@ -213,6 +219,7 @@ impl Writer<'_> {
         format!(".{}", known.unwrap_or(name).trim_start_matches('.'))
     }
 
+    /// Encodes a `ServiceDescriptorProto` and its methods, using their field numbers in `descriptor.proto`.
     fn service(&self, service: &Service) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, service.name.as_bytes());
@@ -250,6 +257,8 @@ fn range(start: i32, end: i32) -> Vec<u8> {
     out
 }
 
+/// Encodes an `EnumDescriptorProto`, using its field numbers in `descriptor.proto`. Unlike a message's, its reserved
+/// ranges have inclusive ends.
 fn enum_type(enum_def: &Enum) -> Vec<u8> {
     let mut out = Vec::new();
     put_bytes(&mut out, 1, enum_def.name.as_bytes());

@@ -36,6 +36,7 @@ fn number(value: u64) -> i32 {
     value as i32
 }
 
+/// Decodes a `FileDescriptorProto`. The numbers are its field numbers in `descriptor.proto`.
 fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
     let mut file = ProtoFile::default();
     let mut public = Vec::new();
@@ -71,6 +72,7 @@ fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
         }
     }
 
+    // Messages are decoded last, because they depend on the syntax, which may follow them on the wire.
     let has_labels = file.syntax == Syntax::Proto2;
     for bytes in messages {
         file.messages.push(decode_message(bytes, has_labels, 0)?);
@@ -166,11 +168,13 @@ fn decode_range(bytes: &[u8]) -> Decoded<(i32, i32)> {
     Ok(range)
 }
 
+/// Decodes a `FieldDescriptorProto`. The numbers are its field numbers in `descriptor.proto`.
 fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
     let mut code = 0;
     let mut type_name = String::new();
     let field = Field::new("", 0, Some(Label::Optional), FieldType::Scalar(Scalar::Int32));
     let mut raw = RawField { field, extendee: String::new(), is_own_oneof: false };
+    // `default` and `json_name` are options in source text, but ordinary fields in a descriptor.
     let mut pseudo_options = Vec::new();
 
     for field in wire::fields(bytes) {
@@ -224,6 +228,7 @@ fn add_extension(extensions: &mut Vec<Extension>, bytes: &[u8]) -> Decoded<()> {
     Ok(())
 }
 
+/// Decodes an `EnumDescriptorProto`. The numbers are its field numbers in `descriptor.proto`.
 fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
     let mut enum_def = Enum::default();
     for field in wire::fields(bytes) {
@@ -267,6 +272,7 @@ fn decode_service(bytes: &[u8]) -> Decoded<Service> {
     Ok(service)
 }
 
+/// Decodes a `MethodDescriptorProto`. The numbers are its field numbers in `descriptor.proto`.
 fn decode_method(bytes: &[u8]) -> Decoded<Method> {
     let mut method = Method::default();
     for field in wire::fields(bytes) {

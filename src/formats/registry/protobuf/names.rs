@@ -50,6 +50,7 @@ impl ProtoSchema {
     /// # Errors
     /// Fails on a syntax error, reported with its line number, or on a missing import or type.
     pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<ProtoSchema, SchemaParseError> {
+        // Load the imports breadth first. The root file comes first, and has no path.
         let mut files = vec![(String::new(), parse(text)?)];
         let mut next_file = 0;
         while let Some((_, file)) = files.get(next_file) {
@@ -85,6 +86,7 @@ impl ProtoSchema {
             )));
         }
 
+        // Keep the root file as written, before map entry messages are converted to `map` fields.
         let written = files[0].1.clone();
         for (_, file) in &mut files {
             file.messages.iter_mut().for_each(find_all_maps);
@@ -107,6 +109,8 @@ impl ProtoSchema {
         Ok(schema)
     }
 
+    /// Collects the extension fields declared in `scope` and its nested messages into `added`, keyed by the full name
+    /// of the message that they extend.
     fn add_extensions(
         &self,
         added: &mut HashMap<String, Vec<Field>>,
@@ -280,6 +284,7 @@ impl ProtoSchema {
             return self.types.get_key_value(full).map(|(name, _)| name.as_str());
         }
 
+        // As `protoc` does, search from the innermost scope outwards.
         let mut scope = scope;
         loop {
             let full = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
@@ -443,6 +448,8 @@ fn parse(text: &str) -> Result<ProtoFile, SchemaParseError> {
     }
 }
 
+/// Indexes `messages` and `enums` by full name, recursively. `path` contains the indexes of the enclosing messages. The
+/// first definition of a name wins.
 fn collect(
     types: &mut HashMap<String, Location>,
     file: usize,

@@ -212,6 +212,7 @@ pub(super) fn encode(options: &[ProtoOption], target: OptionTarget) -> Vec<u8> {
         }
     }
 
+    // Edition features form a nested message. Both its field numbers and its enum values start at 1.
     let mut features = Vec::new();
     for ((name, values), number) in FEATURES.iter().zip(1..) {
         if let Some(index) = feature(options, name).and_then(|word| values.iter().position(|value| *value == word)) {

@@ -108,6 +108,7 @@ impl Parser {
         String::from_utf8(self.text()?).map_err(|_| "a string is not UTF-8".to_owned())
     }
 
+    /// Parses a decimal, hexadecimal (`0x`) or octal (leading `0`) integer, with an optional minus sign.
     fn integer(&mut self) -> Result<i32, String> {
         let sign = if self.eat_sign('-') { "-" } else { "" };
         match self.next()? {
@@ -199,6 +200,7 @@ impl Parser {
         Ok(option)
     }
 
+    /// Parses `name = value`, where parentheses in the name mark a custom option.
     fn option(&mut self) -> Result<ProtoOption, String> {
         let mut name = String::new();
         loop {
@@ -218,6 +220,7 @@ impl Parser {
         Ok(ProtoOption { name, value: self.constant()? })
     }
 
+    /// Parses an option's value. A message literal is kept as text, with its tokens separated by spaces.
     fn constant(&mut self) -> Result<Constant, String> {
         let sign = if self.eat_sign('-') { "-" } else { "" };
         match self.peek() {
@@ -394,7 +397,11 @@ impl Parser {
         if word == "group" && matches!(self.peek(), Some(TokenKind::Word(_))) {
             let name = self.name()?;
             // Stored schemas may contain `group Name name = 1;` in an extension, with the message defined separately.
-            let has_body = self.eat_sign('=') || self.name().and_then(|_| self.sign('=')).map(|()| false)?;
+            let has_body = self.eat_sign('=');
+            if !has_body {
+                self.name()?;
+                self.sign('=')?;
+            }
             let number = self.integer()?;
             let options = self.inline_options()?;
             if has_body {
@@ -482,6 +489,7 @@ impl Parser {
                 continue;
             }
 
+            // A constant may be named `option` or `reserved`, so look ahead for its equals sign.
             let is_value = self.tokens.get(self.position + 1).map(|token| &token.kind) == Some(&TokenKind::Sign('='));
             if !is_value && self.eat_word("option") {
                 enum_def.options.push(self.option_line()?);

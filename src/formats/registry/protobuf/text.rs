@@ -60,6 +60,7 @@ struct Inner<'a> {
 }
 
 impl<'a> Inner<'a> {
+    /// Matches each group field to the message that is its body, so that the body is printed inline with the field.
     fn new(messages: &'a [Message], fields: &'a [Field], extensions: &'a [Extension]) -> Inner<'a> {
         let mut by_name: HashMap<&String, usize> = messages.iter().map(|message| &message.name).zip(0..).collect();
         let added =
@@ -175,15 +176,17 @@ impl Writer {
 
     fn message_body(&mut self, message: &Message) -> fmt::Result {
         self.options(&message.options)?;
-        self.reserved(&message.reserved, &message.reserved_names, (1 << 29) - 1)?;
+        let max_field_number = (1 << 29) - 1;
+        self.reserved(&message.reserved, &message.reserved_names, max_field_number)?;
 
         let mut next = 0;
+        // Ranges that share options are printed in one statement.
         let mut with_options = message.range_options.iter().peekable();
         while next < message.extension_ranges.len() {
             let with_shared_options = with_options.next_if(|(indexes, _)| indexes.start == next);
             let (end, options) = with_shared_options
                 .map_or((next + 1, String::new()), |(indexes, shared_options)| (indexes.end, inline(shared_options)));
-            let ranges = message.extension_ranges[next..end].iter().map(|bounds| range(*bounds, (1 << 29) - 1));
+            let ranges = message.extension_ranges[next..end].iter().map(|bounds| range(*bounds, max_field_number));
             writeln!(self.line(), "extensions {}{options};", ranges.collect::<Vec<_>>().join(", "))?;
             next = end;
         }
@@ -191,6 +194,7 @@ impl Writer {
         let mut inner = Inner::new(&message.messages, &message.fields, &message.extensions);
         let mut written = vec![false; message.oneofs.len()];
         for field in &message.fields {
+            // A `oneof` is printed whole, at its first field.
             if field.oneof.is_some_and(|index| std::mem::replace(&mut written[index], true)) {
                 continue;
             }
@@ -201,6 +205,7 @@ impl Writer {
                 }
                 None => inner.group(field),
             };
+            // A group declares a message, so first print the messages that precede it, to preserve their indexes.
             self.messages_before(group.unwrap_or(0), &mut inner)?;
             match field.oneof {
                 Some(index) => self.oneof(message, index, &inner)?,
@@ -221,10 +226,12 @@ impl Writer {
         while inner.next_message < end {
             let message = &inner.messages[inner.next_message];
             match inner.groups.get(&inner.next_message) {
+                // This is the body of a group in an `extend` block, so print that block here.
                 Some(Some(extension)) if !inner.is_written[*extension] => {
                     inner.is_written[*extension] = true;
                     self.extension(&inner.extensions[*extension], inner)?;
                 }
+                // Any other group body is printed with its field.
                 Some(_) => {}
                 None => {
                     if self.depth == 0 {

@@ -66,6 +66,7 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, String> {
             }
         };
 
+        // A comment documents a token only if no blank line separates them.
         let doc = std::mem::take(&mut doc);
         let doc = if doc.last_line + 1 >= line { doc.text } else { String::new() };
         tokens.push(Token { kind, line, doc, trailing_comment: String::new() });
@@ -95,6 +96,7 @@ impl Lexer<'_> {
         self.rest = rest;
     }
 
+    /// Consumes a line or block comment, and appends its text to `doc` without the delimiters.
     fn comment(&mut self, doc: &mut Comment) -> Result<(), String> {
         let (text, end) = match self.rest.strip_prefix("//") {
             Some(rest) => {
@@ -139,6 +141,7 @@ impl Lexer<'_> {
         number
     }
 
+    /// Consumes a string literal that is delimited by `quote`, and returns its unescaped bytes.
     fn text(&mut self, quote: char) -> Result<Vec<u8>, String> {
         let unterminated = || format!("line {}: a string has no closing quote", self.line);
         let bytes = self.rest.as_bytes();
@@ -164,6 +167,7 @@ impl Lexer<'_> {
 
 /// Decodes an escape sequence into `text`, and returns its length in bytes, excluding the backslash.
 fn escape(rest: &[u8], text: &mut Vec<u8>) -> Option<usize> {
+    // Returns the number that starts at `from`, and the position after it.
     let digits = |from: usize, max_digits: usize, radix: u32| {
         let digits = rest[from..].iter().take(max_digits).take_while(|byte| char::from(**byte).is_digit(radix));
         let count = digits.count();
