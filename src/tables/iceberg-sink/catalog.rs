@@ -112,6 +112,7 @@ impl IcebergTables {
         topics.retain(|(name, _)| self.broker.allows(client, Operation::Describe, name));
         topics.sort_unstable();
 
+        // List a topic's main and dead-letter tables only if their directories exist in the store.
         let dir_names = TableDir::names(store, &self.node.cluster_id).await?;
         let mut names = Vec::new();
         for (topic, id) in topics {
@@ -125,6 +126,7 @@ impl IcebergTables {
         Ok(names)
     }
 
+    /// Handles a request to load table `name`, which is a topic's main table or its dead-letter table.
     async fn load(&self, name: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
         let missing = |reason: &str| CatalogResponse::error(404, "NoSuchTableException", &format!("{name}: {reason}"));
         let topic = name.strip_suffix(BAD_TABLE).unwrap_or(name);

@@ -60,6 +60,7 @@ fn new_table(
     partitioning: Partitioning,
     now: Timestamp,
 ) -> TableMetadata {
+    // The numbers are Iceberg field IDs. Value columns get the IDs after `last_column_id`.
     let header = [Field::required(8, "key", PrimitiveType::String), Field::optional(9, "value", PrimitiveType::Binary)];
     let header = Field { id: 7, name: "element".to_owned(), required: true, kind: Type::Struct(header.into()) };
     let headers = Field { id: 6, name: "headers".to_owned(), required: true, kind: Type::List(Box::new(header)) };
@@ -165,6 +166,8 @@ impl TopicTables {
                 next_offsets: self.dead_letter_offsets(&table.metadata, &unread),
             },
             None => {
+                // The dead-letter table is created only if a record needs it. Its creation is version 1, so these files
+                // belong to version 2.
                 let metadata = new_bad_table(dir.url().to_owned(), now);
                 let files = DataFileSet::new(dir.clone(), commit_name(2), columns(&metadata), metadata.partitioning());
                 DeadLetterFiles { files, next_offsets: BTreeMap::new() }
@@ -173,6 +176,7 @@ impl TopicTables {
         let epochs: BTreeMap<_, _> =
             unread.iter().map(|partition| (partition.range.partition, partition.epoch)).collect();
 
+        // The guard stops the blocking conversion if this future is dropped.
         let (stop, _guard) = Shutdown::scoped();
         let uploads = Uploads { runtime: Handle::current(), stop };
         let converter = RecordConverter { values, table: files(&self.table), dead_letters: bad, uploads };
@@ -180,6 +184,7 @@ impl TopicTables {
         let ConvertedFiles { table: files, dead_letters: bad_files, offsets, is_full } = filled;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();
 
+        // Commit the dead letters first. If the main table advanced first, a crash in between would lose them.
         if let (Some(DeadLetterTable { dir, table }), Some(files)) =
             (&mut self.dead_letters, bad_files.filter(|files| !files.files.is_empty()))
         {
@@ -208,6 +213,7 @@ impl TopicTables {
     /// the leader epoch is unchanged, the loss becomes undetectable once the log grows again.
     async fn rewind(&mut self, partitions: &[ReadablePartition], now: Timestamp) -> Result<()> {
         let lost = partitions.iter().filter_map(|partition| {
+            // `lost_from` is the offset at which the log was truncated below the table's position.
             let from = partition.lost_from.filter(|from| *from >= partition.range.end)?;
             Some((partition.range.partition, from))
         });
@@ -219,13 +225,15 @@ impl TopicTables {
         tracing::warn!(
             table = self.table.dir().url(),
             from = ?lost,
-            "the log lost records that the table has: the table keeps them, and gets the new records with the same offsets too"
+            "the log lost records that the table has: the table keeps them, and gets the new records with the same \
+             offsets too"
         );
 
         let dead_letters = self.dead_letters.as_mut().and_then(|dead_letters| dead_letters.table.as_mut());
         for table in dead_letters.into_iter().chain([&mut self.table]) {
             let files =
                 DataFileSet::new(table.dir().clone(), String::new(), columns(&table.metadata), Partitioning::None);
+            // The file set is empty: this commit only lowers the offsets.
             let committed = table.metadata.offsets();
             let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *committed.get(index)?.min(from))));
             table.commit(Change::new(files, offsets.collect(), BTreeMap::new()), now).await?;
@@ -275,6 +283,7 @@ impl TopicTables {
         let committed = self.table.metadata.offsets();
         let unread = partitions.into_iter().filter_map(|mut partition| {
             let range = &mut partition.range;
+            // Resume where the log was truncated if it lost records, and otherwise at the committed offset.
             if let Some(next) = partition.lost_from.as_ref().or(committed.get(&range.partition)) {
                 if *next < range.start {
                     tracing::warn!(

@@ -108,6 +108,7 @@ impl ExternalCatalog {
         let replaced = self.option("replaces").map(cluster_tables_dir);
         let mut copy = self.load_or_create_table(&tables, &catalog_name, own, token).await?;
         if rest::origin(own, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
+            // Another topic's name normalizes to the same table name, so append a hash of the original name.
             catalog_name = format!("{catalog_name}_{:08x}", crc32c::crc32c(name.as_bytes()));
             copy = self.load_or_create_table(&tables, &catalog_name, own, token).await?;
         }
@@ -123,7 +124,8 @@ impl ExternalCatalog {
             }
             TableOwner::OtherCluster(id) => {
                 return Err(format!(
-                    "table {catalog_name} there belongs to cluster {id}: if this cluster takes its place, add replaces={id} to {}",
+                    "table {catalog_name} there belongs to cluster {id}: if this cluster takes its place, add \
+                     replaces={id} to {}",
                     key::ICEBERG_REST_CATALOG_OPTIONS.name()
                 ));
             }
@@ -180,6 +182,7 @@ impl ExternalCatalog {
 
         let body = json!({"namespace": [self.namespace()], "properties": {}});
         match self.request("POST", &format!("{prefix}/namespaces"), Some(&body), token).await? {
+            // The namespace already exists.
             CatalogResponse { status: 409, .. } => {}
             // The user may have permissions only on the tables, not on the namespace.
             CatalogResponse { status: 403, .. } if status == 403 => {}

@@ -87,11 +87,13 @@ impl IcebergTables {
         let end = partition.last_stable_offset();
         let mut progress = self.progress.lock();
         let next = progress.offsets.get(&id).and_then(|offsets| offsets.get(&name.partition)).copied().unwrap_or(0);
+        // `next` is the first offset that the table lacks. If the table has caught up, no records are waiting for it.
         if next.max(start) >= end {
             progress.waits.remove(&(id, name.partition));
             return next.max(start);
         }
 
+        // Records are held only for a limited time, so that a stalled table cannot block retention forever.
         let until = now.saturating_add(MAX_HOLD_MS).saturating_add(values.get(key::ICEBERG_TARGET_LAG_MS));
         let new_wait = Wait { next, until, stage: Stage::Holding };
         if self.store.is_none() && !progress.waits.contains_key(&(id, name.partition)) {
@@ -103,6 +105,7 @@ impl IcebergTables {
         }
 
         let wait = progress.waits.entry((id, name.partition)).or_insert(new_wait);
+        // The table has made progress, so restart the timeout.
         if wait.next != next {
             *wait = new_wait;
         }
@@ -121,6 +124,8 @@ impl IcebergTables {
     pub(super) async fn poll_committed_offsets(self: Arc<IcebergTables>, mut turn: ClockWorkGuard) {
         let Some(store) = &self.store else { return };
         loop {
+            // `turn` marks this task as busy for the clock. Set the next timer before releasing it, so that a simulated
+            // clock cannot advance in between.
             let next = self.node.clock.turn(POLL_INTERVAL);
             drop(turn);
             turn = tokio::select! {
@@ -139,6 +144,7 @@ impl IcebergTables {
             self.progress.lock().offsets.retain(|id, _| topics.contains_key(id));
             self.progress.lock().waits.retain(|(id, _), _| topics.contains_key(id));
             for (id, name) in topics {
+                // This broker's own committers record their offsets directly.
                 if self.committers.lock().contains_key(&id) {
                     continue;
                 }

@@ -178,6 +178,7 @@ impl IcebergTables {
         (values.get(key::ICEBERG_MODE) != DISABLED).then_some(values)
     }
 
+    /// Returns the topic's table settings if it is a table and this broker commits it, as the leader of partition 0.
     fn led_topic(&self, image: &MetadataImage, topic: &TopicImage) -> Option<LedTopic> {
         topic.partitions.first().filter(|first| first.leader == self.node.id)?;
         let values = self.topic_configs(image, &topic.name)?;
@@ -236,12 +237,14 @@ impl IcebergTables {
             let Some(led) = led else { break };
 
             let started_at = self.node.clock.now();
+            // Check before the commit, so that the final commit includes everything written before draining began.
             let is_last = self.draining.has_begun();
             // Abandon the commit on shutdown, because the store may hang for minutes. The next committer deletes any
             // leftover files.
             let Some(advanced) = self.node.shutdown.unless_begun(self.advance(&led, &mut table)).await else { return };
 
             let delay = match advanced {
+                // More records remain, so commit again without waiting.
                 Ok(true) => continue,
                 Ok(false) => {
                     self.record_caught_up(&name, id, started_at);
@@ -260,6 +263,8 @@ impl IcebergTables {
                 break;
             }
 
+            // `turn` marks this task as busy for the clock. Set the next timer before releasing it, so that a simulated
+            // clock cannot advance in between.
             let next = self.node.clock.turn(delay);
             drop(turn);
             turn = tokio::select! {
@@ -295,10 +300,12 @@ impl IcebergTables {
                 let table = open_table(dir, &led.mode, led.partitioning, now).await?;
                 let mut opened = TopicTables::new(table, bad, now).await?;
 
+                // The new tables of a forked or restored topic start with the rows of the origin's tables.
                 let origin = self.broker.read(|image| image.origin_of(&led.name));
                 if let Some(origin) = origin.filter(|origin| origin.ends.is_some() && opened.are_new()) {
                     let partitions =
                         self.partitions_of(&led.name, led.id, &led.leaders, &BTreeMap::new(), &stop).await?;
+                    // Compaction may have removed any record, so no part of a compacted log is known to be complete.
                     let complete_from = if led.is_compacted {
                         BTreeMap::new()
                     } else {
@@ -389,6 +396,7 @@ impl IcebergSinkService for IcebergTables {
             self.draining.begin();
             self.start_committers();
             loop {
+                // Register before checking, so that a committer that finishes in between is not missed.
                 let finished = self.finished.notified();
                 if self.committers.lock().is_empty() {
                     return;

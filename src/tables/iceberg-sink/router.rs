@@ -209,6 +209,8 @@ impl Object {
         self.write_members(raw::members(json).ok_or(RouteError::InvalidJson)?, depth, is_last, state, out)
     }
 
+    /// Writes an object's members to `out` as JSON keyed by column ID. A member without a column is an error, except on
+    /// the final pass (`is_last`), which collects such members in the column for other fields.
     fn write_members(
         &mut self,
         members: Vec<Member<'_>>,
@@ -220,6 +222,7 @@ impl Object {
         state.object_number += 1;
         let start = out.len();
         let stamp = state.object_number;
+        // Objects usually list their members in the same order, so try the slot after the previous match first.
         let mut guess = 0;
         let mut others = Vec::new();
         out.push(b'{');
@@ -228,6 +231,8 @@ impl Object {
             let slot = self.find(name, guess);
             if let Some(slot) = slot {
                 guess = slot + 1;
+                // A slot that already carries this object's number means a duplicate name. Start again without
+                // duplicates.
                 if std::mem::replace(&mut self.slots[slot].last_object_number, stamp) == stamp {
                     out.truncate(start);
                     return self.write_members(dedup_members(&members), depth, is_last, state, out);
@@ -296,6 +301,8 @@ impl Object {
         all.map(|(own, kind)| ArrowField::new(own.to_string(), kind, true).with_metadata(id(own))).collect()
     }
 
+    /// Adds this object's new columns to the Iceberg `fields`, recursively, and records in `known` each column's role
+    /// and the JSON field that it stores.
     fn store(&self, fields: &mut Vec<Field>, known: &mut FieldColumns, nesting: Nesting, ids: &mut FieldIdAllocator) {
         let is_top = nesting == Nesting::TopLevel;
         let mut positions: HashMap<i32, usize> = fields.iter().map(|field| field.id).zip(0..).collect();
@@ -400,6 +407,7 @@ impl Slot {
             }
         }
 
+        // No typed column fits. The final pass stores the value as JSON text instead.
         if !is_last {
             return Err(RouteError::NoColumn);
         }
@@ -420,9 +428,11 @@ impl Slot {
         known
     }
 
+    /// Widens or adds a column so that this field can store `value`, whose type is `class`.
     fn grow(&mut self, value: &[u8], class: Class, depth: usize, state: &mut State) {
         state.cells = 0;
         let is_last = false;
+        // A trial write shows whether the existing columns suffice.
         if self.write(value, class, depth, is_last, state, &mut Vec::new()).is_ok() {
             return;
         }
@@ -434,11 +444,13 @@ impl Slot {
             // A column created for empty lists is stored as a list of strings, so it can take strings without a schema
             // change.
             let is_same = wider == column.class || wider == Class { leaf: Leaf::Text, ..column.class };
+            // A column that is not in the table's schema yet can still change its type.
             let is_new =
                 column.id >= first_new && depth + wider.list_depth < MAX_DEPTH && wider.list_depth <= lists_left;
             (is_same || is_new).then(|| column.class = wider).map(|()| index)
         });
 
+        // A value that exceeds the nesting limits is stored as JSON text.
         let is_deep = depth + class.list_depth + usize::from(class.leaf == Leaf::Object) > MAX_DEPTH;
         let class = if is_deep || class.list_depth > lists_left { JSON } else { class };
         if let Some(index) = wider.or_else(|| self.column_for(class, state)) {
@@ -462,6 +474,7 @@ impl Column {
         state: &mut State,
         out: &mut Vec<u8>,
     ) -> Result<(), RouteError> {
+        // Only objects need rewriting, because their member names become column IDs.
         if self.class.leaf != Leaf::Object || value == b"null" {
             out.extend_from_slice(value);
             return Ok(());
@@ -471,6 +484,7 @@ impl Column {
         }
 
         let items = raw::items(value).ok_or(RouteError::InvalidJson)?;
+        // Every item occupies a cell in each of the struct's columns, so limit the total to bound memory use.
         state.cells += items.len() * self.object.cell_count;
         if state.cells > MAX_CELLS {
             return Err(RouteError::NoColumn);

@@ -95,10 +95,10 @@ impl IcebergTables {
         stop: &Shutdown,
     ) -> Result<Vec<ReadablePartition>> {
         let mut readable = Vec::with_capacity(leaders.len());
-        let mut others = Vec::new();
+        let mut remote_partitions = Vec::new();
         for (index, leader) in (0..).zip(leaders).filter(|(_, leader)| **leader >= 0) {
             if *leader != self.node.id {
-                others.push(TopicPartition::new(topic, index));
+                remote_partitions.push(TopicPartition::new(topic, index));
                 continue;
             }
 
@@ -106,19 +106,21 @@ impl IcebergTables {
             let offsets = offsets.map_err(|code| TableError::Partition(index, code.message()))?;
             let Ok(high_watermark) = offsets.end_offset(FetchIsolation::HighWatermark) else {
                 // This broker was just elected. The ListOffsets request below waits until it knows its high watermark.
-                others.push(TopicPartition::new(topic, index));
+                remote_partitions.push(TopicPartition::new(topic, index));
                 continue;
             };
 
             let partition = offsets.partition();
+            // If the epoch that the table last read now ends before the table's position, the log was truncated. A
+            // negative epoch means unknown.
             let (reached, epoch) = next.get(&index).copied().unwrap_or((0, -1));
-            let (known, end) = partition.end_offset_for(epoch);
-            let lost_from = (epoch >= 0 && known >= 0 && end < reached).then_some(end);
+            let (found_epoch, end_of_epoch) = partition.end_offset_for(epoch);
+            let lost_from = (epoch >= 0 && found_epoch >= 0 && end_of_epoch < reached).then_some(end_of_epoch);
             let start = lost_from.unwrap_or(reached).max(partition.log_start_offset());
             if partition.is_remote(start) {
                 // The records are in tiered storage, so read them with a Fetch request even though this broker is the
                 // leader.
-                others.push(TopicPartition::new(topic, index));
+                remote_partitions.push(TopicPartition::new(topic, index));
                 continue;
             }
             let local = LocalPartition { reader: partition.log_reader(), end: high_watermark };
@@ -128,23 +130,25 @@ impl IcebergTables {
             let epoch = partition.epoch_of(range.end);
             readable.push(ReadablePartition { epoch, lost_from, ..ReadablePartition::new(Arc::new(source), range) });
         }
-        if others.is_empty() {
+        if remote_partitions.is_empty() {
             return Ok(readable);
         }
         let network = self.network();
-        let within = self.node.request_timeout();
+        let timeout = self.node.request_timeout();
         let remote: SharedScanSource =
-            Arc::new(KafkaFetchSource::new(network.clone(), topic, within).with_id(id).until(stop));
+            Arc::new(KafkaFetchSource::new(network.clone(), topic, timeout).with_id(id).until(stop));
         let ends = async {
-            let at = |timestamp| others.iter().map(move |name| (name.clone(), timestamp)).collect::<HashMap<_, _>>();
-            let starts = list_offsets(&network, &at(EARLIEST), IsolationLevel::ReadUncommitted, within).await?;
+            let at = |timestamp| {
+                remote_partitions.iter().map(move |name| (name.clone(), timestamp)).collect::<HashMap<_, _>>()
+            };
+            let starts = list_offsets(&network, &at(EARLIEST), IsolationLevel::ReadUncommitted, timeout).await?;
             Ok::<_, ClientError>((
                 starts,
-                list_offsets(&network, &at(LATEST), IsolationLevel::ReadCommitted, within).await?,
+                list_offsets(&network, &at(LATEST), IsolationLevel::ReadCommitted, timeout).await?,
             ))
         };
         let (starts, ends) = ends.await.map_err(ScanError::from)?;
-        for name in &others {
+        for name in &remote_partitions {
             if let (Some(start), Some(end)) = (starts.get(name), ends.get(name)) {
                 let partition = name.partition;
                 let epoch = end.leader_epoch;
@@ -154,7 +158,7 @@ impl IcebergTables {
                 // Records can only be lost in a leader change, so check only if the epoch differs.
                 if let Some((reached, epoch)) = next.get(&partition).filter(|(_, known)| *known >= 0 && *known != epoch)
                 {
-                    let end = epoch_end(&network, name, *epoch, within).await.map_err(ScanError::from)?;
+                    let end = epoch_end(&network, name, *epoch, timeout).await.map_err(ScanError::from)?;
                     lost_from = end.filter(|end| end < reached);
                 }
                 readable.push(ReadablePartition { epoch, lost_from, ..ReadablePartition::new(remote.clone(), range) });

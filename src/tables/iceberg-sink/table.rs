@@ -129,6 +129,7 @@ impl Table {
         change.columns.fields.store(&mut next.properties);
 
         let uploaded: Vec<_> = change.files.iter().map(|file| file.path.clone()).collect();
+        // A change without files updates only the table's metadata, and creates no snapshot.
         let mut manifests = self.manifests.clone();
         if !change.files.is_empty() {
             let id = rand::random_range(1..i64::MAX);
@@ -213,6 +214,7 @@ impl Table {
         let name = format!("metadata/{name}.avro");
         self.dir.put(&name, bytes).await?;
         let sequence_number = next.last_sequence_number + 1;
+        // An entry without a sequence number inherits the new snapshot's.
         let min_sequence_number = entries
             .iter()
             .map(|entry| entry.sequence_number.unwrap_or(sequence_number))
@@ -240,6 +242,7 @@ impl Table {
     /// Commits `next` as the table's metadata. If another broker committed first, deletes the data files in `uploaded`.
     async fn finish(&mut self, mut next: TableMetadata, manifests: Vec<Manifest>, uploaded: Vec<String>) -> Result<()> {
         let version = self.next_version();
+        // The slack lets snapshots expire in batches rather than on every commit.
         let expired = if next.snapshots.len() > RETAINED_SNAPSHOTS + EXPIRY_SLACK {
             next.expire_snapshots(RETAINED_SNAPSHOTS)
         } else {
@@ -247,6 +250,7 @@ impl Table {
         };
 
         if let Err(error) = self.dir.commit(version, &next).await {
+            // After any other error the commit may have succeeded, so its files must stay.
             if let TableError::Conflict = &error {
                 self.dir.delete(uploaded).await;
             }
@@ -256,6 +260,7 @@ impl Table {
         self.version = version;
         self.metadata = next;
         self.manifests = manifests;
+        // Delete the metadata file that has just left the window of retained versions.
         if let Some(old) = version.checked_sub(KEPT_VERSIONS as u64 + 1).filter(|old| *old > 0) {
             self.dir.delete(vec![metadata_name(old)]).await;
         }

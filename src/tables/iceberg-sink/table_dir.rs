@@ -225,6 +225,7 @@ impl TableDir {
         let name = metadata_name(version);
         let bytes = metadata.to_bytes();
 
+        // Fail if the previous version is missing, rather than continue the table's history in an empty store.
         if version > 1 {
             self.store.objects().head(&self.path(&metadata_name(version - 1))).await?;
         }

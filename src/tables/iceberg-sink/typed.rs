@@ -33,6 +33,8 @@ impl Columns {
         let first_new = self.last_column_id + 1;
         let known = self.fields.top_level_ids.entry(name.to_owned()).or_default();
         let mut free_name = None;
+        // Try to widen one of the field's columns, newest first. Work on copies, because a failure leaves partial
+        // changes.
         for id in known.iter().rev().copied() {
             let column = schema.fields.iter_mut().find(|field| field.id == id && takes_values(field, notes));
             let Some(column) = column else { continue };
@@ -53,6 +55,8 @@ impl Columns {
             }
         }
 
+        // No column fits, so add one. It takes over a placeholder column's name if possible, or else gets a type
+        // suffix.
         for column in schema.fields.iter_mut().filter(|field| known.contains(&field.id)) {
             free_name = free_name.or_else(|| replace(column, kind, notes));
         }

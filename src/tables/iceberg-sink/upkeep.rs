@@ -78,6 +78,7 @@ impl Table {
     /// # Errors
     /// The errors of [`Table::commit`].
     pub(super) async fn merge_small_files(&mut self, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
+        // Large manifests are closed: they are carried over unread, which bounds the cost of a merge.
         let (open, closed): (Vec<_>, Vec<_>) =
             self.manifests().into_iter().partition(|manifest| manifest.length < CLOSED_MANIFEST_BYTES);
         if open.len() < MIN_FILES_TO_MERGE {
@@ -95,6 +96,7 @@ impl Table {
             removed.extend(group);
         }
 
+        // Remove from the back, so that the remaining indexes stay valid.
         removed.sort_unstable();
         let removed: Vec<_> = removed.into_iter().rev().map(|index| entries.remove(index)).collect();
         self.commit_rewrite(closed, entries, added, removed, &name, now).await
@@ -130,10 +132,12 @@ impl Table {
     pub(super) async fn delete_expired(&self, expired: &[Snapshot], next: &Snapshot) -> Result<()> {
         let mut unused = Vec::new();
         let mut later = self.list(next).await?;
+        // Walk from the newest snapshot to the oldest. A manifest is unused if the following snapshot does not list it.
         for snapshot in expired.iter().rev() {
             let manifests = self.list(snapshot).await?;
             for manifest in manifests.iter().filter(|manifest| later.iter().all(|later| later.path != manifest.path)) {
-                if manifest.file_counts[2] > 0 {
+                let [_, _, deleted_files] = manifest.file_counts;
+                if deleted_files > 0 {
                     // This snapshot replaced these files, so only earlier snapshots referenced them.
                     let entries = read_manifest(&self.dir().get(&manifest.path).await?)?;
                     let deleted = entries.into_iter().filter(|entry| entry.status == Status::Deleted);

@@ -58,6 +58,7 @@ impl BatchWriter<'_> {
                     vec![values.clone()],
                 )?;
             }
+            // A tombstone is treated as an empty object, so its value columns are null.
             ValueColumns::Json => {
                 let objects: Vec<_> =
                     (0..).zip(bytes.iter().map(|value| value.map_or(&b"{}"[..], json::data))).collect();
@@ -100,6 +101,7 @@ impl BatchWriter<'_> {
         self.write_rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
     }
 
+    /// Writes JSON objects, given with their row numbers, adding columns as needed. Invalid rows are appended to `bad`.
     fn write_objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
         let mut router = Router::new(&self.files.columns);
         let mut out = Vec::new();
@@ -114,6 +116,8 @@ impl BatchWriter<'_> {
             objects.iter().map(write).collect()
         };
 
+        // Rewrite each object with column IDs as its keys. If any field lacks a column, extend the schema and start
+        // again.
         let mut written = write_all(&mut router, Attempt::First);
         if written.contains(&Err(RouteError::NoColumn)) {
             let unrouted = objects.iter().zip(&written).filter(|(_, result)| **result == Err(RouteError::NoColumn));
@@ -124,6 +128,7 @@ impl BatchWriter<'_> {
         let schema = Arc::new(Schema::new(router.fields()));
         router.store(&mut self.files.columns);
 
+        // Decode the rewritten objects into Arrow in chunks, to bound memory use.
         let mut chunk = Vec::new();
         let mut cells = 0;
         for (index, ((row, json), written)) in objects.iter().zip(written).enumerate() {
@@ -134,7 +139,8 @@ impl BatchWriter<'_> {
                 }
                 Err(_) => bad.push((*row, why_no_json(json))),
             }
-            if chunk.is_empty() || cells < CELLS_PER_CHUNK && index + 1 < objects.len() {
+            let can_grow = cells < CELLS_PER_CHUNK && index + 1 < objects.len();
+            if chunk.is_empty() || can_grow {
                 continue;
             }
 
@@ -166,6 +172,7 @@ impl BatchWriter<'_> {
             return Ok(());
         }
 
+        // If `rows` is the whole batch in order, the columns need no copy.
         let selection =
             (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
         for scan_column in ScanColumn::ALL.into_iter().filter(|scan_column| *scan_column != ScanColumn::Value) {

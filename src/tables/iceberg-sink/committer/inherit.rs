@@ -67,9 +67,11 @@ impl TopicTables {
         let modes = Modes::load(&earlier.metadata);
         let mode = self.full_mode(mode);
         let undone = &origin.undone;
+        // Inherit only the rows that precede both the fork's end offset and its first aborted offset.
         let limited = |(index, next): (i32, Offset)| {
             let end = next.min(origin.end_of(index).unwrap_or(0));
             let end = undone.aborted.get(&index).map_or(end, |first| end.min(*first));
+            // Rows that were written in another mode are rebuilt from the log, unless the log no longer contains them.
             let only_in_table = complete_from.get(&index).map_or(end, |start| end.min(*start));
             (index, modes.end_offset_in_mode(&mode, index, end).max(only_in_table))
         };
@@ -86,6 +88,8 @@ impl TopicTables {
         if let Some(DeadLetterTable { dir: dead_letter_dir, table: dead_letters }) = &mut self.dead_letters {
             let committed =
                 dead_letters.as_ref().map(|table| table.metadata.offsets()).filter(|committed| !committed.is_empty());
+            // An interrupted attempt has already copied the dead letters, so the main table must not inherit beyond
+            // them.
             if let Some(committed) = committed {
                 for (index, end) in &mut limits.end_offsets {
                     *end = committed.get(index).map_or(0, |committed| *committed.min(end));
