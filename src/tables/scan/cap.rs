@@ -55,6 +55,7 @@ impl TopicScan {
             if waiting.is_empty() {
                 break;
             }
+            // Rotate the order so that `next_partition` comes first: `false` sorts before `true`.
             waiting.sort_by_key(|backlog| backlog.offsets.partition < next_partition);
 
             let share = rows_left / waiting.len() as u64;
@@ -66,6 +67,7 @@ impl TopicScan {
                     next_partition = backlog.offsets.partition + 1;
                 }
             }
+            // A partition may run out of rows before its quota is met. The next round redistributes the shortfall.
             rows_left -= scan.fill_quotas(&mut backlogs)?;
         }
 
@@ -98,6 +100,7 @@ impl TopicScan {
                 rows += 1;
                 backlog.quota -= 1;
                 if backlog.quota == 0 {
+                    // The window may extend past this row, so move the backlog back to the first unconsumed offset.
                     backlog.offsets.start = offset + 1;
                 }
             })?;

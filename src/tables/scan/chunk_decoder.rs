@@ -1,8 +1,8 @@
 //! Decodes the chunks of a scan into Arrow rows.
 //!
-//! JSON and schema-encoded values are decoded in parallel, unless the scan has a limit. The decoder collects a few parts
-//! of the log per thread, waits until all of them are decoded, and returns them in order. As a result, no decoding
-//! thread outlives a call, and memory usage is bounded.
+//! JSON and schema-encoded values are decoded in parallel, unless the scan has a limit. The decoder collects a few
+//! parts of the log per thread, waits until all of them are decoded, and returns them in order. As a result, no
+//! decoding thread outlives a call, and memory usage is bounded.
 
 use std::collections::VecDeque;
 
@@ -41,7 +41,8 @@ pub(super) struct ChunkDecoder {
     /// Whether values are decoded on multiple threads.
     pub(super) is_parallel: bool,
     pub(super) part_bytes: usize,
-    /// The parts that were decoded in parallel, in scan order. A widening reader also keeps the input of outgrown parts.
+    /// The parts that were decoded in parallel, in scan order. A widening reader also keeps the input of outgrown
+    /// parts.
     decoded: VecDeque<Result<(Vec<PartitionBatchRange>, DecodedArrowRows), ScanError>>,
     buffers: CellBuffers,
     /// Whether a value that does not match the inferred schema fails with [`ScanError::Outgrown`].
@@ -95,6 +96,8 @@ impl ChunkDecoder {
         let scan_schema = self.scan_schema.clone();
         let selection = self.selection.clone();
         let max_rows = usize::try_from(rows_left).unwrap_or(usize::MAX);
+        // If the schema can be widened, fields of unknown type stay null-typed, so that a value in one counts as a
+        // mismatch.
         let untyped_fields = if self.may_outgrow { UntypedFields::AsNull } else { UntypedFields::AsText };
         let mut rows = ArrowRowsBuilder::new(&scan_schema, self.schema.clone(), max_rows, untyped_fields);
         rows.times = self.times;
@@ -127,6 +130,7 @@ impl ChunkDecoder {
             }
             let Some((slices, rows)) = self.decoded.pop_front().transpose()? else { return Ok(None) };
             let rows = match &mut self.outgrown {
+                // A part that does not fit the inferred schema is set aside until the schema has been widened.
                 Some(outgrown) => outgrown.accept(slices, rows)?,
                 None => Some(rows),
             };
@@ -172,7 +176,9 @@ impl ChunkDecoder {
             rows.selection = selection;
             part.iter().try_for_each(|slice| slice.clone().add_to(&mut rows))?;
             let rows = rows.finish()?;
-            Ok((if is_widening && rows.is_outgrown() { part } else { Vec::new() }, rows))
+            // Keep the raw batches only if they must be decoded again with a wider schema.
+            let needs_second_pass = is_widening && rows.is_outgrown();
+            Ok((if needs_second_pass { part } else { Vec::new() }, rows))
         }));
         self.decoded.extend(error.map(Err));
     }

@@ -92,6 +92,7 @@ impl ColumnBuilder {
                 bytes.extend_from_slice(value)
             }
             (ColumnValueBuffer::Fixed { width, bytes }, value) => {
+                // A null, or a value of the wrong width, still occupies one slot. The latter is reported as invalid.
                 if let Some(value) = value {
                     self.invalid_rows.push((self.nulls.len(), value.to_vec()));
                 }
@@ -120,12 +121,14 @@ impl ColumnBuilder {
                     return Ok(DecodedArrowColumn { array: Arc::new(array), invalid_rows: Vec::new() });
                 }
 
+                // Validate the whole column first, and search row by row only if that fails.
                 let bad = match array.clone().to_string_view() {
                     Ok(array) => return Ok(DecodedArrowColumn { array: Arc::new(array), invalid_rows: Vec::new() }),
                     Err(_) => invalid_utf8_rows((0..array.len()).map(|row| array.value(row))),
                 };
 
                 let nulls = without(array.nulls(), array.len(), &bad);
+                // Arrow requires valid UTF-8 even in null cells, so replace the invalid views with empty ones.
                 let mut views = array.views().to_vec();
                 for (row, _) in &bad {
                     views[*row] = 0;
@@ -160,8 +163,8 @@ pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
 
 /// Appends a view of `value`, which must be a slice of `block` if there is one.
 ///
-/// The builder checks each view while its value is in the CPU cache. Validating a finished array would cost a cache miss
-/// per row.
+/// The builder checks each view while its value is in the CPU cache. Validating a finished array would cost a cache
+/// miss per row.
 #[inline(always)]
 fn push_view(views: &mut BinaryViewBuilder, block: Option<(u32, usize)>, value: &[u8]) {
     // A block is smaller than 4 GiB, so the offset and the length fit in a `u32`.
@@ -199,6 +202,8 @@ fn without(nulls: Option<&NullBuffer>, len: usize, rows: &[(usize, Vec<u8>)]) ->
     Some(NullBuffer::from(valid))
 }
 
+/// Builds a string or binary column from contiguous `values` and their offsets, `ends`. In a string column, cells with
+/// invalid UTF-8 become null and are reported as invalid rows.
 fn run(
     ends: Vec<i64>,
     values: Buffer,

@@ -193,6 +193,7 @@ impl RowEncoder {
         Ok(self.count)
     }
 
+    /// Returns the partition for `row`, or `None` to let the producer's partitioner choose.
     #[inline(always)]
     fn partition(&self, target: &ResolvedPartitioning, row: usize) -> Result<Option<i32>, ClientError> {
         let Some(column) = &self.partition else {
@@ -220,6 +221,7 @@ impl RowEncoder {
 }
 
 impl KeyOrValueArrowArrays {
+    /// Returns a row encoder for these arrays, which must have been prepared for `encoding`.
     fn next<'a>(&'a self, encoding: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
         match (self, encoding) {
             (KeyOrValueArrowArrays::Object(columns), KeyOrValueEncodingPlan::Object(encoding)) => {
@@ -242,6 +244,7 @@ impl KeyOrValueArrowArrays {
 }
 
 impl KeyOrValueRowEncoder<'_> {
+    /// Encodes the key or value of `row`, or returns `None` if it is null. `advice` is appended to any error message.
     #[inline]
     fn get(&mut self, row: usize, advice: Option<&str>) -> Result<Option<&[u8]>, ClientError> {
         let encoded = match self {
@@ -354,6 +357,7 @@ impl HeaderColumnValues {
         }))
     }
 
+    /// Appends the headers of `row` to `headers`.
     fn get<'a>(&'a self, row: usize, headers: &mut Vec<Header<'a>>) -> Result<(), ClientError> {
         if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
             return Ok(());
@@ -427,7 +431,9 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
     let divisor = per_second / 1_000;
     let numbers = numbers.as_primitive::<Int64Type>();
     match (divisor, &plan.only_timestamp) {
+        // The unit is already milliseconds.
         (1, _) => return Ok(numbers.clone()),
+        // The unit is seconds, for which the integer division above yields 0.
         (0, _) => {
             let overflow =
                 |seconds| format!("timestamp {seconds} is out of range: in milliseconds it must fit into 64 bits");
@@ -435,6 +441,7 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
                 seconds.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(seconds)))
             });
         }
+        // The key and value do not store this column, so the fractions of a millisecond are lost. Flag a warning.
         (_, Some(TimestampOnlyColumn { is_truncated, .. }))
             if numbers.iter().flatten().any(|number| number % divisor != 0) =>
         {

@@ -30,6 +30,7 @@ impl TopicScan {
             end = offset + 1;
         })?;
 
+        // With fewer rows than the limit, the scan covers its ranges completely.
         if rows == limit
             && let Some(index) = ranges.iter().position(|range| range.partition == last_partition)
         {
@@ -49,6 +50,7 @@ impl TopicScan {
         let mut tails = Vec::new();
         let mut missing = Vec::new();
         for range in &ranges {
+            // A range with at most `rows` offsets is returned whole. Other tails start empty and grow backwards.
             let is_short = range.end.abs_diff(range.start) <= rows as u64;
             tails.push(PartitionOffsetRange { start: if is_short { range.start } else { range.end }, ..*range });
             missing.push(rows);
@@ -73,6 +75,7 @@ impl TopicScan {
             scan.for_each_row(&mut |partition, offset| found.entry(partition).or_default().push(offset))?;
             for (tail, missing) in tails.iter_mut().zip(&mut missing) {
                 let Some(offsets) = found.get(&tail.partition) else { continue };
+                // The window has enough rows, so start the tail at the earliest row that is needed.
                 if offsets.len() >= *missing {
                     tail.start = offsets[offsets.len() - *missing];
                 }

@@ -43,6 +43,7 @@ impl CastCheck<'_> {
         use DataType::*;
         match (values.data_type(), target) {
             (source, _) if source == target || source.is_null() => Ok(()),
+            // A cast to text or bytes does not round or truncate.
             (_, Utf8 | LargeUtf8 | Utf8View | Binary | LargeBinary | BinaryView | FixedSizeBinary(_)) => Ok(()),
             (Dictionary(_, source), _) => self.verify(&cast(values, source)?, target),
             (_, Dictionary(_, target)) => self.verify(values, target),
@@ -72,6 +73,8 @@ impl CastCheck<'_> {
         }
     }
 
+    /// Checks that non-nested `values` survive a round trip through `target`. Rounding to a narrower floating-point
+    /// type only adds a warning, and any other change is an error.
     fn verify_leaves(&mut self, values: &ArrayRef, target: &DataType) -> Result<(), ArrowError> {
         let Some(original) = comparable(values, target)? else { return Ok(()) };
         let naive_target = without_zone(target);

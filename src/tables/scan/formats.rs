@@ -116,6 +116,7 @@ impl TopicScan {
     ) -> Result<DetectedPayloadFormat, ScanError> {
         let mut surveyed = self.clone();
         let mut found = self.sample_or_all(rows).survey_payloads(form)?;
+        // The scanned range has nothing to inspect, so sample the rest of the topic.
         if !found.has_data {
             surveyed = self.whole_topic()?;
             found = surveyed.sample(INFERRED_FROM as u64).survey_payloads(form)?;
@@ -280,12 +281,13 @@ impl TopicScan {
     /// The errors of [`TopicScan::auto_shape`].
     pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<TopicScan, ScanError> {
         let has = |wanted| self.scan_schema.columns.iter().any(|(_, column)| *column == wanted);
-        let parts = [keys && has(ScanColumn::Key), values && has(ScanColumn::Value)];
+        let shows_keys = keys && has(ScanColumn::Key);
+        let shows_values = values && has(ScanColumn::Value);
 
         let detect = || {
             // Null keys look the same in every format, so do not sample the whole topic if all keys are null.
-            let detects_keys = parts[0] && (self.offsets() == 0 || self.has_keys()?);
-            self.auto_shape(self.scan_schema.clone(), [detects_keys, parts[1]], catalog, None)
+            let detects_keys = shows_keys && (self.offsets() == 0 || self.has_keys()?);
+            self.auto_shape(self.scan_schema.clone(), [detects_keys, shows_values], catalog, None)
         };
         let scan_schema = match self.source.as_remote() {
             Some(remote) if self.offsets() > 0 => {
@@ -293,10 +295,11 @@ impl TopicScan {
             }
             _ => detect()?,
         };
-        if !parts[1] {
+        if !shows_values {
             return self.with_shape(scan_schema);
         }
 
+        // Select the same columns again, so that a decoded value expands into its fields.
         let with_source =
             |(name, column): &(String, ScanColumn)| Some((name.clone(), scan_schema.record_source(*column)?));
         let sources: Vec<_> = self.scan_schema.columns.iter().filter_map(with_source).collect();

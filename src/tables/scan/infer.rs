@@ -211,6 +211,8 @@ impl TopicScan {
             None => self.for_each_payload(form, &mut |data, header| seen.add(data, header))?,
             Some(rows) => {
                 let scan = self.sample(rows as u64);
+                // Collect the schema IDs first, so that they can be fetched together. A sample smaller than `PIECE`
+                // bytes is kept in memory, which avoids reading it twice.
                 let mut size = 0;
                 let mut ids = HashSet::new();
                 scan.for_each_payload(form, &mut |data, header| {

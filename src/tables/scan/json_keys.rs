@@ -19,7 +19,8 @@ impl TopicScan {
     /// a string.
     ///
     /// # Errors
-    /// [`ScanError::Invalid`] for too many fields, and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
+    /// [`ScanError::Invalid`] for too many fields, and the errors of
+    /// [`ScanReader::next_batch`](super::ScanReader::next_batch).
     pub fn infer_json_key(&self, rows: Option<usize>) -> Result<Fields, ScanError> {
         let own = infer(&self.sample_or_all(rows), &self.scan_schema.date_fields)?;
         if own.is_empty() {

@@ -101,6 +101,7 @@ impl LatestByKeySearch {
         Ok(true)
     }
 
+    /// Indexes the keyed records that precede the cutoff timestamp. `batch` must have the columns of `key_reader`.
     fn add(&mut self, batch: &RecordBatch) {
         let partitions = batch.column(0).as_primitive::<Int32Type>();
         let offsets = batch.column(1).as_primitive::<Int64Type>();

@@ -131,6 +131,7 @@ impl TopicScan {
     pub fn expired_time_ranges(&self, logs: &[PartitionOffsetRange]) -> Result<Vec<ExpiredTimeRange>, ScanError> {
         let Some(start_time) = self.times.start else { return Ok(Vec::new()) };
         let is_empty = self.times.end.is_some_and(|end_time| end_time <= start_time);
+        // A log that starts at offset 0 has never lost records.
         let trimmed: Vec<_> = logs.iter().filter(|log| log.start > 0).collect();
         if is_empty || trimmed.is_empty() {
             return Ok(Vec::new());
@@ -154,6 +155,7 @@ impl TopicScan {
         let time_offsets = self.source.offsets_for_time(&partitions, start_time)?;
         let mut expired = Vec::new();
         for log in suspects {
+            // If a record from before the start time survives, the deleted records are assumed to be older still.
             let has_older_record = time_offsets.get(&log.partition).copied().unwrap_or(log.end) > first_record(log);
             if !has_older_record && !self.deleted_records_are_older(*log, start_time)? {
                 let partition = TopicPartition::new(self.topic(), log.partition);

@@ -23,8 +23,8 @@ use crate::sample::{payload_columns, visit};
 use crate::scan::{INFERRED_FROM, TopicScan};
 use crate::schema::{ScanSchema, UntypedFields};
 
-/// Outgrown parts may take this many bytes, plus [`BYTES_PER_DECODED_BYTE`] for each byte of the table so far. The limit
-/// matters when a scan selects a small column from a large topic.
+/// Outgrown parts may take this many bytes, plus [`BYTES_PER_DECODED_BYTE`] for each byte of the table so far. The
+/// limit matters when a scan selects a small column from a large topic.
 const FREE_BYTES: usize = 64 << 20;
 const BYTES_PER_DECODED_BYTE: usize = 4;
 /// Every integer up to this magnitude is exactly representable as a double.
@@ -75,6 +75,7 @@ impl OutgrownParts {
         rows: DecodedArrowRows,
     ) -> Result<Option<DecodedArrowRows>, ScanError> {
         self.decoded_bytes += rows.batch.columns().iter().map(|column| used_bytes(column)).sum::<usize>();
+        // A part is outgrown if it has a field or a type that the inferred schema does not cover.
         let fitting = if rows.is_outgrown() {
             // A slice would keep its whole fetch response in memory.
             for slice in &mut slices {
@@ -82,6 +83,7 @@ impl OutgrownParts {
                 self.stored_bytes += slice.bytes.len();
             }
             self.parts.push(OutgrownPart { preceding_rows: self.fitting_rows, slices });
+            // If the stored parts are much larger than the table, give up and read the topic again to bound memory use.
             self.is_inconclusive |= self.stored_bytes > FREE_BYTES + BYTES_PER_DECODED_BYTE * self.decoded_bytes;
             None
         } else {
@@ -94,7 +96,8 @@ impl OutgrownParts {
         if self.is_inconclusive && !self.is_empty() { Err(ScanError::Outgrown) } else { Ok(fitting) }
     }
 
-    /// Widens `scan`, whose reader decoded `fitting` with `scan_schema`. Adds the outgrown parts' warnings to `notices`.
+    /// Widens `scan`, whose reader decoded `fitting` with `scan_schema`. Adds the outgrown parts' warnings to
+    /// `notices`.
     pub(crate) fn widen(
         self,
         scan: &TopicScan,
@@ -114,12 +117,15 @@ impl OutgrownParts {
         let scan_schema = ScanSchema { binary: scan_schema.binary, ..widened.scan_schema.clone() };
         let schema = scan_schema.schema();
 
+        // Convert the batches that fit the old schema. If any is missing or cannot be converted, only the types are
+        // returned.
         let converted: Option<Vec<_>> = fitting.into_iter().map(|batch| widen_batch(&batch, &schema)).collect();
         let converted = match converted {
             Some(converted) if has_all_rows => converted,
             _ => return Ok(Widening::TypesOnly(widened)),
         };
 
+        // Decode the parts that did not fit with the wider schema, and merge them back in their original order.
         let decoded = parallel::map(self.parts, |part| {
             Ok::<_, ScanError>((part.preceding_rows, decode(scan, &scan_schema, part.slices)?))
         });
@@ -192,6 +198,7 @@ fn widen_batch(batch: &RecordBatch, schema: &SchemaRef) -> Option<RecordBatch> {
     RecordBatch::try_new_with_options(schema.clone(), columns.as_struct().columns().to_vec(), &options).ok()
 }
 
+/// Converts `array` to the wider type `wanted`. Returns `None` if the conversion is unsupported or would lose data.
 fn widen_array(array: &dyn Array, wanted: &DataType) -> Option<ArrayRef> {
     Some(match (array.data_type(), wanted) {
         (current, _) if current == wanted => array.slice(0, array.len()),
@@ -206,6 +213,7 @@ fn widen_array(array: &dyn Array, wanted: &DataType) -> Option<ArrayRef> {
                     None => new_null_array(field.data_type(), array.len()),
                 });
             }
+            // Any field that is left over has no place in the new type.
             if !indexes.is_empty() {
                 return None;
             }

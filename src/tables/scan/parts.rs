@@ -145,6 +145,7 @@ impl TopicScan {
             }
         }
 
+        // A scan without offsets still yields one empty part.
         if parts.is_empty() {
             parts.push(Vec::new());
         }

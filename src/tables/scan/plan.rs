@@ -154,6 +154,7 @@ impl ArrowProduceOptions {
     /// Returns the names of the columns that are excluded from the default value because they have another role.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
+        // `RestAndKey` keeps the key's columns in the value.
         if self.value != KeyOrValueColumnMapping::RestAndKey {
             used.extend(self.key.names());
             used.extend(self.value.names());
@@ -207,6 +208,7 @@ impl ArrowProducePlan {
                 Err(ArrowProduceError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
             }
             KeyOrValueColumnMapping::Object(names) => object(&columns, what, names),
+            // No column is left for the value, which is acceptable as long as every row is a tombstone.
             KeyOrValueColumnMapping::Rest if rest.is_empty() && options.tombstones.is_some() => {
                 Ok(KeyOrValueEncodingPlan::Lacking)
             }
@@ -249,6 +251,7 @@ impl ArrowProducePlan {
             (KeyOrValueEncodingPlan::Object(object), Some(index)) => object.columns.contains(&index),
             _ => false,
         };
+        // If only the record timestamp stores the time column, truncating it to milliseconds deserves a warning.
         let only_timestamp = match &options.timestamp {
             Some(name) if !has_time(&key) && !has_time(&value) => {
                 Some(TimestampOnlyColumn { name: name.clone(), is_truncated: OnceLock::new() })
@@ -392,6 +395,7 @@ fn object(
     }
 
     let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
+    // A scan prefixes fields such as `timestamp` with `value.`. Strip the prefix, so that the names round-trip.
     if what == "value" {
         for (name, field) in names_in_value(&fields).into_iter().zip(&mut fields) {
             field.set_name(name);
@@ -462,6 +466,7 @@ pub(super) fn cell_conversion(kind: &DataType) -> Option<CellToBytesConversion> 
         LargeBinary | LargeUtf8 => CellToBytesConversion::Bytes(LargeBinary),
         BinaryView | Utf8View => CellToBytesConversion::Bytes(BinaryView),
         FixedSizeBinary(width) => CellToBytesConversion::Bytes(FixedSizeBinary(width)),
+        // Kafka's serializers have only signed integers of 16, 32 and 64 bits, so use the smallest that fits.
         Int8 | UInt8 | Int16 => CellToBytesConversion::Number(Int16),
         UInt16 | Int32 => CellToBytesConversion::Number(Int32),
         UInt32 | Int64 => CellToBytesConversion::Number(Int64),
@@ -488,6 +493,7 @@ fn check_bytes(what: &str, field: &Field) -> Result<(), ArrowProduceError> {
     }
 }
 
+/// Returns whether `kind` can hold record headers: a map, or a list of `key` and `value` structs, of text or bytes.
 fn is_headers(kind: &DataType) -> bool {
     let entries = if let DataType::Map(entries, _) = kind { Some(entries) } else { item_of(kind) };
     let Some(pairs) = entries.map(|entries| entries.data_type()) else { return kind.is_null() };

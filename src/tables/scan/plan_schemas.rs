@@ -31,6 +31,7 @@ impl ArrowProducePlan {
         options: &ArrowProduceOptions,
         [key, value]: [Option<Arc<DeclaredSchema>>; 2],
     ) -> Result<ArrowProducePlan, ArrowProduceError> {
+        // With a declared schema, a single column is not sent as raw bytes, so plan it as an object with one field.
         let mut adjusted = options.clone();
         for (mapping, declared) in [(&mut adjusted.key, &key), (&mut adjusted.value, &value)] {
             if let (KeyOrValueColumnMapping::Column(name), Some(_)) = (&*mapping, declared) {
@@ -55,6 +56,7 @@ impl ArrowProducePlan {
             }
         }
 
+        // Plan JSON objects first, then replace each one that has a declared schema with that schema's encoder.
         let mut plan = ArrowProducePlan::new(schema, &adjusted)?;
         plan.is_declared = key.is_some() || value.is_some();
         for (encoding, mapping, declared) in
@@ -98,7 +100,8 @@ impl ArrowProducePlan {
             && let Some(batch) = batches.next()
         {
             let checked = batch.and_then(|batch| {
-                let result = self.each_record(&batch, "", |row, record| {
+                let unused_topic = "";
+                let result = self.each_record(&batch, unused_topic, |row, record| {
                     found = found.take().or_else(|| Some((first_row + row as u64, record.err()?.to_string())));
                 });
                 first_row += batch.num_rows() as u64;
@@ -195,6 +198,7 @@ impl ArrowProducePlan {
                 Err(ArrowProduceError::Invalid(problem)) => {
                     Err(ArrowProduceError::Invalid(format!("{problem}. {declaration}")))
                 }
+                // The registry rejected the inferred schema as incompatible, so suggest declaring one.
                 Err(ArrowProduceError::Registry(RegistryError::Refused {
                     url,
                     code: code @ (409 | 40901),

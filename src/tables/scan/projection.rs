@@ -45,6 +45,7 @@ pub(super) fn misspelled(declared: &Fields, found: &Fields) -> Vec<String> {
         if let DataType::Struct(fields) = kind { Some(fields) } else { nested(item_of(kind)?.data_type()) }
     }
     let names = found.iter().map(|field| field.name().as_str());
+    // The limit keeps the warning short.
     let undeclared: Vec<_> = names.filter(|name| declared.find(name).is_none()).take(20).collect();
 
     let mut warnings = Vec::new();

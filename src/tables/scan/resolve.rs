@@ -74,6 +74,8 @@ impl ColumnRequest {
         }
         let warnings = self.spelling_warnings(scan)?;
 
+        // The name `value` may mean the whole value or a field with that name. This is the selection for the latter
+        // case.
         let field_columns = self.columns.clone().map(with_field_value);
         let is_inferred = self.declared.is_none() && !self.value.format.is_primitive();
         let fields =
@@ -181,6 +183,7 @@ impl ColumnRequest {
         }
     }
 
+    /// Returns warnings about declared fields that appear to be misspelled, because no record contains them.
     fn spelling_warnings(&self, scan: &TopicScan) -> Result<Vec<String>, ScanError> {
         if !self.checks_spelling {
             return Ok(Vec::new());
@@ -197,6 +200,7 @@ impl ColumnRequest {
         };
 
         let sampled = check(&self.scan_to_sample(scan)?, Some(INFERRED_FROM));
+        // A sample can miss a rare field, so a bounded scan confirms the warnings against all of its records.
         Ok(if self.is_stream || sampled.is_empty() { sampled } else { check(scan, None) })
     }
 }

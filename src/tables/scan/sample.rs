@@ -73,6 +73,7 @@ impl TopicScan {
         let scan = self.with_shape(payload_columns())?;
         let spec = scan.parts();
         let remote = self.source.as_remote();
+        // A remote source caches the last sample, so that repeated inference passes do not fetch it again.
         if let Some(sample) = remote.and_then(|remote| remote.sampled_rows()).filter(|sample| sample.spec == spec) {
             return sample.batches.iter().try_for_each(|batch| visit(batch, form, visitor));
         }

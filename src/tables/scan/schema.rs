@@ -292,6 +292,7 @@ impl ScanSchema {
 
         let fields: Vec<String> =
             self.json.iter().flat_map(|json| json.fields()).map(|field| field.name().clone()).collect();
+        // Iterate in reverse, so that the first field wins if a name is repeated.
         let by_name: HashMap<&str, usize> =
             fields.iter().enumerate().rev().map(|(index, name)| (name.as_str(), index)).collect();
         let find = |source: &str| {
@@ -335,6 +336,7 @@ impl ScanSchema {
                     let indexes: Vec<usize> = (0..fields.len()).collect();
                     insert_fields(&mut columns, position, &fields, &indexes);
                 }
+                // The caller named the fields, so only their types count as inferred.
                 None if inferred == SchemaOrigin::Fields => inferred = SchemaOrigin::Types,
                 None => {}
             }

@@ -13,6 +13,7 @@ use crate::parallel::PartitionBatchRange;
 /// Fetches the schemas used by the records in `slices`. This costs an extra pass, so it runs only while the scan keeps
 /// finding new schemas.
 pub(crate) fn prefetch_schemas<'a>(schemas: &Arc<ValueSchemas>, slices: impl Iterator<Item = &'a PartitionBatchRange>) {
+    // The count covers the downloads since the previous call. A single one does not justify the extra pass.
     if schemas.take_download_count() < 2 {
         return;
     }

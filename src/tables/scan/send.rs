@@ -139,8 +139,8 @@ impl<'a> ArrowTableProducer<'a> {
 
         let name_warning = self.plan.shadowing_column.map(|name| {
             format!(
-                "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the column \
-                 \"value.{name}\": omit or rename one of them"
+                "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the \
+                 column \"value.{name}\": omit or rename one of them"
             )
         });
 
@@ -203,8 +203,11 @@ impl<'a> ArrowTableProducer<'a> {
         let start = *next;
         let mut wait = Duration::ZERO;
 
+        // The callback returns `false` to stop at a row, which the next call retries.
         let stopped = rows.for_each_record(&self.plan, &topic, start, |row, encoded| {
-            if row % ROWS_PER_CLOCK_CHECK == ROWS_PER_CLOCK_CHECK - 1 {
+            let is_clock_check_due = row % ROWS_PER_CLOCK_CHECK == ROWS_PER_CLOCK_CHECK - 1;
+            if is_clock_check_due {
+                // Never stop at the first row, so that a call makes progress even after its deadline.
                 if row > start && clock.monotonic() >= deadline {
                     return false;
                 }
@@ -215,6 +218,7 @@ impl<'a> ArrowTableProducer<'a> {
             let number = first + row as u64;
             let sent = match encoded {
                 Ok(record) => {
+                    // When sending is paced by timestamp, stop at a row that is not due yet, and sleep below.
                     if let Some((pace, timestamp)) = self.pace.as_mut().zip(record.timestamp) {
                         wait = pace.wait(timestamp, clock.monotonic());
                         if !wait.is_zero() {

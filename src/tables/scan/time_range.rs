@@ -97,6 +97,7 @@ pub(super) fn find_late_records(
     to_end: bool,
 ) -> Result<LateRecords, ScanError> {
     let limit = if to_end || source.is_local() { usize::MAX } else { REMOTE_BYTES };
+    // For each range, the offset after its last match. It stays at the start of a range without matches.
     let mut ends: Vec<Offset> = rests.iter().map(|rest| rest.start).collect();
     let unsearched: Vec<_> = rests.iter().copied().filter(|rest| rest.start < rest.end).collect();
     let options = RangeReadOptions { demand: FetchDemand::Bytes(limit), ..RangeReadOptions::default() };

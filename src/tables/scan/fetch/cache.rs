@@ -42,6 +42,7 @@ impl ChunkCache {
         if self.bytes + chunk.batches.len() > CAPACITY {
             return;
         }
+        // A fetch returns whole batches, so the chunk may begin before the requested offset.
         let first_batch = batches(&chunk.batches).next().and_then(Result::ok);
         let start = first_batch.map_or(range.start, |batch| batch.base_offset().min(range.start));
 

@@ -242,6 +242,7 @@ impl ScanSource for KafkaFetchSource {
                 self.wait(async move { source.lookup_offsets(&partitions, lookup_time(timestamp), false).await })?
             }
         };
+        // ListOffsets returns -1 for a partition that has no record at or after the timestamp.
         found.retain(|_, offset| *offset >= 0);
         Ok(found)
     }
@@ -260,6 +261,7 @@ impl ScanSource for KafkaFetchSource {
         ranges: &[PartitionOffsetRange],
         options: RangeReadOptions,
     ) -> std::result::Result<Option<Box<dyn PartitionCursor>>, ScanError> {
+        // A validation made in advance covers only one read, so consume the flag.
         let is_validated = std::mem::take(&mut self.shared.lock().is_validated);
         if !options.is_sample && !is_validated {
             self.validate_cache(ranges, options.read_committed)?;

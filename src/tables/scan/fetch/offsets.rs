@@ -80,7 +80,8 @@ impl KafkaFetchSource {
         ranges: &[PartitionOffsetRange],
     ) -> Result<Vec<PartitionOffsetRange>> {
         let partitions: Vec<i32> = ranges.iter().map(|range| range.partition).collect();
-        let local_starts = match self.lookup_offsets(&partitions, EARLIEST_LOCAL, false).await {
+        let read_committed = false;
+        let local_starts = match self.lookup_offsets(&partitions, EARLIEST_LOCAL, read_committed).await {
             // Brokers too old to support this lookup have no tiered storage.
             Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => BTreeMap::new(),
             result => result?,
@@ -95,7 +96,7 @@ impl KafkaFetchSource {
         }
 
         // Deletions raise both offsets. Looking up the log start last keeps deleted records from counting as tiered.
-        let log_starts = self.lookup_offsets(&partitions, EARLIEST, false).await?;
+        let log_starts = self.lookup_offsets(&partitions, EARLIEST, read_committed).await?;
         let tiered = partitions
             .into_iter()
             .filter_map(|partition| to_range(partition, log_starts.get(&partition), local_starts.get(&partition)));
@@ -104,8 +105,8 @@ impl KafkaFetchSource {
 
     /// Returns the current offset ranges of the partitions in `only`, or of all partitions.
     ///
-    /// The offsets are requested from the cached leaders while the metadata is refreshed. If the metadata is unchanged, the
-    /// lookup takes one round trip.
+    /// The offsets are requested from the cached leaders while the metadata is refreshed. If the metadata is unchanged,
+    /// the lookup takes one round trip.
     pub(super) async fn current_bounds(
         &self,
         only: Option<&[i32]>,
@@ -192,7 +193,9 @@ impl KafkaFetchSource {
             preconnect::to_leaders(network, &partitions);
             // Connect early: a search ends by asking every group coordinator which groups have read the hits.
             preconnect::to_small_cluster(network, &[BrokerConnectionPurpose::Group]);
-            let lookups = join(try_bounds(network, &partitions, false), try_offsets(network, timed, false));
+            let read_committed = false;
+            let lookups =
+                join(try_bounds(network, &partitions, read_committed), try_offsets(network, timed, read_committed));
             let (bounds, by_time) = client.with_timeout(lookups).await?;
 
             let mut sources = Vec::new();

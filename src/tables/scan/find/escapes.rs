@@ -7,6 +7,7 @@ pub(super) fn pattern(text: &str) -> String {
     text.chars().map(char_pattern).collect()
 }
 
+/// Returns a regular expression that matches `letter` literally or as a JSON escape sequence.
 fn char_pattern(letter: char) -> String {
     let literal = regex::escape(&letter.to_string());
     if letter.is_ascii_alphanumeric() || letter == ' ' {
@@ -50,9 +51,11 @@ pub fn readable(text: &str) -> Cow<'_, str> {
     let mut copied = 0;
     let mut position = 0;
     while let Some(backslash) = text[position..].find('\\').map(|distance| position + distance) {
+        // An escape is 6 bytes long, and a surrogate pair consists of two escapes.
         let units: Vec<u16> =
             [code_unit(backslash), code_unit(backslash + 6)].into_iter().map_while(|unit| unit).collect();
         match char::decode_utf16(units).next() {
+            // U+009F is the last control character.
             Some(Ok(letter)) if letter > '\u{9f}' => {
                 shown.push_str(&text[copied..backslash]);
                 shown.push(letter);

@@ -64,6 +64,7 @@ impl GroupOffsetsByTopic {
         let scan_schema = ScanSchema::from_columns(&[ScanColumn::Key, ScanColumn::Value]);
         let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
 
+        // The last record for each key wins. A tombstone deletes the commit, and is stored as `None`.
         let mut last_commits = HashMap::new();
         while let Some(batch) = reader.next_batch()? {
             for (key, value) in batch.column(0).as_binary_view().iter().zip(batch.column(1).as_binary_view()) {

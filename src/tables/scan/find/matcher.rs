@@ -48,6 +48,7 @@ impl TextMatcher {
         let pattern = RegexBuilder::new(&escapes::pattern(text)).case_insensitive(true).build();
         let pattern = pattern.map_err(|_| ScanError::Invalid("text is too long to search for".to_owned()))?;
         let lower = text.to_ascii_lowercase();
+        // JSON encoders do not escape ASCII letters and digits, so runs of them serve as a fast prefilter on raw bytes.
         let runs = lower.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|run| !run.is_empty());
         Ok(TextMatcher {
             pattern,

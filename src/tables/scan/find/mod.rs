@@ -179,6 +179,7 @@ impl TopicSearcher {
         let has_early_end = end != ScanBound::Latest;
         let options = ScanOptions { start, end, read_committed: false, ..ScanOptions::default() };
 
+        // The log ends are needed too, because the marker that ends a hit's transaction may lie beyond the range.
         let resolved = TopicScan::new(source.clone(), options)
             .and_then(|scan| Ok((scan, if has_early_end { source.bounds(false)? } else { Vec::new() })));
         let (scan, bounds) = match resolved {
@@ -245,6 +246,7 @@ impl TopicSearcher {
 
         let has_more = match self.read(&mut part) {
             Ok(has_more) => has_more,
+            // Records were deleted during the search. Resume at the new log start, with a new cursor.
             Err(ScanError::Gone { log_start, .. }) => {
                 part.range.start = log_start;
                 part.cursor = RangeCursor::Own(None);
@@ -252,6 +254,7 @@ impl TopicSearcher {
             }
             Err(error) => {
                 self.skip_topic(name, error)?;
+                // Drop the skipped topic's other ranges.
                 while self.pending_ranges.front().is_some_and(|other| Arc::ptr_eq(&other.topic, &topic))
                     && let Some(mut other) = self.pending_ranges.pop_front()
                 {
@@ -261,6 +264,8 @@ impl TopicSearcher {
             }
         };
 
+        // Read past the end of the range while any hit awaits its transaction marker. If the log ends first, those hits
+        // are reported as open.
         if has_more && (part.range.start < part.range.end || !self.hits_in_open_transactions.is_empty()) {
             self.pending_ranges.push_front(part);
         } else {
@@ -366,6 +371,7 @@ impl TopicSearcher {
         Ok(part.range.start < part.log_end)
     }
 
+    /// Searches one batch. Hits in a transactional batch are held until the transaction's marker reveals its outcome.
     fn search(
         &mut self,
         name: &TopicPartition,
@@ -399,6 +405,7 @@ impl TopicSearcher {
             if !is_wanted {
                 continue;
             }
+            // The batch's prefilter applies only to raw bytes: a schema-encoded record may match once it is decoded.
             let is_match = (may_match && matcher.matches_bytes(&record)) || matcher.matches_decoded(&record, decoder);
             if !is_match {
                 continue;
@@ -425,6 +432,7 @@ impl TopicSearcher {
             }
             let open = self.hits_in_open_transactions.entry(batch.producer_id()).or_default();
             open.push(hit);
+            // Bound the memory of a large transaction. Trimming only at twice the limit amortizes the cost.
             if open.len() / 2 > self.limit {
                 self.found.has_more |= keep_oldest(open, self.limit);
             }

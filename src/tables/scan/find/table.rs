@@ -20,6 +20,7 @@ impl SearchResult {
     /// Propagates Arrow errors, which are not expected for these columns.
     pub fn table(&self, groups: Option<&GroupOffsetsByTopic>) -> Result<RecordBatch, ArrowError> {
         let hits = || self.hits.iter();
+        // Kafka uses -1 for a record without a timestamp.
         let times: TimestampMillisecondArray =
             hits().map(|hit| Some(hit.timestamp).filter(|timestamp| *timestamp != -1)).collect();
 
@@ -31,6 +32,7 @@ impl SearchResult {
         let item = Arc::new(Field::new_list_field(pairs.data_type().clone(), true));
         let ends = OffsetBuffer::from_lengths(hits().map(|hit| hit.headers.len()));
 
+        // `which` is 0 for the groups that have committed past the hit, and 1 for those that have not.
         let group_ids = |which: usize| {
             let mut lists = ListBuilder::new(StringBuilder::new());
             for hit in hits() {

@@ -12,6 +12,7 @@ impl TopicTailReader {
     /// Advances each partition whose fetched rows have all been returned to the consumer's position, which becomes its
     /// next offset to commit. Returns whether any partition has moved.
     pub(super) fn skip_empty_offsets(&mut self) -> bool {
+        // Only a group commits offsets, and its positions are not reliable while a rebalance is being handled.
         if self.consumer.config().group_id.is_none() || !self.unpositioned.is_empty() || !self.revoked.is_empty() {
             return false;
         }
@@ -27,6 +28,7 @@ impl TopicTailReader {
                 continue;
             }
 
+            // The epoch is known only for the consumer's own position; -1 means unknown.
             let leader_epoch = if offset == fetched.offset { fetched.leader_epoch } else { -1 };
             let committed = CommittedOffset { leader_epoch, topic_id: self.topic_id, ..CommittedOffset::new(offset) };
             *position = offset;

@@ -57,8 +57,8 @@ pub struct TopicTailReader {
     /// The start offset for each partition that has no committed offset. A partition missing from this map starts at
     /// its first record.
     start_offsets: BTreeMap<i32, Offset>,
-    /// The start timestamp, if any. Earlier rows are skipped until a partition is in `started_partitions`, which holds the
-    /// partitions that have reached this time or were positioned by a seek or a committed offset.
+    /// The start timestamp, if any. Earlier rows are skipped until a partition is in `started_partitions`, which holds
+    /// the partitions that have reached this time or were positioned by a seek or a committed offset.
     start_timestamp: Option<Timestamp>,
     started_partitions: BTreeSet<i32>,
     scan_schema: ScanSchema,
@@ -214,12 +214,14 @@ impl TopicTailReader {
                     self.auto_commit().await?;
                 }
 
+                // Return the buffered rows before reporting a revocation, so that the caller can still commit them.
                 let has_last_rows = !self.revoked.is_empty() && !self.buffer.batches.is_empty();
                 if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
                     return Ok(None);
                 }
 
                 let now = self.now();
+                // `batch_wait` is `None` if no rows are buffered.
                 let batch_wait = self.buffer.time_until_due(self.limits, now);
                 let time_left = deadline.map(|deadline| deadline.saturating_sub(now));
                 let has_fetched_all = self.has_fetched_to_end();
@@ -241,6 +243,7 @@ impl TopicTailReader {
 
                 let age = self.consumer.network().metadata_age();
                 let metadata_ttl = self.consumer.network().config().metadata_max_age.saturating_sub(age);
+                // Without a group, no rebalance announces new partitions, so they must be found in the metadata.
                 if metadata_ttl.is_zero() && self.consumer.config().group_id.is_none() {
                     self.refresh_metadata().await;
                 }
@@ -248,6 +251,7 @@ impl TopicTailReader {
                 let end_check = self.end_offsets.as_ref().map(|_| END_CHECK_INTERVAL);
                 let wait =
                     [batch_wait, time_left, end_check].into_iter().flatten().fold(TOPIC_CHECK_INTERVAL, Duration::min);
+                // Wake up when the metadata expires. The lower bound prevents a busy loop if it has already expired.
                 let wait = wait.min(metadata_ttl.max(Duration::from_millis(100)));
                 self.poll_consumer(wait).await?;
                 if time_left == Some(Duration::ZERO) && self.buffer.batches.is_empty() {
@@ -436,6 +440,7 @@ impl TopicTailReader {
         };
 
         self.has_seen_topic = true;
+        // A zero ID means unknown. Adopt the first real ID, so that a later change reveals a recreated topic.
         if self.topic_id.is_zero() {
             self.topic_id = topic.id;
         }
@@ -443,6 +448,7 @@ impl TopicTailReader {
             return Err(self.topic_deleted_error());
         }
 
+        // A group assigns new partitions through a rebalance. Without one, assign them here.
         let known_count = self.start_offsets.last_key_value().map_or(0, |(partition, _)| partition + 1);
         let count = topic.partitions.len() as i32;
         if self.follows_new_partitions && known_count < count && self.consumer.config().group_id.is_none() {
@@ -454,6 +460,8 @@ impl TopicTailReader {
 
     /// Builds the error for an out-of-range position: either the records were deleted or the log was truncated.
     async fn out_of_range_error(&self, partition: TopicPartition) -> ScanError {
+        // Reconstruct the fetch position from the most recent source: buffered rows, then returned rows, then the
+        // start.
         let last_batch = self.buffer.batches.iter().rev().find(|batch| **batch.partition() == partition);
         let from = last_batch.map(FetchedBatch::next_offset);
         let from = from.or_else(|| self.uncommitted.get(&partition).map(|pending| pending.offset));
@@ -499,6 +507,7 @@ impl TopicTailReader {
             self.needs_inference = false;
         }
 
+        // Selecting the columns again may add the headers column, so keep it only if it was present before.
         let has_headers = self.scan_schema.columns.iter().any(|(_, column)| *column == ScanColumn::Headers);
         self.scan_schema =
             ScanSchema { json: Some(Arc::new(json)), ..self.scan_schema.clone() }.choose(self.columns.as_deref())?;

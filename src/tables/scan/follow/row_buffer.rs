@@ -55,7 +55,8 @@ impl FetchedBatchBuffer {
         let mut bytes_left = BATCH_BYTES;
         for batch in &self.batches {
             if batch.range().len() > bytes_left {
-                let rows = rows_within(batch, bytes_left).max(usize::from(next.is_empty()));
+                let min_rows = usize::from(next.is_empty());
+                let rows = rows_within(batch, bytes_left).max(min_rows);
                 if rows > 0 {
                     next.push(batch.clone().split_to(rows));
                 }
@@ -71,6 +72,7 @@ impl FetchedBatchBuffer {
     /// Takes the first `rows` rows.
     pub(super) fn take(&mut self, mut rows: usize) -> Vec<FetchedBatch> {
         let since = self.oldest_arrival;
+        // Empty the buffer and push the remainder back, which recomputes the buffer's totals.
         let mut taken = Vec::new();
         for mut batch in std::mem::take(self).batches {
             let count = batch.len();

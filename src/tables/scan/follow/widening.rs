@@ -25,6 +25,7 @@ impl TopicTailReader {
     pub(super) fn widen(&mut self, decoded: &DecodedArrowRows) -> bool {
         let mut inferred =
             self.scan_schema.json.iter().flat_map(|json| json.fields()).filter(|field| is_inferred(field));
+        // Widening can help only if a value did not match its type, or an inferred column omitted a nested field.
         let lacks_part = |field: &FieldRef| decoded.notices.left_out.keys().any(|path| path.starts_with(field.name()));
         if !decoded.has_misfits && !inferred.any(lacks_part) {
             return false;
@@ -96,6 +97,7 @@ fn widened_type(known: &DataType, found: &DataType, is_settled: bool) -> DataTyp
         }
         (DataType::List(_), _) => list(content()),
         (_, Some((key, _))) => map(key.clone(), content()),
+        // `joined` falls back to text for conflicting types, in which case the known type is kept.
         _ => Some(joined(known, found)).filter(|both| *both != DataType::Utf8).unwrap_or_else(|| known.clone()),
     }
 }

@@ -90,6 +90,7 @@ impl GroupByIndex {
         let Some(id) = self.ids.get(&hash) else { return };
         let group = &mut self.groups[*id as usize];
 
+        // A removed row has no group, but stays in the linked list until it is unlinked here.
         let mut previous = NONE;
         let mut row = group.first_row;
         while row != NONE {

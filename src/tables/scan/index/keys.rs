@@ -1,7 +1,7 @@
 //! Tracks the latest record of each key. This is the only implementation of the rule below.
 //!
-//! A *head* is the last record of a key in one partition. If a key has heads in several partitions, the newest timestamp
-//! wins, and then the higher partition. The winner is the key's *current* record, unless it is a tombstone.
+//! A *head* is the last record of a key in one partition. If a key has heads in several partitions, the newest
+//! timestamp wins, and then the higher partition. The winner is the key's *current* record, unless it is a tombstone.
 
 use ahash::RandomState;
 use hashbrown::HashTable;
@@ -108,6 +108,7 @@ impl KeyIndex {
         id
     }
 
+    /// Adds a new key with its first head (the key's latest record in one partition), and returns the head's ID.
     fn add_key(&mut self, hash: u32, key: &[u8], record: UpsertRecordMetadata) -> u32 {
         let id = self.heads.len() as u32;
         self.heads.push(LatestKeyRecord {
@@ -197,6 +198,7 @@ impl KeyIndex {
         let mut added = Vec::with_capacity(self.changed_heads.len());
         for first in std::mem::take(&mut self.changed_heads) {
             self.heads[first as usize].is_changed = false;
+            // A key has a linked list of heads: its latest record in each partition. Only the current head keeps a row.
             let current = self.current_head(first);
             let mut id = first;
             while id != NONE {
@@ -230,6 +232,7 @@ impl KeyIndex {
             return;
         }
 
+        // Rebuild the index from the heads that are still needed.
         let old = std::mem::take(self);
         for head in old.heads.iter().filter(|head| is_needed(head)) {
             let id = self.add(old.key(head), head.record);

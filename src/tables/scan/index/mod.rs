@@ -3,8 +3,8 @@
 //! The caller stores the rows in an append-only sequence, and the index tracks which row numbers are *live*. An update
 //! removes one row and appends another. [`UpsertRowIndex::compact`] closes the gaps and preserves the order.
 //!
-//! Keys are applied before values are read: [`UpsertRowIndex::apply`] any number of batches, then [`UpsertRowIndex::commit`] to learn
-//! which records to append. Superseded records therefore never need decoding.
+//! Keys are applied before values are read: [`UpsertRowIndex::apply`] any number of batches, then
+//! [`UpsertRowIndex::commit`] to learn which records to append. Superseded records therefore never need decoding.
 
 mod groups;
 pub(crate) mod keys;
@@ -73,8 +73,8 @@ impl UpsertRowIndex {
 
     /// Applies records, skipping those without a key. Only the column `key` is required.
     ///
-    /// The optional columns are `partition`, `timestamp` (in milliseconds), `tombstone` and `offset`. By default, offsets
-    /// count the records since the last commit.
+    /// The optional columns are `partition`, `timestamp` (in milliseconds), `tombstone` and `offset`. By default,
+    /// offsets count the records since the last commit.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] if a column has the wrong type or the index is full.

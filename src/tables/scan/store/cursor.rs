@@ -187,6 +187,7 @@ impl ObjectStoreCursor {
 
             position += batch.size_in_bytes();
             next = batch.next_offset();
+            // `needed` is the byte range to return. It restarts after each batch that precedes the scan's range.
             if next <= self.range.start {
                 needed = position..position;
             } else if batch.base_offset() < segment.end.min(self.range.end) {

@@ -67,8 +67,8 @@ impl DataDirTopicSource {
             let stable = log.reader.last_stable_below(log.end);
             if stable < log.end {
                 omissions.push(format!(
-                    "{topic}-{partition}: offsets {stable} to {} are behind an open transaction, so read_committed scans \
-                     omit them until a broker commits or aborts it",
+                    "{topic}-{partition}: offsets {stable} to {} are behind an open transaction, so read_committed \
+                     scans omit them until a broker commits or aborts it",
                     log.end - 1
                 ));
             }
@@ -106,6 +106,8 @@ impl DataDirTopicSource {
     }
 }
 
+/// Returns each partition's offsets between its saved log start and its first local segment. Only tiered storage can
+/// contain those records.
 fn gaps(
     dir: &ReadOnlyDataDir,
     topic: &str,
@@ -180,11 +182,15 @@ fn unreachable_records(
     let checkpoint = String::from_utf8_lossy(checkpoint.as_deref().unwrap_or_default());
 
     for RemoteOffsetRange { name, offsets } in gaps {
+        // A partition is known to be tiered if the store checkpoint mentions its state directory.
         if !found.contains_key(&name.partition) && checkpoint.contains(&name.states()) {
             notes.push(format!(
-                "{}-{}: offsets {} to {} are omitted, because they are in tiered storage outside this data directory: open \
-                 the broker's object.store.url to read them",
-                name.topic, name.partition, offsets.start, offsets.end - 1
+                "{}-{}: offsets {} to {} are omitted, because they are in tiered storage outside this data directory: \
+                 open the broker's object.store.url to read them",
+                name.topic,
+                name.partition,
+                offsets.start,
+                offsets.end - 1
             ));
         }
     }

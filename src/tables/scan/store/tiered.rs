@@ -44,8 +44,8 @@ impl RemoteOnlyLogRange {
                 ScanError::Gone { partition, from, log_start: state.log_start }
             }
             Ok(Some((_, state))) if !state.segments.is_empty() => ScanError::Store(format!(
-                "{} is damaged, because a remote segment of {partition} at or after offset {from} is missing: check that \
-                 no lifecycle rule expires objects here",
+                "{} is damaged, because a remote segment of {partition} at or after offset {from} is missing: check \
+                 that no lifecycle rule expires objects here",
                 files.url()
             )),
             Ok(_) => ScanError::Removed { partition },
