@@ -176,6 +176,7 @@ impl Acls {
             }
             Action::Delete(selection) => {
                 let filter = selection.filter();
+                // The default filter matches every ACL, so a command without arguments would delete them all.
                 if filter == AclFilter::default() {
                     let message = "specify what to delete: a resource, --principal or --operation";
                     return Err(Failure::Message(message.to_owned()));

@@ -33,15 +33,18 @@ pub(super) fn command() -> Command {
     with_ls(Cli::command())
 }
 
+/// Parses the command line. `ls` is short for `topics ls`, and the positional arguments in `NAMED_POSITIONALS` may also
+/// be passed as options.
 pub(super) fn parse(mut args: Vec<OsString>) -> Result<Cli, Error> {
     if args.get(1).is_some_and(|name| name == "ls") {
         args.insert(1, "topics".into());
     }
 
     let mut parsed = command().try_get_matches_from(&args);
+    // The command does not declare these options. If one caused the error, declare it and parse again.
     for (name, option, ids) in NAMED_POSITIONALS {
-        let is_used = parsed.as_ref().is_err_and(|error| unknown_option(error) == Some(option));
-        if is_used && args.get(1).is_some_and(|given| given == name) {
+        let is_option_used = parsed.as_ref().is_err_and(|error| unknown_option(error) == Some(option));
+        if is_option_used && args.get(1).is_some_and(|given| given == name) {
             let named = command().mut_subcommand(name, |subcommand| with_option(subcommand, option, ids));
             parsed = named.try_get_matches_from(&args);
         }

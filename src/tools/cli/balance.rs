@@ -123,6 +123,7 @@ impl Drain {
             return Ok(());
         }
 
+        // A broker that is still a voter is needed for the controller quorum, even though it has no replicas.
         let may_stop = |id: &&NodeId| !self.keep_vote && !report.voters.contains(id);
         for id in self.brokers.iter().filter(may_stop) {
             writeln!(
@@ -145,6 +146,7 @@ async fn with_progress(
     let mut pause = Duration::ZERO;
 
     loop {
+        // The pause limits how often progress is printed. Only the first change is printed without delay.
         let next_change = async {
             admin.network().connector().clock.sleep(pause).await;
             changes.changed().await

@@ -203,6 +203,8 @@ impl Partition {
 }
 
 impl Status {
+    /// Collects the status, preferably from the broker with the newest metadata. A part that the cluster denies or does
+    /// not support is omitted, and its error is kept in `omissions`.
     async fn load(admin: &Admin, health: ClusterHealth) -> Result<Status, Failure> {
         let source = health.freshest_client(admin);
         let admin = source.as_ref().unwrap_or(admin);
@@ -211,6 +213,7 @@ impl Status {
 
         let mut omissions = Vec::new();
         let described = admin.describe_quorum().await;
+        // Only KRaft clusters support DescribeQuorum.
         let uses_zookeeper = described.as_ref().is_err_and(ClientError::is_unsupported);
         let quorum = unless_unavailable(described, &mut omissions)?;
 
@@ -263,10 +266,10 @@ impl Status {
             let outdated =
                 status.health.brokers.iter().filter(|entry| entry.diagnostics().is_some_and(|facts| !facts.is_current));
             let outdated: Vec<NodeId> = outdated.map(|entry| entry.id).collect();
-            let full = status.full_brokers();
-            let is_unready = |id: &NodeId| outdated.contains(id) || full.contains(id);
-            let fenced = status.brokers.iter().filter(|entry| entry.is_fenced || is_unready(&entry.broker.id));
-            let mut awaited: Vec<String> = fenced.map(|entry| format!("broker {}", entry.broker.id)).collect();
+            let full_brokers = status.full_brokers();
+            let is_unready = |id: &NodeId| outdated.contains(id) || full_brokers.contains(id);
+            let unready_brokers = status.brokers.iter().filter(|entry| entry.is_fenced || is_unready(&entry.broker.id));
+            let mut awaited: Vec<String> = unready_brokers.map(|entry| format!("broker {}", entry.broker.id)).collect();
 
             let lagging = status.count(|partition| partition.is_under_replicated || partition.view.leader.is_none());
             awaited.extend((lagging > 0).then(|| counted(lagging as u64, "partition", "partitions")));
@@ -494,6 +497,7 @@ async fn min_isrs<'a>(
     admin: &Admin,
     topics: impl Iterator<Item = &'a CachedTopicMetadata>,
 ) -> Result<(BTreeMap<String, usize>, Option<ClientError>), Failure> {
+    // An unreplicated topic has no followers that could fall out of sync.
     let replicated = topics.filter(|topic| topic.partitions.iter().any(|partition| partition.replicas.len() > 1));
     let resources: Vec<ConfigResource> =
         replicated.map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();

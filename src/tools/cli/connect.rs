@@ -166,7 +166,9 @@ pub(super) fn parse_key_value<'a>(option: &str, text: &'a str) -> Result<(&'a st
 }
 
 /// Runs a command that makes blocking calls to a cluster. It runs on the current thread, outside the Tokio runtime.
-pub(super) fn run_outside(command: impl FnOnce(ConnectionFactory) -> Result<(), Failure>) -> Result<(), Failure> {
+pub(super) fn run_blocking_command(
+    command: impl FnOnce(ConnectionFactory) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let runtime = runtime()?;
     let connector = ConnectionFactory {
         transport: TcpTransport::shared(),

@@ -118,6 +118,8 @@ enum Where {
 }
 
 impl Where {
+    /// Parses a value of `-o` in kcat's syntax: `s@` is a start time, `e@` an end time, and `-N` counts back from the
+    /// end.
     fn parse(text: &str) -> Result<Where, String> {
         let parse_time = |text: &str| datetime::parse(text).filter(|timestamp| *timestamp >= 0);
         let invalid = || {
@@ -234,8 +236,10 @@ impl Consume {
         }
     }
 
+    /// Subscribes to the topics if there is a consumer group. Otherwise, assigns their partitions and seeks to `start`.
     async fn begin(&self, reading: &mut Reading<'_>, start: Start) -> Result<(), Failure> {
         let network = reading.consumer.network().clone();
+        // As in kcat, a leading `^` marks a regular expression.
         if self.topics.iter().any(|topic| topic.starts_with('^')) {
             if self.group.is_none() {
                 return Err(Failure::Message("a pattern (^...) requires a consumer group: pass -G GROUP".to_owned()));
@@ -299,6 +303,7 @@ impl Reading<'_> {
     /// Writes the records of one poll, and returns whether there is more to read.
     async fn poll(&mut self) -> Result<bool, Failure> {
         self.finish_ended_partitions().await?;
+        // `end_offsets` holds the unfinished partitions. It is also empty before the group's first assignment.
         if self.remaining_records == 0 || (self.is_bounded && self.has_joined && self.end_offsets.is_empty()) {
             return Ok(false);
         }
@@ -371,6 +376,7 @@ impl Reading<'_> {
         };
 
         let starts = partitions.iter().map(|partition| {
+            // ListOffsets returns -1 if it finds no offset, for example for a time after the last record.
             let offset_in =
                 |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
             let first = offset_in(&first).unwrap_or(0);

@@ -128,6 +128,7 @@ impl DumpLog {
         for path in self.files.iter().chain(&self.listed) {
             let Some(kind) = Kind::from_path(path) else {
                 eprintln!("strandline: {}: its name is not one of a file that this command can read", path.display());
+                // An unrecognized file fails a dump, but not `--verify`.
                 all_ok &= depth.verifies;
                 continue;
             };

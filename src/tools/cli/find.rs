@@ -66,7 +66,7 @@ impl Find {
             [scan::parse_position("--start", &self.start, now)?, scan::parse_position("--end", &self.end, now)?];
         let finder = TopicSearcher::new(&self.text, self.limit)?;
 
-        connect::run_outside(|connector| match &self.data_dir {
+        connect::run_blocking_command(|connector| match &self.data_dir {
             Some(dir) => self.search_data_dir(dir, &connector, finder, &positions),
             None => {
                 let admin = Admin::new(connector.clone(), &self.connect.values(ConfigScope::Admin, &[])?)?;
@@ -99,6 +99,7 @@ impl Find {
             let source = KafkaFetchSource::new(admin.network().clone(), name, admin.timeout()).until(&stop);
             (Arc::new(source) as _, catalog.clone(), positions.clone())
         });
+        // A search error is not returned yet, so that the matches found before it are still printed.
         let added = finder.add_all(searched_topics.collect());
         let searched = added.and_then(|()| search(&mut finder, &stop));
 
@@ -128,6 +129,7 @@ impl Find {
         let mut names = self.topics.clone();
         if names.is_empty() {
             let topics = dir.partitions()?.into_iter().map(|entry| entry.topic.to_string());
+            // Internal topics are searched only when they are named.
             names.extend(topics.filter(|topic| !topic.starts_with("__")));
         }
         names.sort_unstable();
@@ -143,6 +145,7 @@ impl Find {
         }
 
         let stop = stop_signal(connector)?;
+        // A search error is not returned yet, so that the matches found before it are still printed.
         let searched = search(&mut finder, &stop);
         let groups = LocalLogSource::in_dir(&dir, OFFSETS_TOPIC)?
             .map(|(source, _)| GroupOffsetsByTopic::from_log(Arc::new(source)));

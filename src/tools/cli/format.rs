@@ -126,6 +126,7 @@ impl Format {
             if let Some(voters) = &voters {
                 controller::format_dir(fs.as_ref(), root, voters, &users, SystemClock::shared().now())?;
             }
+            // `meta.properties` marks the directory as formatted, so it is written last.
             let directory_id = own_voter.map_or_else(Uuid::random, |voter| voter.directory_id);
             MetaProperties { cluster_id: cluster_id.clone(), node_id, directory_id }.write(fs.as_ref(), root)?;
         }
@@ -211,7 +212,7 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
     };
 
     let (mechanism, options) = text.split_once('=').ok_or_else(|| invalid("it must be MECHANISM=[name=...]"))?;
-    let (hash, code) = match mechanism {
+    let (hash, mechanism_id) = match mechanism {
         "SCRAM-SHA-256" => (ScramHashAlgorithm::Sha256, 1),
         "SCRAM-SHA-512" => (ScramHashAlgorithm::Sha512, 2),
         _ => return Err(invalid("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")),
@@ -241,7 +242,7 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
         _ => return Err(invalid("the options must have either password or saltedpassword")),
     };
     let credential = StoredScramCredential::of_salted(hash, &salted, salt, iterations.get());
-    Ok(credential_record(&name, code, &credential))
+    Ok(credential_record(&name, mechanism_id, &credential))
 }
 
 /// Parses a comma-separated list of `id@host:port:directory`.

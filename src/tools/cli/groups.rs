@@ -187,13 +187,13 @@ impl Groups {
         }
 
         let committed = offsets.committed;
-        let mut partitions: BTreeMap<&TopicPartition, Option<usize>> =
+        let mut member_by_partition: BTreeMap<&TopicPartition, Option<usize>> =
             committed.keys().map(|partition| (partition, None)).collect();
         for (index, member) in group.members.iter().enumerate() {
-            partitions.extend(member.assignment.iter().map(|partition| (partition, Some(index))));
+            member_by_partition.extend(member.assignment.iter().map(|partition| (partition, Some(index))));
         }
 
-        let ends = list(admin, partitions.keys().copied(), LATEST).await?;
+        let ends = list(admin, member_by_partition.keys().copied(), LATEST).await?;
         let range = |(name, committed): (&TopicPartition, &CommittedOffset)| {
             Some((name.clone(), committed.offset, *ends.get(name)?))
         };
@@ -212,7 +212,7 @@ impl Groups {
             "host",
             "client_id",
         ]);
-        for (partition, member) in partitions {
+        for (partition, member) in member_by_partition {
             let current = committed.get(partition).map(|committed| committed.offset);
             let end = ends.get(partition).copied();
             let member = member.map(|index| &group.members[index]);
@@ -330,6 +330,7 @@ impl Groups {
         let mut table = Table::new(&["group", "topic", "partition", "current_offset", "new_offset"]);
         let mut new_offsets = HashMap::new();
         for partition in &partitions {
+            // ListOffsets returns -1 if it finds no offset, for example for a time after the last record.
             let offset_in =
                 |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
             let first = offset_in(&first).unwrap_or(0);

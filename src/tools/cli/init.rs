@@ -57,6 +57,8 @@ impl Init {
         if self.add.is_some() || self.renew || self.new_ca || self.drop_old_ca { self.change() } else { self.create() }
     }
 
+    /// Changes an existing cluster directory: adds a node, renews the certificates, adds a certificate authority, or
+    /// drops the old authorities.
     fn change(&self) -> Result<(), Failure> {
         let fs = RealFs::shared();
         let shown = self.folder.display();

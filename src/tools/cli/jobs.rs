@@ -98,6 +98,7 @@ impl Jobs {
         for (topic, error) in &listing.unreadable {
             eprintln!("strandline: skipped topic {topic}: {error}");
         }
+        // A transient error may hide jobs that a retry would list, so it fails the command.
         let is_incomplete = listing.unreadable.iter().any(|(_, error)| error.retriable());
         if is_incomplete { Err(Failure::Reported) } else { Ok(()) }
     }

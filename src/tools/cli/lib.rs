@@ -202,6 +202,7 @@ fn open_data_dir(dir: &Path) -> Result<ReadOnlyDataDir, String> {
     })
 }
 
+/// Runs a command line, and returns the exit code. `python` provides the commands that need the Python package.
 fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
     let cli = match aliases::parse(args) {
         Ok(cli) => cli,
@@ -244,6 +245,7 @@ fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
     };
 
     match result {
+        // `Unread` means that the reader closed stdout, as `head` does, which is not an error.
         Ok(()) | Err(Failure::Unread) => 0,
         Err(Failure::Reported) => 1,
         Err(Failure::Code(code)) => code,

@@ -134,6 +134,7 @@ impl Load {
             file.check_text().map_err(|error| file_error(error.0))?;
         }
 
+        // The whole file is read and checked before it is read again for sending, so an invalid file sends nothing.
         match format {
             Format::Parquet if file.is_packed() => {
                 Err(file_error("it is a compressed Parquet file: decompress it first".to_owned()))
@@ -217,6 +218,7 @@ impl Load {
         declared: Declaration,
         status: &StatusLine,
     ) -> Result<(), Failure> {
+        // Each step consumes its reader, so each reads the file from the start.
         if declared.is_some() {
             self.check_rows(self.prepare_pairs(self.read_records(file, csv)?, true), &declared, status)?;
         }
@@ -235,6 +237,7 @@ impl Load {
         };
         let mut name = self.file.as_path();
         let unpacked = name.with_extension("");
+        // For `flights.csv.gz`, use the inner extension. `flights.zip` has none, so use the stored filename.
         if ["gz", "gzip", "zst", "zstd", "zip"].contains(&&*extension(name)) {
             name = if extension(&unpacked).is_empty() { inner_name.map_or(name, Path::new) } else { &unpacked };
         }
@@ -354,6 +357,8 @@ impl Load {
         }
     }
 
+    /// Sends `total` rows to the topic and prints the result. `oldest` is their oldest timestamp, used to warn if
+    /// retention would delete them.
     fn send(
         &self,
         rows: Rows<'_>,
@@ -368,7 +373,7 @@ impl Load {
         let overrides: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
         let values = self.connect.values(ConfigScope::Producer, &overrides)?;
 
-        connect::run_outside(|connector: ConnectionFactory| {
+        connect::run_blocking_command(|connector: ConnectionFactory| {
             let runtime = connector.runtime.clone();
             runtime.block_on(self.schema.register(declared.as_deref(), &self.topic, &self.connect, &connector))?;
             let producer = Producer::new(connector, &values)?;
@@ -390,6 +395,7 @@ impl Load {
             status.clear();
             sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
             let report = sender.into_report();
+            // Failed rows are reported below, so the report need not log them.
             report.mark_observed();
             runtime.block_on(producer.close(CLOSE_TIMEOUT));
 
@@ -400,6 +406,7 @@ impl Load {
             match report.first_cause() {
                 None => Ok(()),
                 Some((row, error)) => {
+                    // Row numbers in messages start at 1.
                     let row = row + 1;
                     let failed = report.failed.len();
                     Err(Failure::Message(format!(

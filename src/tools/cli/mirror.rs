@@ -174,6 +174,8 @@ fn to_failure(error: MirrorError) -> Failure {
     Failure::Reported
 }
 
+/// Runs the mirror, and serves Prometheus metrics at the address `metrics`, if any. With `is_once`, returns once the
+/// target has caught up.
 async fn copy(
     mirror: &Arc<strandline_mirror::Mirror>,
     is_once: bool,

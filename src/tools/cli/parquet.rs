@@ -165,7 +165,9 @@ fn converted_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatc
     RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)
 }
 
+/// Converts a column, as read from the file, to the type `kind` that it is loaded as.
 fn converted(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
+    // `with_raw_times` has intervals and INT96 timestamps read as 12 raw bytes, viewed here as three 4-byte words.
     let cells =
         || column.as_fixed_size_binary().iter().map(|cell| cell.and_then(|bytes| bytes.as_chunks().0.first_chunk()));
 
@@ -174,6 +176,7 @@ fn converted(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError>
         (DataType::Struct(_), DataType::Utf8) => {
             Arc::new((0..column.len()).map(|row| column.is_valid(row).then_some("{}")).collect::<StringArray>())
         }
+        // An INT96 timestamp.
         (DataType::FixedSizeBinary(_), DataType::Utf8) => {
             Arc::new(cells().map(|cell| cell.map(timestamp).transpose()).collect::<Result<StringArray, _>>()?)
         }

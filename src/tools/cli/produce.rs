@@ -212,6 +212,7 @@ impl RecordSender<'_> {
         let (sender, mut blocks) = mpsc::channel(MAX_QUEUED_BLOCKS);
         let files = files.to_vec();
         let is_text = self.lines.is_some();
+        // Reading stdin blocks and cannot be cancelled, so it has its own thread.
         std::thread::Builder::new().name("strandline-read".to_owned()).spawn(move || {
             if let Err(failure) = read(files, is_text, &sender) {
                 // The receiver is closed only if the command has ended already.
@@ -232,12 +233,14 @@ impl RecordSender<'_> {
                     () = &mut interrupt => break,
                 },
                 Some(Ok(Input::End)) => {
+                    // A file's last record may lack a delimiter. The next file starts with fresh line state.
                     if !partial_record.is_empty() {
                         self.record(&std::mem::take(&mut partial_record)).await?;
                     }
                     self.lines = self.lines.take().map(|_| Lines::default());
                 }
                 Some(Err(failure)) => {
+                    // Deliver the records that were read before the error.
                     self.flush_and_check().await?;
                     return Err(failure);
                 }
@@ -246,6 +249,7 @@ impl RecordSender<'_> {
         }
 
         tokio::select! {
+            // Queued records are flushed even after a signal. Another signal abandons them.
             result = self.flush_and_check() => result,
             () = connect::stop_signal()? => Err(Failure::Message(format!("stopped with {} records not sent", self.pending_deliveries.len()))),
         }
@@ -268,6 +272,7 @@ impl RecordSender<'_> {
         }
         partial_record.extend_from_slice(&block[start..]);
 
+        // Without this check, input that has no delimiter would be buffered without bound.
         let limit = self.producer.config().max_request_size;
         if partial_record.len() > limit {
             self.flush_and_check().await?;
@@ -279,6 +284,7 @@ impl RecordSender<'_> {
         self.check_deliveries()
     }
 
+    /// Queues one input record: splits off its key, and encodes its JSON value if a schema is declared.
     async fn record(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let bytes = match &mut self.lines {
             None => bytes,

@@ -154,6 +154,7 @@ impl Quotas {
             Action::Delete { entity, limits } => {
                 let entity = entity.required_entity()?;
                 let mut removed: Vec<_> = limits.iter().map(|limit| (limit.replace('-', "_"), None)).collect();
+                // If no limit is named, remove all of the entity's limits. A value of `None` removes a limit.
                 if removed.is_empty() {
                     let existing =
                         admin.describe_quotas(&entity).await?.into_iter().find(|(other, _)| *other == entity);

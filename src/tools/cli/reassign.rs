@@ -66,6 +66,7 @@ impl Reassign {
             let moves = if self.cancel {
                 // Only moves in progress can be cancelled.
                 let moving = admin.list_reassignments(Some(partitions)).await?;
+                // A target of `None` cancels the move.
                 moving.into_iter().map(|moving| (moving.partition, None)).collect()
             } else if self.replicas.is_empty() {
                 Vec::new()
@@ -73,6 +74,7 @@ impl Reassign {
                 partitions.iter().map(|partition| (partition.clone(), Some(self.replicas.clone()))).collect()
             };
 
+            // Set the throttle first, so that the moves never run unthrottled.
             if let (Some(name), Some(rate)) = (&self.name, self.throttle) {
                 let targets: Vec<_> =
                     partitions.iter().map(|partition| (partition.clone(), self.replicas.clone())).collect();
@@ -115,6 +117,7 @@ impl Reassign {
             return Ok(());
         }
 
+        // The rate is a broker setting, so the moves of other topics may depend on it.
         if !admin.list_reassignments(None).await?.is_empty() {
             eprintln!("strandline: partitions are still being moved: their throttle remains in place");
             return Ok(());

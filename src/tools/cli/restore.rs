@@ -192,7 +192,9 @@ impl Verify {
             && !references.is_empty()
         {
             let files = RemoteSegmentStore::new(Store::open(url, &store_options(&self.options)?)?);
-            connect::run_outside(|connector| Ok(connector.runtime.block_on(check_references(&files, &references))?))?;
+            connect::run_blocking_command(|connector| {
+                Ok(connector.runtime.block_on(check_references(&files, &references))?)
+            })?;
         }
 
         let state = match (&self.store, references.is_empty()) {

@@ -99,9 +99,11 @@ fn keep_retention(new: &mut NewTopic, topic: &RemoteStorageTopic, defaults: &BTr
     let mut notes = Vec::new();
     for name in [key::RETENTION_MS.name(), key::RETENTION_BYTES.name()] {
         let stored_limit = topic.info.retention.get(name).copied();
+        // A negative limit means unlimited retention, which is the only safe choice if the original is unknown.
         let limit = stored_limit.unwrap_or(-1);
-        let is_kept = defaults.get(name).is_some_and(|default| *default < 0 || (0..=*default).contains(&limit));
-        if is_kept || new.configs.contains_key(name) {
+        let default_retains_enough =
+            defaults.get(name).is_some_and(|default| *default < 0 || (0..=*default).contains(&limit));
+        if default_retains_enough || new.configs.contains_key(name) {
             continue;
         }
 
@@ -196,14 +198,14 @@ impl Restore {
 
     fn new_topic(&self, name: &str, topic: &RemoteStorageTopic) -> NewTopic {
         let info = topic.info.clone();
-        let last = topic.partitions.keys().max().map_or(0, |last| last + 1);
+        let stored_count = topic.partitions.keys().max().map_or(0, |last| last + 1);
         let mut configs = info.configs;
         configs.insert(key::REMOTE_LOG_RESTORE_FROM.name().to_owned(), origin_in_store(name, topic).to_string());
         configs.insert(key::REMOTE_STORAGE_ENABLE.name().to_owned(), "true".to_owned());
 
         NewTopic {
             name: name.to_owned(),
-            partitions: Some(info.partitions.max(last)),
+            partitions: Some(info.partitions.max(stored_count)),
             replication_factor: self
                 .replication_factor
                 .or(i16::try_from(info.replicas).ok().filter(|count| *count > 0)),

@@ -171,9 +171,10 @@ impl ScanTopic {
             (None, None) => None,
         };
 
+        // There are three sources: a data directory, the segments in an object store, or a running cluster.
         if let Some(opened) = opened {
             let schemas = self.schemas(|form| scan_data_dir(&opened, form))?;
-            return connect::run_outside(|connector| {
+            return connect::run_blocking_command(|connector| {
                 self.write(
                     self.open_topic_in_dir(&opened, &connector)?,
                     options,
@@ -185,7 +186,7 @@ impl ScanTopic {
         }
 
         if let Some(url) = url {
-            return connect::run_outside(|connector| {
+            return connect::run_blocking_command(|connector| {
                 let schemas = self.schemas(|form| match form {
                     ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
                     _ => Err(Failure::Message(
@@ -215,14 +216,15 @@ impl ScanTopic {
         }
 
         let values = self.connect.values(ConfigScope::Admin, &[])?;
-        connect::run_outside(|connector| {
+        connect::run_blocking_command(|connector| {
             let admin = Admin::new(connector.clone(), &values)?;
             let source = Arc::new(KafkaFetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
             let schemas = self.schemas(|form| self.in_registry(&connector, form));
             let catalog = || self.connect.catalog(self.schema_registry.as_deref(), &connector);
-            let unexplained =
+            let drop_old_expiries =
                 |expired| connector.runtime.block_on(without_old_expiries(expired, &admin, connector.clock.now()));
-            let result = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &unexplained));
+            let result =
+                schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &drop_old_expiries));
 
             admin.close();
             result
@@ -310,20 +312,22 @@ impl ScanTopic {
         })
     }
 
+    /// Scans `source` and prints its rows. `filter_expiries` selects which of the expired time ranges deserve a
+    /// warning.
     fn write(
         &self,
         source: SharedScanSource,
         options: ScanOptions,
         schemas: Schemas,
         catalog: &SchemaLookup,
-        unexplained: &dyn Fn(Vec<ExpiredTimeRange>) -> Result<Vec<ExpiredTimeRange>, ScanError>,
+        filter_expiries: &dyn Fn(Vec<ExpiredTimeRange>) -> Result<Vec<ExpiredTimeRange>, ScanError>,
     ) -> Result<(), Failure> {
         let scan_schema = options.scan_schema.clone();
         let start = options.start.clone();
         let end = options.end.clone();
         let scan = TopicScan::searching(source, options, self.read_to_end)?.with_gap_policy(GapPolicy::Skip);
 
-        for expired in unexplained(scan.expired_time_ranges(scan.initial_logs())?)? {
+        for expired in filter_expiries(scan.expired_time_ranges(scan.initial_logs())?)? {
             eprintln!("strandline: {expired}");
         }
         Self::warn_of_missing_rows(&scan, &start, &end);
@@ -354,6 +358,7 @@ impl ScanTopic {
             scan.auto_shape(scan_schema, [key == ReadFormat::Auto, value == ReadFormat::Auto], catalog, None)?;
 
         if self.format == Format::Table {
+            // A table is for people to read, so decode keys and values unless a format was requested.
             let is_default = [
                 self.key_format.is_none() && key == ReadFormat::BINARY,
                 self.value_format.is_none() && value == ReadFormat::BINARY,

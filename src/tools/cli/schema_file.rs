@@ -62,7 +62,8 @@ impl SchemaFile {
         )?;
 
         let registry = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
-        Ok(declared.register(&registry, topic, false).await?)
+        let is_key = false;
+        Ok(declared.register(&registry, topic, is_key).await?)
     }
 }
 
@@ -101,6 +102,8 @@ impl PlainSchemaFiles {
     }
 }
 
+/// Reads the schema file for Avro or Protobuf records that carry no schema ID. `option_names` are the format, schema
+/// and message options, for use in error messages.
 fn read_plain(
     option_names: [&str; 3],
     format: Option<&str>,

@@ -82,6 +82,7 @@ impl Serve {
     }
 
     fn serve(self, runtime: &Runtime) -> Result<(), Failure> {
+        // This process is one broker of a local cluster, and its parent sends the settings over stdin.
         if self.for_parent {
             return runtime.block_on(async {
                 let mut terminate = os::terminations()?;
@@ -110,6 +111,7 @@ impl Serve {
                 started => started?,
             };
 
+            // The broker is stopped even if the command fails, and the command's error takes precedence.
             if let [program, arguments @ ..] = self.command.as_slice() {
                 let ran = wrapped::run(program, arguments, &broker).await;
                 let stopped = broker.stop().await;

@@ -35,13 +35,20 @@ pub(super) struct Snapshot {
 impl Snapshot {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(ConfigScope::Admin, &[])?;
-        connect::run_outside(|connector| {
+        connect::run_blocking_command(|connector| {
             let admin = Admin::new(connector, &values)?;
-            let (broker, _) = ConfigValues::broker(std::iter::empty::<(&str, &str)>())?;
+            let (broker_defaults, _) = ConfigValues::broker(std::iter::empty::<(&str, &str)>())?;
             let mask = self.mask.map(Mask::fields);
             let now = SystemClock::shared().now();
-            let written =
-                fetch_snapshot(&RealFs::shared(), &admin, &self.path, self.topics.as_deref(), mask, &broker, now)?;
+            let written = fetch_snapshot(
+                &RealFs::shared(),
+                &admin,
+                &self.path,
+                self.topics.as_deref(),
+                mask,
+                &broker_defaults,
+                now,
+            )?;
 
             written.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
             let (_, bytes) = written.size();

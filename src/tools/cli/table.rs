@@ -56,6 +56,7 @@ impl Table {
         }
 
         let mut cell_limit = self.widths().into_iter().max().unwrap_or(0);
+        // A truncated cell keeps at least one character before the ellipsis.
         while self.line_width() > limit && cell_limit > ELLIPSIS.len() + 1 {
             cell_limit -= 1;
             for cell in self.rows.iter_mut().flatten() {

@@ -62,11 +62,13 @@ pub(super) async fn long_listing(
     let mut table = Table::new(&columns);
     for topic in &topics {
         let topic_partitions = partitions(&topic.name, topic.partitions.len());
+        // The sum is `None` if any partition's number is missing.
         let sum = |numbers: &HashMap<TopicPartition, i64>| {
             topic_partitions.iter().map(|partition| numbers.get(partition)).sum::<Option<i64>>()
         };
         let size = if is_json { json!(sum(&sizes)) } else { json!(sum(&sizes).map(bytes)) };
         let [key, value] = match sum(&counts) {
+            // Formats are detected from records, so the topic must have some.
             Some(1..) => detect_formats(admin, &topic.name, catalog).await,
             _ => [None; 2],
         };

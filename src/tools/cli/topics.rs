@@ -159,6 +159,7 @@ impl Topics {
                     let id = (!created.id.is_zero()).then(|| created.id.to_string());
                     table.row([json!(name), json!(created.partitions), json!(created.replication_factor), json!(id)]);
                 });
+                // Wait, so that the next command in a script can use the topic.
                 if result.is_ok() {
                     admin.until_usable(std::slice::from_ref(name)).await;
                 }

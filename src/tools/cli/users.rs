@@ -119,6 +119,7 @@ fn read_password(user: &str) -> Result<Secret, Failure> {
         std::io::stderr().flush()?;
         let quiet = original_mode.without_echo();
         let original_mode = original_mode.clone();
+        // Ctrl-C must restore the terminal mode, or echo would stay disabled after the exit.
         std::thread::spawn(move || end_on_interrupt(&original_mode));
         quiet.set()?;
     }
@@ -129,6 +130,7 @@ fn read_password(user: &str) -> Result<Secret, Failure> {
         original_mode.set()?;
         eprintln!();
     }
+    // A read error is returned only after echo is restored.
     read?;
 
     let password = line.trim_end_matches(['\r', '\n']);

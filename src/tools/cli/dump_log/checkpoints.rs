@@ -11,13 +11,13 @@ use strandline_log::{
 use super::super::Failure;
 use super::super::output::counted;
 use super::Findings;
-use super::fields::{Fields, Value};
+use super::fields::{Fields, NO_PREFIX, Value};
 
 /// Prints the aborted transactions of a segment.
 pub(super) fn dump_transactions(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let aborted = transaction_index::decode(&fs::read(path)?)?;
     for txn in &aborted {
-        fields.begin("entry", "")?;
+        fields.begin("entry", NO_PREFIX)?;
         fields.add("version", Value::Int(0))?;
         fields.add("producerId", Value::Int(txn.producer_id))?;
         fields.add("firstOffset", Value::Int(txn.first_offset))?;
@@ -35,7 +35,7 @@ pub(super) fn dump_producers(path: &Path, fields: &mut Fields<'_>, findings: &mu
     let states = producer_snapshot::decode(&fs::read(path)?)?;
     let producers = states.describe();
     for (producer_id, entry) in &producers {
-        fields.begin("producer", "")?;
+        fields.begin("producer", NO_PREFIX)?;
         fields.add("producerId", Value::Int(*producer_id))?;
         fields.add("producerEpoch", Value::Int(entry.epoch.into()))?;
         fields.add("coordinatorEpoch", Value::Int(entry.coordinator_epoch.into()))?;
@@ -57,7 +57,7 @@ pub(super) fn dump_history(path: &Path, fields: &mut Fields<'_>, findings: &mut 
     let producers = states.describe();
     for (producer_id, entry) in &producers {
         for batch in entry.known_batches() {
-            fields.begin("producer_batch", "")?;
+            fields.begin("producer_batch", NO_PREFIX)?;
             fields.add("producerId", Value::Int(*producer_id))?;
             fields.add("producerEpoch", Value::Int(entry.epoch.into()))?;
             add_batch(fields, batch)?;
@@ -82,7 +82,7 @@ fn add_batch(fields: &mut Fields<'_>, batch: &BatchMetadata) -> Result<(), Failu
 pub(super) fn dump_epochs(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let epochs = LeaderEpochs::decode(&fs::read(path)?)?;
     for entry in epochs.entries() {
-        fields.begin("epoch", "")?;
+        fields.begin("epoch", NO_PREFIX)?;
         fields.add("epoch", Value::Int(entry.epoch.into()))?;
         fields.add("startOffset", Value::Int(entry.start_offset))?;
         fields.end()?;
@@ -101,7 +101,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
     };
 
     for (partition, offset) in &offsets {
-        fields.begin("offset", "")?;
+        fields.begin("offset", NO_PREFIX)?;
         fields.add("topic", Value::Word(&partition.topic))?;
         fields.add("partition", Value::Int(partition.partition.into()))?;
         fields.add("offset", Value::Int(*offset))?;
@@ -115,7 +115,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
 /// Prints the topic id in a `partition.metadata` file.
 pub(super) fn dump_topic_id(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let topic_id = partition_metadata::decode(&fs::read(path)?)?.to_string();
-    fields.begin("metadata", "")?;
+    fields.begin("metadata", NO_PREFIX)?;
     fields.add("version", Value::Int(0))?;
     fields.add("topicId", Value::Word(&topic_id))?;
     fields.end()?;

@@ -3,6 +3,9 @@
 use super::super::Failure;
 use super::super::output::Output;
 
+/// The prefix of a text line that starts directly with its first field.
+pub(super) const NO_PREFIX: &str = "";
+
 /// The value of a field.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Value<'a> {

@@ -12,7 +12,7 @@ use strandline_log::time_index::{self, TimeIndex};
 
 use super::super::Failure;
 use super::super::output::counted;
-use super::fields::{Fields, Value};
+use super::fields::{Fields, NO_PREFIX, Value};
 use super::segment::Segment;
 use super::{Findings, offset_in_name};
 
@@ -56,7 +56,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
     let mut previous = None::<offset_index::OffsetIndexEntry>;
     for entry in OffsetIndex::new(base, &bytes).entries() {
         count += 1;
-        fields.begin("entry", "")?;
+        fields.begin("entry", NO_PREFIX)?;
         fields.add("offset", Value::Int(entry.offset))?;
         fields.add("position", Value::Int(entry.position.into()))?;
         fields.end()?;
@@ -95,7 +95,7 @@ pub(super) fn dump_times(path: &Path, fields: &mut Fields<'_>, findings: &mut Fi
     let mut previous = None::<time_index::TimeIndexEntry>;
     for entry in TimeIndex::new(base, &bytes).entries() {
         count += 1;
-        fields.begin("entry", "")?;
+        fields.begin("entry", NO_PREFIX)?;
         fields.add("timestamp", Value::Int(entry.timestamp))?;
         fields.add("offset", Value::Int(entry.offset))?;
         fields.end()?;

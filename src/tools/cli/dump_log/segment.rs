@@ -12,7 +12,7 @@ use strandline_record::{
 
 use super::super::Failure;
 use super::super::output::counted;
-use super::fields::{Fields, Value};
+use super::fields::{Fields, NO_PREFIX, Value};
 use super::{Depth, Findings, offset_in_name};
 
 /// Maximum decompressed size of one batch's records, in bytes.
@@ -68,6 +68,7 @@ impl Segment {
                 self.current_position = Some(position);
                 self.position += batch.size_in_bytes() as u64;
             }
+            // The next batch boundary is unknown, so treat this position as the end of the file.
             Err(_) => self.len = self.position,
         }
         Ok(Some((position, batch)))
@@ -122,7 +123,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
     if let Some(offset) = base {
         let is_snapshot = path.extension().is_some_and(|end| end == "checkpoint");
         let label = if is_snapshot { "Snapshot end offset" } else { "Log starting offset" };
-        fields.begin("segment", "")?;
+        fields.begin("segment", NO_PREFIX)?;
         fields.add(if fields.is_json() { "startOffset" } else { label }, Value::Int(offset))?;
         fields.end()?;
     }
@@ -134,6 +135,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
     while let Some((position, batch)) = segment.next()? {
         let batch = match batch {
             Ok(batch) => batch,
+            // The byte limit may fall in the middle of a batch, which is not damage.
             Err(_) if depth.max_bytes.is_some() => break,
             Err(error) => {
                 let remaining = std::fs::metadata(path)?.len().saturating_sub(position);
@@ -209,7 +211,7 @@ fn dump_records(
 
 fn show_batch(batch: &Batch<'_>, position: u64, is_valid: bool, fields: &mut Fields<'_>) -> Result<(), Failure> {
     let codec = batch.codec().map_or("unknown", |codec| codec.name());
-    fields.begin("batch", "")?;
+    fields.begin("batch", NO_PREFIX)?;
     for (name, value) in [
         ("baseOffset", Value::Int(batch.base_offset())),
         ("lastOffset", Value::Int(batch.last_offset())),
@@ -245,6 +247,7 @@ fn show_record(
     fields.begin("record", "| ")?;
     if depth.shows_metadata {
         let sequence = match batch.base_sequence() {
+            // A producer that is not idempotent writes no sequence numbers.
             base if base < 0 => -1,
             base => increment_sequence(base, (record.offset - batch.base_offset()) as i32),
         };
@@ -315,8 +318,8 @@ impl OffsetOrderCheck {
         OffsetOrderCheck { end: base.unwrap_or(0) - 1, last: None, first: None, gaps: 0, first_gap: None }
     }
 
-    /// Checks a batch's offsets. Set `records` if its records will then be checked individually.
-    fn check_batch(&mut self, batch: &Batch<'_>, records: bool, position: u64, findings: &mut Findings) {
+    /// Checks a batch's offsets. Set `checks_records` if its records will then be checked individually.
+    fn check_batch(&mut self, batch: &Batch<'_>, checks_records: bool, position: u64, findings: &mut Findings) {
         let base = batch.base_offset();
         let last = batch.last_offset();
         if base <= self.end {
@@ -328,7 +331,7 @@ impl OffsetOrderCheck {
 
         self.end = last;
         self.first = self.first.or(Some(base));
-        if !records {
+        if !checks_records {
             self.follow(base);
             self.last = Some(last);
         }
