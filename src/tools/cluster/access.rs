@@ -96,10 +96,11 @@ impl ClusterAccess {
             (false, false) => SecurityProtocol::SaslPlaintext,
             (true, false) => SecurityProtocol::SaslSsl,
         };
-        let further = SecurityProtocol::ALL
+        let other_protocols = SecurityProtocol::ALL
             .into_iter()
             .filter(|candidate| *candidate != protocol && protocols.contains(candidate));
-        let mut access = ClusterAccess { protocol, additional_protocols: further.collect(), ..ClusterAccess::open() };
+        let mut access =
+            ClusterAccess { protocol, additional_protocols: other_protocols.collect(), ..ClusterAccess::open() };
 
         let all_protocols: Vec<SecurityProtocol> = access.protocols().collect();
         if all_protocols != [SecurityProtocol::Plaintext] {
@@ -107,6 +108,7 @@ impl ClusterAccess {
         }
 
         if !users.is_empty() {
+            // The brokers authenticate to each other as `OWN_USER`, which must be the first user.
             let broker_password = Secret::new(format!("{:032x}", rand::random::<u128>()));
             access.users.push((OWN_USER.to_owned(), broker_password));
             access.users.extend(users);
@@ -154,6 +156,7 @@ impl ClusterAccess {
     ) -> Result<(), String> {
         settings.set("listener.name.ssl.ssl.client.auth", "required");
         settings.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/,DEFAULT");
+        // The brokers' own user needs a certificate even if there are no users. Otherwise it is the first of them.
         for user in std::iter::once(OWN_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
             let IssuedCertificate { certificate, key } = ca.issue_certificate(user, subject_alt_names(""), None)?;
             self.client_certificates.push(ClientCertificate {
@@ -253,6 +256,7 @@ impl ClusterAccess {
             if user.is_empty() || !user.chars().all(is_name_char) {
                 return Err(format!("users contains {user:?}: a name may contain only letters, digits and _ - . @"));
             }
+            // The first user is the brokers' own, which `configure_security` added.
             if index > 0 && user == OWN_USER {
                 return Err(format!("users contains {user:?}: that name is reserved for the brokers"));
             }

@@ -87,6 +87,7 @@ impl Child {
     pub(super) async fn start(command: &[OsString], changed: impl FnOnce() + Send + 'static) -> io::Result<Arc<Child>> {
         let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let mut command = Command::new(program);
+        // In its own process group, the child does not receive the terminal's Ctrl-C.
         command.args(arguments).process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
 
@@ -243,6 +244,7 @@ fn supervise(
     *child.is_alive.lock() = false;
     let exit = process.wait().unwrap_or_else(|_| ExitStatus::from_raw(0));
 
+    // Dropping the senders fails every call that still waits for a response.
     child.pending_requests.lock().take();
     child.exit_status.send_replace(Some(Exit(exit)));
     changed();

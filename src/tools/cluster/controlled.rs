@@ -59,6 +59,8 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     };
 
     tokio::pin!(terminated);
+    // After a signal, the broker hands its partitions over to other brokers. `Stop` is sent when the whole cluster
+    // stops, so no broker could take them.
     let (request, hand_over) = loop {
         tokio::select! {
             () = &mut terminated => break (None, true),
@@ -102,8 +104,10 @@ fn read_commands(requests: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running
 
     while let Some(request) = next_request() {
         match (&request.message, running.lock().clone()) {
+            // The partitions stay locked until `Unlock`, so that the parent can capture all brokers at the same point
+            // in time. Other commands are forwarded in the meantime.
             (ToChild::Lock, Some(target)) => {
-                let (cut, unlock) = BrokerSnapshot::capture(target.broker.replicas(), || {
+                let (snapshot, unlock) = BrokerSnapshot::capture(target.broker.replicas(), || {
                     // If this fails, the parent has exited, and the next read hits EOF.
                     let _ = reply(request.id, FromChild::Did(BrokerReply::Done));
                     loop {
@@ -114,9 +118,10 @@ fn read_commands(requests: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running
                         }
                     }
                 });
-                *target.cut.lock() = Some(cut);
+                *target.cut.lock() = Some(snapshot);
                 let _ = unlock.map(|id| reply(id, FromChild::Did(BrokerReply::Done)));
             }
+            // The broker has not started, or nothing is locked.
             (ToChild::Lock | ToChild::Unlock, _) => {
                 let _ = reply(request.id, FromChild::Did(BrokerReply::Done));
             }
@@ -177,7 +182,7 @@ impl Controlled {
                 self.disk.set(disk);
                 self.bind().await.map(|bound| FromChild::Bound(Box::new(bound)))
             }
-            ToChild::Start(birth) => self.start(birth).await.map(FromChild::Started),
+            ToChild::Start(startup_info) => self.start(startup_info).await.map(FromChild::Started),
             ToChild::Do(command) => {
                 return Ok(self.start_command(request.id, command)?);
             }
@@ -185,6 +190,7 @@ impl Controlled {
             ToChild::Stop | ToChild::Lock | ToChild::Unlock => return Ok(()),
         };
 
+        // The parent must receive the error before it ends this process.
         reply(request.id, result.as_ref().map_or_else(StartError::to_response, Clone::clone))?;
         result?;
         Ok(())
@@ -200,15 +206,17 @@ impl Controlled {
         Ok(bound)
     }
 
-    async fn start(&mut self, birth: StartupInfo) -> Result<String, StartError> {
+    /// Starts the bound broker, and returns its bootstrap servers.
+    async fn start(&mut self, startup_info: StartupInfo) -> Result<String, StartError> {
         let Stage::Bound(broker) = std::mem::replace(&mut self.stage, Stage::Begun) else {
             return Err(StartError::Listeners("it has no open port, or is already running".to_owned()));
         };
 
-        birth.ports.iter().for_each(|(port, id)| self.network.register_port(*port, *id));
-        self.network.set(&birth.links);
+        // Apply the injected network faults first, so that they affect the first connections.
+        startup_info.ports.iter().for_each(|(port, id)| self.network.register_port(*port, *id));
+        self.network.set(&startup_info.links);
 
-        let running = broker.start(birth.voters()).await?;
+        let running = broker.start(startup_info.voters()).await?;
         let bootstrap = running.bootstrap_servers();
         self.unexpected_exit = Some(Box::pin(running.wait_for_unexpected_exit()));
 

@@ -66,7 +66,9 @@ impl BrokerSettings {
                     self.first_topics =
                         value.split(separator.map_or(",", String::as_str)).filter_map(parse_topic).collect();
                 }
+                // The separator is read together with `create.topics`, above.
                 ("create.topics.separator", _) => {}
+                // As in Kafka's Docker image, these variables name files in the secrets directory.
                 (_, Some((store, "filename"))) => self.set(&format!("{store}.location"), &secret.to_string_lossy()),
                 (_, Some((store, "credentials"))) => {
                     let contents = self.read(&secret)?;
@@ -188,6 +190,7 @@ fn unescape_property(value: String) -> String {
 fn parse_topic(text: &str) -> Option<CreateTopic> {
     let mut parts = text.trim().splitn(4, ':').map(Some).chain(std::iter::repeat(None));
     let name = parts.next()?.filter(|name| !name.is_empty())?.to_owned();
+    // As in CreateTopics, -1 selects the broker's default.
     let partitions = parts.next()?.map_or(Ok(-1), str::parse);
     let factor = parts.next()?.map_or(Ok(-1), str::parse);
     let (Ok(partitions), Ok(replication_factor)) = (partitions, factor) else {

@@ -143,12 +143,13 @@ impl LocalCluster {
     pub async fn fork(&self, dir: &Path, options: &ForkOptions) -> Result<LocalCluster, LocalError> {
         // Prevents brokers from being added or removed during the fork.
         let next_id_guard = self.next_id.lock().await;
-        let is_alone = self.members.len() == 1;
+        let is_single_broker = self.members.len() == 1;
         let next_id = *next_id_guard;
 
         let durability = if options.durable { FsyncMode::Synced } else { FsyncMode::Lazy };
         let destination = run_blocking(|| Destination::claim(&self.file_system(), dir, durability))?;
-        let staged = if is_alone { dir.to_owned() } else { dir.join("copy") };
+        // Several brokers get their partitions from a staging directory. A single broker uses the copy in place.
+        let staged = if is_single_broker { dir.to_owned() } else { dir.join("copy") };
         let mut copy =
             self.copy_to(&staged, &Selection { topics: options.topics.as_deref(), ..Selection::default() }).await?;
 
@@ -179,7 +180,7 @@ impl LocalCluster {
         let mut members = Vec::new();
         let mut targets = Vec::new();
         for member in self.members.iter() {
-            let root = if is_alone { dir.to_owned() } else { dir.join(format!("broker-{}", member.id)) };
+            let root = if is_single_broker { dir.to_owned() } else { dir.join(format!("broker-{}", member.id)) };
             let mut settings = member.settings.for_copy(&cluster_id, &root);
             if warehouse.is_some() {
                 settings = settings.with_store_in(dir);
@@ -202,21 +203,23 @@ impl LocalCluster {
             })
             .collect();
 
-        let finish = |founders: Vec<QuorumNode>| -> Result<Vec<QuorumNode>, LocalError> {
-            if let ([target], true) = (targets.as_slice(), is_alone) {
-                copy.finish(fs.as_ref(), target, &founders, durability, now)?;
+        // The metadata lists the voters' addresses, so it can be written only after the new brokers have bound their
+        // ports.
+        let finish = |voters: Vec<QuorumNode>| -> Result<Vec<QuorumNode>, LocalError> {
+            if let ([target], true) = (targets.as_slice(), is_single_broker) {
+                copy.finish(fs.as_ref(), target, &voters, durability, now)?;
                 destination.complete()?;
                 // A single broker is its own controller.
                 return Ok(Vec::new());
             }
 
-            distribute(fs.as_ref(), &copy, &targets, &founders, durability, now)?;
+            distribute(fs.as_ref(), &copy, &targets, &voters, durability, now)?;
             if usize::try_from(next_id) != Ok(targets.len()) {
                 Roster { next: next_id, ..Roster::new(self.ids()) }.write(fs.as_ref(), dir, options.durable)?;
             }
             fs.remove_dir_all(&staged).map_err(|source| CopyError::File { path: staged.clone(), source })?;
             destination.complete()?;
-            Ok(founders)
+            Ok(voters)
         };
 
         let mut fork = LocalCluster::from_members(members, changes, |bound| {
@@ -246,6 +249,7 @@ impl LocalCluster {
             let spec = CopySpec { topics: selection.topics, single_broker: selection.single_broker };
             let fs = self.file_system();
             match run_blocking(|| assemble(&fs, root, &image, &parts, &spec)) {
+                // A partition may be between leaders, so discard the partial copy and retry after the election.
                 Err(CopyError::Leaderless { .. }) if self.clock.monotonic() < deadline => {
                     clear(fs.as_ref(), root)?;
                     self.clock.sleep(RETRY_BACKOFF).await;
@@ -266,35 +270,35 @@ impl LocalCluster {
         join_all(brokers.iter().map(|broker| broker.prepare_cut())).await;
 
         let fs = self.file_system();
-        let is_alone = self.members.len() == 1;
+        let is_single_broker = self.members.len() == 1;
         let write_parts = || -> Result<_, CopyError> {
             let replicas: Vec<_> = brokers.iter().map(|broker| broker.replicas().clone()).collect();
-            let cuts = BrokerSnapshot::capture_all(&replicas);
+            let snapshots = BrokerSnapshot::capture_all(&replicas);
             let newest = brokers.iter().max_by_key(|broker| broker.controller().last_applied());
             let Some(image) = newest.map(|broker| broker.controller().read(MetadataImage::clone)) else {
                 return Ok(None);
             };
 
-            let write = |(broker, cut): (&Arc<Broker>, BrokerSnapshot)| -> Result<BrokerCopyParts, CopyError> {
+            let write = |(broker, snapshot): (&Arc<Broker>, BrokerSnapshot)| -> Result<BrokerCopyParts, CopyError> {
                 let id = broker.node().id;
-                let dir = part_dir(root, is_alone, id);
-                let led_partitions = cut.write(
+                let dir = part_dir(root, is_single_broker, id);
+                let led_partitions = snapshot.write(
                     file_system_for(broker, fs.clone()).as_ref(),
                     &dir,
                     selection.topics,
                     selection.earlier_copy,
                 )?;
                 if selection.verifies_batches {
-                    cut.verify(selection.topics)?;
+                    snapshot.verify(selection.topics)?;
                 }
                 Ok(BrokerCopyParts {
                     broker: id,
                     dir,
                     led_partitions,
-                    followed_partitions: cut.followed_partitions().to_vec(),
+                    followed_partitions: snapshot.followed_partitions().to_vec(),
                 })
             };
-            let parts = brokers.iter().zip(cuts).map(write).collect::<Result<_, _>>()?;
+            let parts = brokers.iter().zip(snapshots).map(write).collect::<Result<_, _>>()?;
             Ok(Some((parts, image)))
         };
         Ok(run_blocking(write_parts)?)
@@ -308,7 +312,7 @@ impl LocalCluster {
     ) -> Result<Option<(Vec<BrokerCopyParts>, MetadataImage)>, LocalError> {
         let running: &Vec<&Member> =
             &self.live_members().into_iter().filter(|member| member.state() == BrokerState::Running).collect();
-        let is_alone = self.members.len() == 1;
+        let is_single_broker = self.members.len() == 1;
         join_all(running.iter().map(|member| member.runner.call(BrokerCommand::PrepareCut))).await;
 
         // A broker that is paused or killed concurrently must not keep the others locked.
@@ -319,6 +323,7 @@ impl LocalCluster {
                 () = self.clock.sleep(LOCK_TIMEOUT) => None,
             }
         };
+        // Each broker captures its snapshot under the lock, and writes it after the lock is released.
         let locked = set_locked(true).await;
         set_locked(false).await;
         let Some(locked) = locked else { return Ok(None) };
@@ -326,7 +331,7 @@ impl LocalCluster {
         let mut parts = Vec::new();
         let mut newest = None;
         for member in running.iter().zip(locked).filter(|(_, locked)| *locked).map(|(member, _)| member) {
-            let dir = part_dir(root, is_alone, member.id);
+            let dir = part_dir(root, is_single_broker, member.id);
             let topics = selection.topics.map(<[String]>::to_vec);
             let earlier = selection.earlier_copy.map(Path::to_owned);
             let command = BrokerCommand::WriteCut(dir.clone(), topics, earlier, selection.verifies_batches);

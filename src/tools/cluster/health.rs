@@ -96,6 +96,7 @@ pub(super) fn is_active(image: &MetadataImage, id: NodeId) -> Option<()> {
     image.broker(id)?.is_active().then_some(())
 }
 
+/// Returns the first reason why the cluster is unhealthy, if any. Brokers that are not running need not be in sync.
 fn problem(image: &MetadataImage, conditions: &Conditions) -> Option<String> {
     let running = &conditions.running;
     for id in running {
@@ -117,6 +118,7 @@ fn problem(image: &MetadataImage, conditions: &Conditions) -> Option<String> {
                 return Some(format!("{name} is led by {}, which is not running", partition.leader));
             }
 
+            // A follower that is disconnected from its leader stays in the ISR for a while, so check the link too.
             let follows = |id: &NodeId| partition.isr.contains(id) && conditions.are_connected(*id, partition.leader);
             let missing = partition.replicas.iter().find(|id| running.contains(id) && !follows(id));
             missing.map(|id| format!("broker {id} is not in sync with {name}"))

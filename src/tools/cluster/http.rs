@@ -156,6 +156,7 @@ impl HttpServer {
         let handle = self.runtime.handle.clone();
         let _entered = handle.enter();
         shutdown.spawn(async move {
+            // The task owns the HTTP runtime, which keeps it alive until serving ends.
             let _runtime = self.runtime;
             let serving =
                 http::serve(self.listener, clock.clone(), router, async move { server_shutdown.begun().await });
@@ -294,6 +295,7 @@ async fn metrics(State(broker): State<WeakBroker>, headers: HeaderMap, broker_ru
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let format = ExpositionFormat::accepted(accept);
 
+    // Full collection can block on the disk. If the disk stalls, respond with the metrics that are available.
     let samples = tokio::select! {
         biased;
         samples = broker.metrics_once_disk_stalls() => Some(samples),
@@ -318,6 +320,7 @@ async fn collect_metrics(broker: Arc<Broker>, broker_runtime: &Handle) -> Option
     let collecting = async move {
         tokio::select! {
             biased;
+            // The request was cancelled, or answered without these metrics.
             () = sender.closed() => {}
             samples = supervisor.isolate(broker.metrics()) => drop(sender.send(samples)),
         }

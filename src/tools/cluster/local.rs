@@ -309,6 +309,7 @@ impl LocalCluster {
         let binding = members.iter().map(|member| async {
             member.runner.bind(&member.settings, Vec::new()).await.map_err(|source| member.failed(source))
         });
+        // A bind error is kept until the cluster exists, so that `kill_all` below can clean up the other brokers.
         let bound = collect_results(binding).await;
         let bound = bound.and_then(|bound| voters(&bound).map(|voters| (bound, voters)));
 
@@ -604,6 +605,7 @@ impl LocalCluster {
         let _transition = (self.members.len() > 1).then(ClusterTransition::begin);
         let stopping = self.members.iter().map(|member| async move {
             let _guard = member.lifecycle_lock.lock().await;
+            // A paused broker cannot stop cleanly.
             member.runner.resume();
             let stopped = member.runner.stop(&member.settings, StopMode::WithAll).await;
             stopped.map_err(|reason| LocalError::Stop { id: member.id, reason })

@@ -170,6 +170,7 @@ fn check_broker_count(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Re
         return Ok(());
     }
 
+    // A single broker uses `data_dir` itself, not a `broker-N` directory. A cluster needs all of its voters.
     if count == 1 || usize::try_from(count).is_ok_and(|count| voter_count(count) < voter_count(ids.len())) {
         return Err(wrong_count(data_dir, count, &ids));
     }

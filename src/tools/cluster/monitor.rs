@@ -73,6 +73,7 @@ fn directory_lost(
     let shutdown = broker.node().shutdown.clone();
     let broker = Arc::downgrade(broker);
     async move {
+        // The directory's modification times at the last two checks, oldest first.
         let mut recent_times = [None; 2];
         loop {
             shutdown.unless_begun(clock.sleep(DIRECTORY_CHECK_INTERVAL)).await?;

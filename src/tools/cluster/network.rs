@@ -191,6 +191,8 @@ impl Transport for Port {
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
             let network = &self.network;
+            // A closed gate stalls traffic. Each broker has one, and so has each direction of a link between two
+            // brokers.
             let mut send_gates = vec![network.gate(self.id)];
             let mut receive_gates = send_gates.clone();
             let peer = network.ports.lock().get(&port).copied().filter(|id| *id != self.id);
@@ -202,6 +204,7 @@ impl Transport for Port {
             // Opening a connection needs both directions.
             std::future::poll_fn(|context| all_open(send_gates.iter().chain(&receive_gates), context)).await;
             let inner = network.inner.connect(host, port).await?;
+            // Injected delays apply only between two different brokers.
             let faults = peer.map(|_| network.faults.clone()).unwrap_or_default();
             let clock = network.clock.clone();
             Ok(Box::new(Gated {
@@ -244,6 +247,8 @@ impl TransportListener for GatedListener {
             std::future::poll_fn(|context| self.gate.poll_open(context)).await;
             let (inner, peer) = self.listener.accept().await?;
 
+            // The peer is unknown here, so only this broker's gate applies. The connecting side applies the link
+            // faults.
             let send_gates = vec![self.gate.clone()];
             let receive_gates = vec![self.gate.clone()];
             let faults = Arc::default();
@@ -293,6 +298,8 @@ impl Gated {
 }
 
 impl AsyncRead for Gated {
+    /// Reads once all gates are open. With an injected delay, each chunk is held in `delayed_data` until its timer
+    /// expires.
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -320,6 +327,7 @@ impl AsyncRead for Gated {
         let mut read = ReadBuf::new(&mut bytes);
         ready!(Pin::new(&mut this.inner).poll_read(context, &mut read))?;
         let length = read.filled().len();
+        // The end of the stream is reported without delay.
         if length == 0 {
             return Poll::Ready(Ok(()));
         }

@@ -114,6 +114,7 @@ impl NewCluster {
 
         let mut addresses: Vec<NodeAddress> = Vec::new();
         for host in hosts {
+            // A node uses `port` for clients and `port + 1` for controllers.
             let nodes_on_host = addresses.iter().filter(|address| address.host == *host).count();
             let next_port = u16::try_from(2 * nodes_on_host).ok().and_then(|offset| port.checked_add(offset));
             let port = next_port
@@ -163,6 +164,7 @@ impl NewCluster {
         }
 
         let mut files = vec![NewFile::open("ca.pem", &authority.certificate), NewFile::secret("ca.key", authority.key)];
+        // The first user is the brokers' own, which needs no client properties file.
         for (user, password) in &passwords[1..] {
             let text = client(&clients, user, password, &authority.certificate);
             files.push(NewFile::secret(format!("{user}.properties"), text));

@@ -132,6 +132,7 @@ impl CommandTarget {
             BrokerCommand::Links(links) => self.network.set(&links),
             BrokerCommand::BreakDisk(fault) => self.disk.add(fault),
             BrokerCommand::HealDisk => self.disk.set(Vec::new()),
+            // A refusal is an injected fault that makes the broker fail matching requests.
             BrokerCommand::Refuse(fault) => self.broker.request_faults().add(fault),
             BrokerCommand::EndRefusal(id) => self.broker.request_faults().end(id),
             BrokerCommand::RefusalsLeft(id) => {
@@ -168,16 +169,17 @@ impl CommandTarget {
             BrokerCommand::ClusterId => return BrokerReply::ClusterId(self.broker.node().cluster_id.to_string()),
             BrokerCommand::PrepareCut => self.broker.prepare_cut().await,
             BrokerCommand::WriteCut(dir, topics, earlier, verify) => {
-                let Some(cut) = self.cut.lock().take() else {
+                // The snapshot was captured by the preceding `Lock` command.
+                let Some(snapshot) = self.cut.lock().take() else {
                     return BrokerReply::NotWritten("the broker has no cut".to_owned());
                 };
 
                 let broker = self.broker.clone();
                 let writing = move || -> Result<BrokerReply, CopyError> {
                     let fs = file_system_for(&broker, RealFs::shared());
-                    let led = cut.write(fs.as_ref(), &dir, topics.as_deref(), earlier.as_deref())?;
+                    let led = snapshot.write(fs.as_ref(), &dir, topics.as_deref(), earlier.as_deref())?;
                     if verify {
-                        cut.verify(topics.as_deref())?;
+                        snapshot.verify(topics.as_deref())?;
                     }
 
                     let image = broker.controller().read(MetadataImage::clone);
@@ -185,7 +187,7 @@ impl CommandTarget {
                     let now = SystemClock::shared().now();
                     write_metadata(fs.as_ref(), &dir, &image, &[], FsyncMode::Lazy, now)?;
 
-                    let followed = cut.followed_partitions().iter().map(|id| (id.topic.clone(), id.partition));
+                    let followed = snapshot.followed_partitions().iter().map(|id| (id.topic.clone(), id.partition));
                     Ok(BrokerReply::Written(led, followed.collect(), applied))
                 };
                 let written = tokio::task::block_in_place(writing);

@@ -49,6 +49,7 @@ impl BrokerSettings {
         Ok(self)
     }
 
+    /// Returns the config providers that `config.providers` declares, by name.
     fn providers(&self) -> Result<HashMap<String, Provider>, SettingsError> {
         let invalid =
             |key: &str, problem: &str| SettingsError::Provider { key: key.to_owned(), problem: problem.to_owned() };
@@ -86,6 +87,7 @@ impl BrokerSettings {
             Provider::File => {
                 let (path, key) = parts()?;
                 let pairs = properties::read(&read(Path::new(path))?).map_err(|error| format!("{path}: {error}"))?;
+                // In a properties file, the last occurrence of a key wins.
                 let found = pairs.into_iter().rfind(|(known, _)| known == key);
                 found.map(|(_, value)| value).ok_or_else(|| format!("{path} does not contain the key {key}"))
             }

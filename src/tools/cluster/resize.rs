@@ -67,6 +67,7 @@ impl LocalCluster {
             return Err(error);
         }
 
+        // The broker has joined even if its promotion to voter fails, so record it before returning that error.
         let promoted = self.fill_voters(admin, None).await;
         self.write_roster(*next_id)?;
         self.send_to_all(&BrokerCommand::UntilActive(id)).await;
@@ -110,7 +111,10 @@ impl LocalCluster {
             return Err(LocalError::State { id, state: "is paused: resume it, or kill it" });
         }
 
-        let report = match admin.drain(&[id], true, options).await {
+        // The broker keeps its vote until a replacement has been promoted, below.
+        let keep_vote = true;
+        let report = match admin.drain(&[id], keep_vote, options).await {
+            // An interrupted call may already have unregistered the broker.
             Err(error) if error.code() == Some(ErrorCode::BROKER_ID_NOT_REGISTERED) => BalanceReport::default(),
             report => report?,
         };

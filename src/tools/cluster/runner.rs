@@ -281,12 +281,13 @@ impl InProcess {
         Ok(bound)
     }
 
-    async fn start(self: &Arc<Self>, birth: &StartupInfo) -> Result<String, StartError> {
+    /// Starts the bound broker, and returns its bootstrap servers. A background task records an unexpected exit.
+    async fn start(self: &Arc<Self>, startup_info: &StartupInfo) -> Result<String, StartError> {
         let Stage::Bound(broker) = self.take() else {
             return Err(StartError::Listeners("it has no open port".to_owned()));
         };
 
-        let running = broker.start(birth.voters()).await?;
+        let running = broker.start(startup_info.voters()).await?;
         let bootstrap = running.bootstrap_servers();
         let died = running.wait_for_unexpected_exit();
         let in_process = Arc::downgrade(self);
@@ -435,6 +436,7 @@ impl Subprocess {
         let Some(child) = self.running_child() else { return Ok(()) };
 
         let ending = async {
+            // The child hands its partitions over on SIGTERM, which has no response. `Stop` skips the handover.
             let response = if mode == StopMode::HandOver {
                 child.signal(Signal::TERM);
                 Ok(FromChild::Stopped)
@@ -510,6 +512,7 @@ impl Subprocess {
         }
     }
 
+    /// Sends a command and waits for the response, unless the child is paused and therefore cannot respond.
     async fn send(&self, command: BrokerCommand) {
         let Some(child) = self.running_child() else { return };
         let mut changes = self.changes.subscribe();

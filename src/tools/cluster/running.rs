@@ -257,6 +257,7 @@ impl BoundBroker {
         let controller_endpoint =
             controller_listener.as_ref().map(|server| advertised_controller(&properties, server)).transpose()?;
         // Checked first, because opening a data directory in an object store stops its current broker.
+        // A controller-only node has no client endpoints.
         let endpoints = if client_listeners.is_empty() {
             Vec::new()
         } else {
@@ -302,7 +303,8 @@ impl BoundBroker {
         let is_plaintext = endpoints.first().is_some_and(|endpoint| endpoint.security_protocol == plaintext);
         let joined = join_cluster(&broker, endpoints, stopped).await;
         if let Err(error) = joined.and_then(|()| check_listeners(&broker, &client_listeners)) {
-            broker.stop(false).await?;
+            let hands_over = false;
+            broker.stop(hands_over).await?;
             return Err(error);
         }
 
@@ -524,6 +526,7 @@ impl RunningBroker {
         self.stopped(false).await
     }
 
+    /// Stops the broker. With `hands_over`, it first hands its partitions over to other brokers.
     async fn stopped(self, hands_over: bool) -> Result<(), BrokerStartError> {
         // A clean stop would flush to an object store, which may be inside the lost directory.
         if let Err(loss) = self.check_data_dir() {
@@ -566,6 +569,7 @@ fn advertised_endpoints(properties: &ConfigValues, clients: &[Server]) -> Result
 
         let port = if endpoint.port == 0 { server.address().port() } else { endpoint.port };
         let is_wildcard = endpoint.host.is_empty() || endpoint.host == "0.0.0.0" || endpoint.host == "::";
+        // An explicitly advertised `0.0.0.0` or `::` is an error. Any other wildcard becomes this machine's name.
         let host = match (is_wildcard, properties.is_set(key::ADVERTISED_LISTENERS)) {
             (true, true) if !endpoint.host.is_empty() => {
                 return Err(format!(

@@ -24,6 +24,7 @@ pub(super) enum ServiceLogin {
 impl ServiceLogin {
     /// Chooses the authentication mode for the service that config `key` sets to `spec`. Warns about likely
     /// misconfigurations.
+    /// `names_listener` is set if the value starts with a listener's name instead of a URL scheme.
     pub(super) fn from_config(
         values: &ConfigValues,
         key: &str,
@@ -37,7 +38,10 @@ impl ServiceLogin {
 
         let mut listeners = listener::bound(values, ListenerRole::Client)?;
         let inter_broker = listener::inter_broker(values)?;
+        // Prefer a SASL listener, and among those, one that the brokers do not use for each other.
         listeners.sort_by_key(|listener| (!listener.protocol.has_login(), listener.endpoint.name == inter_broker));
+        // Requiring a login protects nothing if a client listener is open. A service whose own listener requires a
+        // client certificate needs no further login.
         let is_open = listeners.iter().any(|listener| !requires_login(values, listener));
         if is_open || requires_login(values, spec) {
             return Ok(ServiceLogin::Optional);

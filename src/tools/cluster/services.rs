@@ -176,6 +176,7 @@ impl ServiceServer {
 
         let service = self.service;
         tracing::info!(node = broker.node().id, at = %self.address, "serving the {} over HTTP", service.name());
+        // On a loopback address, the `Host` header is checked to prevent DNS rebinding.
         let names = self.address.ip().is_loopback().then_some([self.spec.endpoint.host]);
         let state = ServiceState {
             service,
@@ -288,6 +289,7 @@ impl ServiceState {
 
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
+        // Every request repeats the credentials, and hashing a password is slow, so a login is cached per connection.
         let cached = client.verified_login.lock().clone();
         if let Some(login) = cached
             && login.authorization_header == header

@@ -109,7 +109,7 @@ impl SharedDir {
     /// The directory cannot be read, or its brokers fail to start.
     pub fn find_or_start(&self, may_start: bool) -> BoxFuture<'_, Result<BrokerLookup, LocalError>> {
         Box::pin(async move {
-            let _turn = match self.fs.lock(&self.path.join(OPEN_LOCK)) {
+            let _open_lock = match self.fs.lock(&self.path.join(OPEN_LOCK)) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(BrokerLookup::Busy),
                 lock => lock.map_err(|error| self.io_error(error))?,
             };
@@ -117,6 +117,7 @@ impl SharedDir {
             let log_dirs = in_place(|| self.log_dirs()).map_err(|error| self.io_error(error))?;
             for log_dir in &log_dirs {
                 if self.fs.lock_holder(&log_dir.join(LOCK)).map_err(|error| self.io_error(error))?.is_some() {
+                    // A broker that holds the lock but has not published its address cannot be reached yet.
                     let owners = owners_of(&log_dirs);
                     return Ok(if owners.is_empty() { BrokerLookup::Busy } else { BrokerLookup::Running(owners) });
                 }
@@ -151,14 +152,17 @@ impl SharedDir {
         Ok(if log_dirs.is_empty() { vec![self.path.clone()] } else { log_dirs })
     }
 
+    /// Starts the directory's brokers. A new directory gets unlimited retention as its default.
     async fn start(&self, brokers: usize) -> Result<LocalCluster, LocalError> {
+        // The marker stays until that default is stored, so that the next startup retries after a crash.
         let marker = self.path.join(UNCONFIGURED);
         if brokers == 1 && !MetaProperties::is_in(&*self.fs, &self.path) {
             self.fs.open(&marker, OpenMode::Create).map_err(|error| self.io_error(error))?;
         }
         let is_unconfigured = self.fs.stat(&marker).map_err(|error| self.io_error(error))?.is_some();
 
-        let settings = self.settings([0, 0]);
+        let free_ports = [0, 0];
+        let settings = self.settings(free_ports);
         let cluster = match NodeId::try_from(brokers).unwrap_or(NodeId::MAX) {
             1 => self.start_single(&settings).await?,
             count => LocalCluster::start(&settings, count, HOST, 0, &self.path).await?,

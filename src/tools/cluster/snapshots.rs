@@ -38,17 +38,22 @@ impl LocalCluster {
 
         let workspace = run_blocking(|| snapshot::begin(&fs, path))?;
         let earlier_copy = Some(path).filter(|path| !is_archive(path));
-        let is_alone = self.members.len() == 1;
-        let node = if is_alone { self.members.first().id } else { default_node() };
-        let selection =
-            Selection { topics, single_broker: (!is_alone).then_some(node), earlier_copy, verifies_batches: true };
+        let is_single_broker = self.members.len() == 1;
+        let node = if is_single_broker { self.members.first().id } else { default_node() };
+        let selection = Selection {
+            topics,
+            single_broker: (!is_single_broker).then_some(node),
+            earlier_copy,
+            verifies_batches: true,
+        };
 
         let mut copy = self.copy_to(&workspace.snapshot_dir(), &selection).await?;
         copy.note_defaults(&values);
         if let Some(files) = self.store_for(&copy).await? {
             copy.download_remote_segments(fs.as_ref(), &files, &origin, earlier_copy).await?;
         }
-        Ok(run_blocking(|| copy.publish(&fs, workspace, (&origin, false), node, &values, now))?)
+        let is_masked = false;
+        Ok(run_blocking(|| copy.publish(&fs, workspace, (&origin, is_masked), node, &values, now))?)
     }
 
     /// Returns the cluster id from the first broker's data directory. If that directory is in an object store, the id
@@ -142,6 +147,7 @@ impl BrokerSettings {
 
         let restored =
             snapshot::restore(&(bucket.clone() as SharedFs), &snapshot_dir, to, options, values, self.clock.now());
+        // Close the store even if the restore failed. The restore's error takes precedence.
         let closed = bucket.close_blocking().map_err(|error| failed(to, error));
         restored.and_then(|restored| closed.map(|()| restored))
     }

@@ -191,6 +191,7 @@ impl EmbeddedSource {
             return Err(error.into());
         }
         self.wait.clock.sleep(RETRY_BACKOFF).await;
+        // Warn only once, when the total wait first exceeds `EARLY`.
         if waited < EARLY && self.wait.clock.monotonic() - started >= EARLY {
             connection_errors::warn(&error);
         }

@@ -127,12 +127,14 @@ impl LocalCluster {
                     Box::pin(async move {
                         match response.await {
                             Some(BrokerReply::Leader(leader)) => leader,
+                            // This broker has exited, so leave the response to the others.
                             _ => std::future::pending().await,
                         }
                     })
                 });
 
                 let first_response = async {
+                    // `select_all` panics on an empty list. Wait for a broker to change state instead.
                     if responsive.is_empty() {
                         std::future::pending::<()>().await;
                     }
@@ -161,9 +163,9 @@ impl LocalCluster {
             }
         };
 
-        let others = self.ids().into_iter().filter(|id| *id != leader).collect();
+        let all_but_leader = self.ids().into_iter().filter(|id| *id != leader).collect();
         let leader_member = self.responsive_members().into_iter().filter(|member| member.id == leader).collect();
-        self.send_to(leader_member, &BrokerCommand::UntilLed(topic.to_owned(), partition, others)).await;
+        self.send_to(leader_member, &BrokerCommand::UntilLed(topic.to_owned(), partition, all_but_leader)).await;
         Ok(leader)
     }
 
@@ -178,6 +180,8 @@ impl LocalCluster {
             loop {
                 let responsive = self.responsive_members();
                 let all_in_sync = async {
+                    // With no responses, the check below would pass trivially. Wait for a broker to change state
+                    // instead.
                     if responsive.is_empty() {
                         std::future::pending::<()>().await;
                     }

@@ -153,6 +153,7 @@ impl<'a> WrittenCluster<'a> {
             Ok(NewFile::secret(format!("node-{id}/keystore.pem"), format!("{certificate}{key}")))
         };
 
+        // The first ten characters of an ISO 8601 time are its date, and such dates sort as strings.
         let last_day = validity
             .for_node(self.nodes[0].id)
             .last_day()
@@ -188,6 +189,7 @@ impl<'a> WrittenCluster<'a> {
             }
         }
 
+        // `ca.pem` may contain several certificates. Keep only the PEM block of the current CA.
         let block = authority
             .certificate
             .split_inclusive(END)
@@ -249,6 +251,7 @@ impl WrittenNode {
             .iter()
             .map(|address| address.host.clone())
             .chain(advertised.into_iter().map(|endpoint| endpoint.host));
+        // A wildcard address cannot be a name in a certificate.
         let mut hosts: Vec<String> = hosts.filter(|host| !["", "0.0.0.0", "::"].contains(&host.as_str())).collect();
         hosts.sort();
         hosts.dedup();

@@ -65,11 +65,14 @@ impl Warehouses<'_> {
         Ok(names)
     }
 
+    /// Links or copies into the fork's store the remote segments that the fork references, and the tables of its
+    /// topics.
     fn share_all(&self, segments: &HashSet<String>, image: &MetadataImage) -> io::Result<()> {
         for cluster in self.list(Path::new(""))?.into_iter().filter(|entry| entry.is_dir && entry.name != TABLES) {
             self.share(Path::new(&cluster.name), &|name| cluster.name == self.fork_id || segments.contains(name))?;
         }
 
+        // A restored or forked topic had other cluster and topic ids before, and its tables may be stored under those.
         let origins: Vec<TopicOrigin> = image.topics().filter_map(|topic| image.origin_of(&topic.name)).collect();
         let incarnations = origins
             .iter()
