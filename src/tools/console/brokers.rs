@@ -53,6 +53,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
     };
     let (described, sizes) = tokio::join!(described, Sizes::fetch(&console));
 
+    // Each entry is a broker and whether it is fenced. Client metadata lists only unfenced brokers.
     let mut brokers: HashMap<NodeId, _> = view.brokers.values().map(|broker| (broker.id, (broker, false))).collect();
     for broker in described.iter().filter(|broker| broker.is_fenced) {
         brokers.insert(broker.broker.id, (&broker.broker, true));

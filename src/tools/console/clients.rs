@@ -101,6 +101,7 @@ pub(super) async fn get(
 /// Groups the client metric samples by client instance id.
 fn grouped(samples: Vec<(NodeId, Vec<MetricSample>)>) -> BTreeMap<String, (ClientRow, Vec<ValueRow>)> {
     let mut clients: BTreeMap<String, (ClientRow, Vec<ValueRow>)> = BTreeMap::new();
+    // All client metrics share the prefix of the info metric, which describes the client itself.
     let prefix = Metric::ClientInfo.row().name.trim_end_matches("info");
     let samples =
         samples.into_iter().flat_map(|(id, broker_samples)| broker_samples.into_iter().map(move |metric| (id, metric)));

@@ -85,6 +85,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
 }
 
 impl Summary {
+    /// Adds a topic to the summary. Internal topics are excluded from the totals, but their unhealthy partitions count.
     fn count(&mut self, topic: &CachedTopicMetadata) {
         if !topic.internal {
             self.topics += 1;

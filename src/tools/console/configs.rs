@@ -31,9 +31,12 @@ pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
 ) -> Result<Json<Vec<ConfigRow>>, Problem> {
+    let include_documentation = true;
     let resources = [ConfigResource::Topic(name.clone())];
-    let described =
-        console.with_timeout(console.admin().describe_configs_with_documentation(&resources, true)).await?.pop();
+    let described = console
+        .with_timeout(console.admin().describe_configs_with_documentation(&resources, include_documentation))
+        .await?
+        .pop();
     let (_, entries) = described.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
 
     let rows = entries?.into_iter().map(|entry| ConfigRow {
@@ -44,6 +47,7 @@ pub(super) async fn get(
         documentation: entry.documentation,
     });
     let mut rows: Vec<ConfigRow> = rows.collect();
+    // List the topic's own overrides first.
     rows.sort_by(|left, right| (!left.is_own, &left.name).cmp(&(!right.is_own, &right.name)));
     Ok(Json(rows))
 }

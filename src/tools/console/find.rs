@@ -46,11 +46,13 @@ pub(super) async fn get(
     Params(search): Params<Search>,
 ) -> Result<Json<Value>, Problem> {
     let finder = TopicSearcher::new(&search.text, MAX_HITS)?;
+    // `next` is the previous page's cursor, `topic:partition:offset`. Without it, start before the first topic.
     let (first_topic, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
 
     let topics = console.with_timeout(console.admin().list_topics()).await?;
     let names: Vec<Arc<str>> =
         topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first_topic).collect();
+    // The position does not apply if its topic has been deleted since.
     let resume = names.first().filter(|name| ***name == *first_topic).map(|_| resume);
 
     let task_console = console.clone();

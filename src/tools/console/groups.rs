@@ -177,10 +177,12 @@ pub(super) async fn get(
     Params(GroupQuery { id, by_lag }): Params<GroupQuery>,
     Params(page): Params<Page>,
 ) -> Result<Json<Group>, Problem> {
+    // Refresh the metadata first, because looking up end offsets requires each partition's leader.
     console.with_timeout(console.admin().list_all_topics()).await?;
     let (described, offsets) = describe(&console, &id).await?;
     let committed = &offsets.committed;
     let jobs = described.is_share_group().then(|| JobCounts::sum(offsets.jobs.values()));
+    // Brokers describe an unknown group as "Dead".
     if described.state == "Dead" && committed.is_empty() {
         return Err(Problem::missing(format!("there is no group {id:?}")));
     }
@@ -218,6 +220,7 @@ pub(super) async fn get(
     let total = rows.len();
     let mut rows = page.slice(rows);
 
+    // The lag in time costs a fetch per partition, so it is measured only for the lagging rows of this page.
     let lagging = rows.iter().filter(|row| row.lag.is_some_and(|lag| lag > 0));
     let lagging = lagging.map(|row| (TopicPartition::new(&row.topic, row.partition), row.committed.unwrap_or(0)));
     let behind = lag::behind(&console, lagging.collect()).await;

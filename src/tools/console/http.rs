@@ -90,12 +90,14 @@ pub fn refusal(headers: &HeaderMap, names: &[String]) -> Option<String> {
 
     let is_address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
     let is_known = name.eq_ignore_ascii_case("localhost") || names.iter().any(|known| known.eq_ignore_ascii_case(name));
+    // An unknown host name may be DNS rebinding: another site's name that resolves to this machine.
     if !is_address && !is_known {
         return Some(format!(
             "the Host {host:?} is not a name of this server: use localhost or the server's IP address\n"
         ));
     }
 
+    // Browsers send `Origin` with cross-site requests. A request without it is accepted.
     let origin = headers.get(ORIGIN)?.to_str().unwrap_or_default();
     let is_same = origin.split_once("://").is_some_and(|(_, origin)| origin.eq_ignore_ascii_case(host));
     (!is_same).then(|| format!("the Origin {origin:?} does not match {host}\n"))

@@ -121,6 +121,7 @@ async fn add_groups(
     while let Some((id, offsets)) = responses.next().await {
         if let Ok(offsets) = offsets {
             let progress = offsets.committed.iter().map(|(name, committed)| {
+                // A share group reports its own lag. Otherwise, the lag is the distance to the end offset.
                 let lag = offsets.share_lag(name).or_else(|| Some((ends.get(name)? - committed.offset).max(0)));
                 (name, committed.offset, lag)
             });

@@ -93,6 +93,7 @@ pub(super) async fn get(
 
     let before = versions.iter().copied().rfind(|number| *number < version);
     let new = pretty_print(&schema);
+    // The first version is compared with itself, so that no line is marked as changed.
     let old = match before {
         Some(before) => pretty_print(&console.with_registry_timeout(registry.version(&name, before)).await?.1),
         None => new.clone(),
@@ -145,6 +146,7 @@ fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
         let cell = row * width + column;
         let line = match (removed.get(row), added.get(column)) {
             (Some(old_line), Some(new_line)) if old_line == new_line => (' ', *old_line),
+            // If the table was too large to build, both lookups return `None`, so old lines are removed first.
             (Some(old_line), new_line) if new_line.is_none() || lcs.get(cell + width) >= lcs.get(cell + 1) => {
                 ('-', *old_line)
             }

@@ -128,6 +128,7 @@ pub(super) async fn find(console: &Console, name: &str) -> Result<Arc<CachedTopi
 async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Sizes) -> Vec<TopicRow> {
     let mut partitions = Vec::new();
     for topic in topics {
+        // Limit the offset lookups. The remaining topics are listed without record counts.
         if partitions.len() + topic.partitions.len() > MAX_PARTITIONS {
             break;
         }
@@ -148,6 +149,7 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
     let counts = console.admin().estimate_records(&ranges, OPTIONAL_TIMEOUT).await;
 
     let mut estimated = Vec::new();
+    // For each topic: the records that it retains, and the sum of its end offsets.
     let mut sums: HashMap<&str, (i64, Offset)> = HashMap::new();
     for ((partition, _, end), count) in ranges.iter().zip(counts) {
         let (records, written) = sums.entry(&partition.topic).or_default();

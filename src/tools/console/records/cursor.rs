@@ -40,10 +40,12 @@ impl fmt::Display for Cursor {
 impl FromStr for Cursor {
     type Err = String;
 
+    /// Parses comma-separated `partition:offset` pairs, optionally followed by `;` and the first partition of the next
+    /// group.
     fn from_str(text: &str) -> Result<Cursor, String> {
         let read = || {
-            let (positions, rest) = match text.split_once(';') {
-                Some((positions, rest)) => (positions, Some(rest.parse().ok()?)),
+            let (positions, next_group) = match text.split_once(';') {
+                Some((positions, next_group)) => (positions, Some(next_group.parse().ok()?)),
                 None => (text, None),
             };
             let position = |text: &str| {
@@ -51,7 +53,7 @@ impl FromStr for Cursor {
                 Some((partition.parse().ok()?, offset.parse().ok()?))
             };
             let positions = positions.split(',').filter(|text| !text.is_empty()).map(position);
-            Some(Cursor { positions: positions.collect::<Option<_>>()?, next_group_start: rest })
+            Some(Cursor { positions: positions.collect::<Option<_>>()?, next_group_start: next_group })
         };
         read().ok_or_else(|| format!("next is {text:?}: it must be the value of next in an earlier response"))
     }

@@ -72,6 +72,7 @@ pub(crate) async fn get(
     Params(Selection { format, decoded: is_decoded }): Params<Selection>,
 ) -> Result<Response, Problem> {
     let topic = topics::find(&console, &name).await?;
+    // An export is not paginated, and runs from the oldest record to the newest.
     search.next = None;
     if search.start == Start::Newest {
         search.start = Start::Beginning;
@@ -80,8 +81,8 @@ pub(crate) async fn get(
     // filter.
     search.text.get_or_insert_default();
 
-    let (reader, rest) = Export::reader(&console, &topic, &search).await?;
-    let export = Export { console, topic, search, format, is_decoded, reader, next_group_start: rest };
+    let (reader, next_group) = Export::reader(&console, &topic, &search).await?;
+    let export = Export { console, topic, search, format, is_decoded, reader, next_group_start: next_group };
 
     let (content_type, extension, headings) = match format {
         Format::Csv => ("text/csv; charset=utf-8", "csv", HEADINGS),
@@ -129,8 +130,9 @@ impl Export {
                 return Ok(Some(self.format.lines(&records)));
             }
 
-            let Some(rest) = self.next_group_start else { return Ok(None) };
-            self.search.next = Some(Cursor { positions: Vec::new(), next_group_start: Some(rest) }.to_string());
+            // Partitions are read in groups. This group is exhausted, so continue with the next one, if any.
+            let Some(next_group) = self.next_group_start else { return Ok(None) };
+            self.search.next = Some(Cursor { positions: Vec::new(), next_group_start: Some(next_group) }.to_string());
             (self.reader, self.next_group_start) = Export::reader(&self.console, &self.topic, &self.search).await?;
         }
     }

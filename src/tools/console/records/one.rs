@@ -47,6 +47,7 @@ pub(crate) async fn get(
         return Err(missing());
     }
 
+    // A broker always returns at least one whole batch, so a one-byte limit fetches only the record's batch.
     let fetch = FetchBatchesRequest {
         partition: TopicPartition::new(&*name, partition),
         offset,
@@ -65,6 +66,7 @@ pub(crate) async fn get(
     let body = batch.body(MAX_DECOMPRESSED_BYTES).map_err(batch_error)?;
     let Some(record) = body.iter().flatten().find(|record| record.offset == offset) else { return Err(missing()) };
 
+    // Without `part`, return the record as JSON. With it, download the raw key or value.
     let Some(part) = part else {
         let mut shown = [Record::new(partition, &record, DETAIL_LIMITS)];
         if let Some(registry) = &console.options.registry {

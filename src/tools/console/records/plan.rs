@@ -66,7 +66,9 @@ impl Plan {
             found.into_iter().map(|(partition, listed)| (partition.partition, listed)).collect()
         };
 
-        let (partitions, rest) = if is_filtered || partitions.len() <= MAX_PARTITIONS {
+        // At most `MAX_PARTITIONS` are read at a time. A filter must see all partitions, so it reads them group by
+        // group. Browsing reads only those whose records are nearest to the start position.
+        let (partitions, next_group) = if is_filtered || partitions.len() <= MAX_PARTITIONS {
             group(partitions, cursor.as_ref())
         } else {
             let timestamp = match search.start {
@@ -90,7 +92,7 @@ impl Plan {
 
         let order = if search.start == Start::Newest { Order::Descending } else { Order::Ascending };
         let mut plan =
-            Plan { scans: Vec::new(), order, next_group_start: rest, key_partition, unavailable: Vec::new() };
+            Plan { scans: Vec::new(), order, next_group_start: next_group, key_partition, unavailable: Vec::new() };
         for index in partitions {
             let position = cursor_positions.get(&index).copied();
             let (Some(start), Some(end)) = (starts.get(&index), ends.get(&index)) else {
@@ -140,12 +142,13 @@ fn partitions(
         return Err(Problem::missing(format!("{} has no partition {unknown}: it has {count}", topic.name)));
     }
 
+    // A cursor resumes its unfinished partitions, or else starts the next group of partitions.
     let partitions = match (cursor, chosen) {
         (Some(Cursor { positions, .. }), _) if !positions.is_empty() => {
             let known = positions.iter().map(|(index, _)| *index).filter(|index| (0..count).contains(index));
             known.take(MAX_PARTITIONS).collect()
         }
-        (Some(Cursor { next_group_start: Some(rest), .. }), _) => ((*rest).max(0)..count).collect(),
+        (Some(Cursor { next_group_start: Some(next_group), .. }), _) => ((*next_group).max(0)..count).collect(),
         (_, Some(index)) => vec![index],
         (_, None) => (0..count).collect(),
     };

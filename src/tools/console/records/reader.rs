@@ -135,6 +135,7 @@ impl Reader {
         let mut records = Vec::new();
         let mut is_past_deadline = false;
         while records.len() < max_records {
+            // The partitions are merged by timestamp, which requires the next record of every unfinished partition.
             if self.scans.iter().any(PartitionScan::is_empty) {
                 if is_past_deadline {
                     break;
@@ -274,6 +275,7 @@ impl Chunk {
                     continue;
                 }
 
+                // A record that does not match is still listed, without content, so that the cursor advances past it.
                 let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, limits));
                 chunk.items.push(Item { offset: record.offset, timestamp: record.timestamp, record: shown });
             }

@@ -100,6 +100,8 @@ impl Record {
                 text => Data { text, ..data },
             }
         };
+        // Keep the full bytes for later decoding if they may reference a schema: by a header, or by the schema
+        // registry's magic byte 0.
         let encoded = |bytes: Option<&[u8]>, name| {
             let header = framing::id_header(record.headers, name);
             let bytes = bytes.filter(|bytes| header.is_some() || bytes.first() == Some(&0))?;
