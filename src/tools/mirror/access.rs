@@ -63,6 +63,7 @@ impl Access {
         for quota in self.quotas.iter().filter(|quota| !existing.quotas.contains(quota)) {
             target.alter_quotas(&quota.entity, &[(quota.name.clone(), Some(quota.limit))]).await?;
         }
+        // Delete only what the source had in the previous round, so that entries created on the target are kept.
         for quota in previous.quotas.iter().filter(|quota| existing.quotas.contains(quota)) {
             if !self.quotas.iter().any(|kept| kept.entity == quota.entity && kept.name == quota.name) {
                 target.alter_quotas(&quota.entity, &[(quota.name.clone(), None)]).await?;

@@ -103,12 +103,15 @@ impl Plan {
         overrides: &BTreeMap<String, String>,
         keeps_overrides: bool,
     ) -> Plan {
+        // `mirror.configs` lists the overrides that were copied, so that they can be removed when the source drops
+        // them.
         let previously_copied: BTreeSet<&str> =
             copy.override_value(key::MIRROR_CONFIGS.name()).unwrap_or("").split_terminator(',').collect();
         let mut plan = Plan::default();
         let mut copied = Vec::new();
 
         for (name, value) in &original.effective {
+            // A followed config is copied even if the source topic only inherits it from its brokers.
             let is_followed = FOLLOWED.contains(&name.as_str());
             let is_mirror_key = mirror::is_own_key(name) || name == key::REMOTE_LOG_RESTORE_FROM.name();
             if is_mirror_key || overrides.contains_key(name) || !(is_followed || original.overridden.contains(name)) {

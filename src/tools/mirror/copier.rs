@@ -77,6 +77,7 @@ impl Run {
         let is_dry = mode == CopyMode::DryRun;
         Box::pin(async move {
             let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
+            // A slot is a kind of request to one broker or cluster. Each slot has at most one request in flight.
             let mut busy = HashSet::new();
             let mut rotation = 0usize;
 
@@ -122,6 +123,8 @@ impl Run {
         })
     }
 
+    /// Collects the requests that are due, grouped by leader. Each partition in a request gets a `Ticket`, which
+    /// records the state that it was sent in, so that a stale response can be ignored.
     fn due_requests(&self, busy: &HashSet<Slot>, is_dry: bool) -> Due {
         let source = self.mirror.source.network().view();
         let target = self.mirror.target.network().view();
@@ -188,6 +191,8 @@ impl Run {
                     epochs.push(epoch);
                     due.short_wait_leaders.insert(source_leader.0);
                 }
+                // This partition cannot join the leader's next fetch, so keep that fetch short, or it would delay the
+                // partition once it is ready.
                 None if !may_fetch => drop(due.short_wait_leaders.insert(source_leader.0)),
                 None if busy.contains(&Slot::Fetch(source_leader.0)) => {}
                 None => due.fetches.entry(source_leader.0).or_default().push(ticket(
@@ -247,6 +252,7 @@ impl Run {
                 let (user, operation) = if side == Side::Source { ("source", "Read") } else { ("target", "Write") };
                 copy.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
             }
+            // The append may or may not have been applied, so query the target's end offset again.
             if side == Side::Target {
                 copy.restart();
             }
@@ -283,6 +289,7 @@ impl Run {
         }
     }
 
+    /// Sends appends to a target leader, and applies each partition's response.
     async fn append(&self, leader: NodeId, tickets: Vec<Ticket>, appends: Vec<Append>) {
         let counts: BTreeMap<_, _> =
             tickets.iter().zip(&appends).map(|(ticket, append)| (&ticket.id, append.records)).collect();
@@ -304,6 +311,7 @@ impl Run {
                     copy.on_appended(start, end);
                     copied += counts.get(&ticket.id).copied().unwrap_or(0);
                 }
+                // The target does not end at the expected offset. This is also the response to an end offset query.
                 ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(start, end, response.mirror_epoch, now),
                 // A policy violation means that the mirror topic was stopped, which the topic survey detects.
                 code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
@@ -334,6 +342,8 @@ impl Run {
         });
     }
 
+    /// Fetches from a source leader, and buffers the records. Then looks up where to continue for each partition that
+    /// is out of range, or stalled at a gap that compaction left.
     async fn fetch(&self, leader: NodeId, tickets: Vec<Ticket>, max_wait: Duration) {
         let source = self.mirror.source.network();
         let clock = self.mirror.clock();
@@ -380,6 +390,7 @@ impl Run {
             let ranges = requests::ranges(source, &out_of_range).await;
             self.handle_responses(Side::Source, &out_of_range, ranges, |copy, ticket, (start, end)| {
                 copy.out_of_range(&ticket.id, start, end, clock.now());
+                // If the position has not changed, back off before fetching it again.
                 if copy.fetch_offset() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }

@@ -43,6 +43,8 @@ enum Report {
 }
 
 impl Report {
+    /// Interprets the responses to `probe_leaders` for one topic. A stopped topic responds with POLICY_VIOLATION, and a
+    /// stopping partition with OFFSET_NOT_AVAILABLE and, once it is final, its end offset.
     fn from_responses(responses: &[Option<PartitionProduceResponse>]) -> Report {
         let has_code = |code| responses.iter().flatten().any(|response| response.error_code == code);
         if has_code(ErrorCode::POLICY_VIOLATION) {

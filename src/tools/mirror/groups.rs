@@ -70,6 +70,7 @@ async fn concurrently<T>(requests: Vec<impl Future<Output = ClientResult<T>>>) -
 /// Returns the offsets to commit on the target. `latest` and `earlier` are the source's offsets in this round and the
 /// previous one, and `current` are the target's.
 fn changes(latest: &Offsets, earlier: Option<&Offsets>, current: &Offsets) -> Offsets {
+    // An offset moves backward on the target only if it did so on the source, as after an offset reset.
     let needs_commit = |(id, offset): &(&TopicPartition, &CommittedOffset)| {
         let has_gone_back =
             earlier.and_then(|earlier| earlier.get(id)).is_some_and(|previous| previous.offset > offset.offset);
@@ -128,6 +129,8 @@ impl Run {
 
         // Survey after reading the groups, because a newly created topic or partition may contain their output.
         self.survey().await?;
+        // The marks are the source's end offsets. Commit group offsets only after the records up to the marks are
+        // copied, so that no group is ahead of the target's log.
         let marks = self.mirror.source_offsets(&self.partitions(), LATEST, Isolation::ReadUncommitted).await?;
         self.wait_until_copied(&marks).await;
 
@@ -223,6 +226,7 @@ impl Run {
 
     /// Returns a partition that has not reached its mark, and the offset of the open transaction that blocks it, if
     /// any.
+    /// A mark is the source's end offset at the start of the round.
     fn first_behind<'a>(
         &self,
         marks: &'a HashMap<TopicPartition, Offset>,
@@ -242,6 +246,7 @@ impl Run {
             }
         });
 
+        // Prefer a partition that a transaction blocks, because that explains the wait.
         behind.max_by_key(|(id, stable)| (stable.is_some(), *id))
     }
 

@@ -162,11 +162,13 @@ impl PartitionCopy {
     pub(super) fn take_append(&mut self, leader: Leader, is_dry: bool) -> Option<Append> {
         let append = match &mut self.position {
             _ if self.is_appending => return None,
+            // The position is unknown. No log ends at -1, so the target rejects this append and reports its offsets.
             None => Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 },
             // Do not append until the source is verified, because the logs may have diverged.
             Some(position) if is_dry || position.verified_in_epoch.is_none() => return None,
             Some(position) => {
                 let log_start = position.jump_offset.take().unwrap_or(self.wanted_start.min(position.target_end));
+                // An empty append is useful only to confirm replication or to advance the log start offset.
                 if position.batches.is_empty() && position.is_replicated && log_start <= position.target_start {
                     return None;
                 }
@@ -195,8 +197,10 @@ impl PartitionCopy {
     /// Resumes from the target's reported offsets. `last_epoch` is the source leader epoch of the target's last batch.
     pub(super) fn continue_at(&mut self, start: Offset, end: Offset, last_epoch: LeaderEpoch, now: Timestamp) {
         self.is_appending = false;
+        // A new generation invalidates the responses to requests in flight.
         self.generation += 1;
         self.copied_to = self.copied_to.min(Some(end));
+        // An empty copy has no keys whose tombstones it could have missed, so it counts as in sync.
         if start == end {
             self.synced_at = now;
         }
@@ -258,6 +262,7 @@ impl PartitionCopy {
             // The source may have lost only records that were fetched but not appended.
             self.restart();
         } else {
+            // The source has lost records that the target already stores.
             let from = end.clamp(position.target_start, (position.fetch_offset - 1).max(position.target_start));
             self.on_records_lost(id, from);
         }
@@ -285,6 +290,7 @@ impl PartitionCopy {
             if has_records {
                 tracing::warn!("the source has deleted {id} from offset {next} to {start} before it was copied");
             }
+            // The copy restarts at the source's log start, so it keeps no older keys that could have missed tombstones.
             self.synced_at = now;
             self.jump_to(start);
         }
@@ -295,6 +301,7 @@ impl PartitionCopy {
         let Some(from) = self.fetch_offset() else { return };
         let stable = data.last_stable_offset;
         self.source = Some(SourceEnds { high_watermark: data.high_watermark, last_stable_offset: stable });
+        // Follow the source's log start offset, but never beyond the records that were already fetched.
         self.wanted_start = self.wanted_start.max(data.log_start_offset.min(from));
 
         let aborted = data.aborted_transactions.iter().flatten().map(|txn| (txn.producer_id, txn.first_offset));
@@ -316,9 +323,11 @@ impl PartitionCopy {
         }
     }
 
+    /// Buffers converted batches from a fetch that was sent at time `sent`, and advances the fetch offset.
     fn add(&mut self, id: &TopicPartition, plain: Plain, sent: Timestamp) {
         let Some(position) = &mut self.position else { return };
         let synced = self.synced_at.max(self.spec.synced_at);
+        // Gaps indicate compaction, which may have removed tombstones that were never copied.
         if plain.has_gaps
             && self.spec.tombstones_ms.is_some_and(|retention_ms| sent.saturating_sub(synced) > retention_ms)
         {

@@ -60,9 +60,11 @@ pub(super) fn convert(
             aborted_producers.remove(&batch.producer_id());
         }
 
+        // This batch was already copied. It is skipped only here, because it may change `aborted_producers`.
         if batch.next_offset() <= plain.next_offset {
             continue;
         }
+        // Compaction leaves gaps between batches, or batches with fewer records than offsets.
         plain.has_gaps |= batch.base_offset() > plain.next_offset || batch.record_count() <= batch.last_offset_delta();
 
         let is_aborted = batch.is_transactional() && aborted_producers.contains(&batch.producer_id());
@@ -79,6 +81,7 @@ pub(super) fn convert(
         plain.epoch = Some(batch.partition_leader_epoch());
     }
 
+    // If the last batches were dropped, an empty batch advances the target to the same end offset.
     if let Some(epoch) = plain.epoch
         && written_to < plain.next_offset
     {

@@ -47,6 +47,7 @@ impl Mirror {
 
             let mut groups = Groups::new();
             let problems = Mutex::new(Ok(()));
+            // Copying and surveying never complete. They run until the source is quiet or the timeout expires.
             let ends = tokio::select! {
                 never = run.copy(CopyMode::Append) => match never {},
                 never = run.keep_surveying() => match never {},
@@ -68,6 +69,7 @@ impl Mirror {
             writable::stop(&self.target, &promoted).await?;
             writable::until_writable(&self.target, &promoted).await?;
 
+            // The source still accepts writes, so check whether any arrived after the last round.
             let ids: Vec<_> = ends.keys().filter(|id| promoted.contains(&id.topic)).cloned().collect();
             let current_ends =
                 self.source_offsets(&ids, LATEST, Isolation::ReadUncommitted).await.map_err(|error| {
@@ -132,7 +134,7 @@ impl Run {
         let mut known_ends = Ends::new();
         let mut moved = BTreeMap::new();
         let started_at = clock.monotonic();
-        let mut has_round = false;
+        let mut has_completed_round = false;
 
         loop {
             self.check_failures()?;
@@ -149,14 +151,15 @@ impl Run {
 
             let is_quiet = readiness.is_ok() && now >= started_at + QUIET_PERIOD;
             *problems.lock() = readiness;
-            if is_quiet && has_round {
+            // The end offsets are checked once more after the round, because records may have arrived during it.
+            if is_quiet && has_completed_round {
                 return Ok(known_ends);
             }
 
-            has_round = false;
+            has_completed_round = false;
             if is_quiet {
                 let round = self.sync_round(groups).await;
-                has_round = round.is_ok();
+                has_completed_round = round.is_ok();
                 *problems.lock() = round;
             } else {
                 clock.sleep(END_POLL_INTERVAL).await;
@@ -186,6 +189,7 @@ impl Run {
         for (name, (state, _)) in &states {
             let mut lag = None;
             let mut open_transaction = None;
+            // The map is sorted by topic, so this range starts with the topic's partitions.
             for (id, copy) in progress.partition_copies.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
                 if id.topic != *name {
                     break;
@@ -193,6 +197,8 @@ impl Run {
                 let Some(end) = ends.get(&**id) else { break };
                 if !copy.has_reached(*end) {
                     *lag.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
+                    // Only committed records are copied, so an open transaction stops the copy at the last stable
+                    // offset.
                     let blocked = copy.source.filter(|source| {
                         source.last_stable_offset < source.high_watermark && copy.has_reached(source.last_stable_offset)
                     });

@@ -103,6 +103,7 @@ pub(super) async fn epoch_ends(
     let topic =
         |(first, partitions): (Ticket, _)| OffsetForLeaderTopic { topic: first.id.topic.as_str().into(), partitions };
     let topics = by_topic(tickets.iter().zip(epochs).map(partition)).into_iter().map(topic).collect();
+    // A replica id of -1 identifies a consumer.
     let response = source.call(leader, &OffsetForLeaderEpochRequest { replica_id: -1, topics }).await?;
 
     let mut responses = HashMap::new();
@@ -122,6 +123,7 @@ pub(super) async fn fetch(
 ) -> Answers<PartitionData> {
     let connection = source.connection_for(leader, BrokerConnectionPurpose::Fetch).await?;
     let mut version = connection.version(ApiKey::Fetch)?;
+    // A topic without an id must be fetched by name, which only older Fetch versions support.
     if tickets.iter().any(|ticket| ticket.topic_id.is_zero()) {
         version = version.min(TOPIC_IDS - 1);
     }
@@ -145,6 +147,7 @@ pub(super) async fn fetch(
         max_wait_ms: max_wait.as_millis() as i32,
         min_bytes: 1,
         max_bytes: FETCH_BYTES,
+        // Isolation level 1 is READ_COMMITTED.
         isolation_level: 1,
         topics: by_topic(tickets.iter().map(partition)).into_iter().map(topic).collect(),
         ..FetchRequest::default()

@@ -63,10 +63,12 @@ impl Progress {
         self.survey_count += 1;
         self.partition_copies.retain(|id, copy| match topics.get(&id.topic) {
             Some(Surveyed { spec: Some(spec), .. }) => {
+                // A different topic id means that the topic was recreated, so the copy's position is invalid.
                 let is_same = (spec.source_id, spec.target_id) == (copy.spec.source_id, copy.spec.target_id);
                 copy.spec = *spec;
                 is_same
             }
+            // A topic that gains partitions is briefly pending, and its existing partitions keep their copies.
             topic => topic.is_some_and(|topic| topic.state == State::Pending),
         });
 
@@ -124,6 +126,7 @@ impl Mirror {
         })
     }
 
+    /// Connects to both clusters and compares their topics, making only the changes that `changes` allows.
     pub(super) async fn begin_with(self: &Arc<Self>, changes: Changes) -> Result<Run, MirrorError> {
         self.target.network().any_connection().await.map_err(MirrorError::Target)?;
         self.source.network().any_connection().await.map_err(MirrorError::Source)?;
@@ -143,6 +146,7 @@ impl Mirror {
         run.progress.lock().apply_survey(topics);
 
         if changes > Changes::None {
+            // Topics that were just created stay pending until the next survey.
             run.survey().await?;
         }
         Ok(run)
@@ -174,6 +178,7 @@ impl Mirror {
             }
 
             let mut status = run.status();
+            // A pending topic's lag is estimated from the source's offsets alone.
             let is_pending = |id: &TopicPartition| matches!(status.topics.get(&id.topic), Some((State::Pending, _)));
             let pending: Vec<_> = run.partitions().into_iter().filter(is_pending).collect();
             let starts = self.source_offsets(&pending, EARLIEST, Isolation::ReadUncommitted).await?;
@@ -284,6 +289,7 @@ impl Run {
         self.mirror.clock().sleep(SURVEY_INTERVAL / 4).await;
     }
 
+    /// Compares both clusters' topics periodically, and logs their failures, until the run has ended.
     async fn survey_until_stopped(&self) -> Result<(), MirrorError> {
         loop {
             if self.has_ended() {
@@ -296,6 +302,7 @@ impl Run {
                 self.warn_once(failure.to_owned());
             }
 
+            // A pending topic is not copied until the next survey, so survey sooner.
             let is_pending = topics.values().any(|(state, _)| *state == State::Pending);
             self.mirror.clock().sleep(if is_pending { SURVEY_INTERVAL / 10 } else { SURVEY_INTERVAL }).await;
             if let Err(error) = self.survey().await {

@@ -121,6 +121,7 @@ fn rejected_state(side: &str, operation: &str, topic: &str, error: &ClientError)
 /// Returns a failure if the target's topic does not mirror the source topic with this cluster id and topic id.
 fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>) -> Option<Surveyed> {
     let failed = |message, cause| Some(Surveyed { cause, ..State::Failed(message).into() });
+    // `mirror.source` is `CLUSTER_ID/TOPIC_ID`. `Cause::Taken` means that another topic uses the name on the target.
     let (problem, cause) = match copy.source().and_then(|source| source.rsplit_once('/')) {
         None if name == SCHEMAS => {
             let message = format!(
@@ -242,6 +243,8 @@ impl Mirror {
         Ok((surveys, created))
     }
 
+    /// Compares a source topic (`original`) with its mirror topic (`copy`), and adds what the target lacks to
+    /// `missing`.
     fn compare(
         &self,
         name: &str,
@@ -407,6 +410,7 @@ impl Mirror {
             Start::Time(time) => time.max(0),
         };
 
+        // A partition with no record at or after `time` reports -1, and starts at its end.
         let mut starts = self.source_offsets(&ids, LATEST, Isolation::ReadCommitted).await?;
         let at_time = self.source_offsets(&ids, time, Isolation::ReadCommitted).await?;
         starts.extend(at_time.into_iter().filter(|(_, offset)| *offset >= 0));
