@@ -68,6 +68,7 @@ impl Access {
         }
     }
 
+    /// Copies the ACLs. `is_whole` is set if the snapshot covers all topics.
     async fn add_acls(&mut self, admin: &Admin, image: &MetadataImage, is_whole: bool) -> Result<(), ClientError> {
         let response = admin.describe_acls(&AclFilter::default()).await;
         if response.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::SECURITY_DISABLED)) {
@@ -124,11 +125,13 @@ impl Access {
 
         for (user, mechanisms) in users {
             let changes = mechanisms?.into_iter().filter_map(|(mechanism, iterations)| {
+                // These are the mechanism ids in Kafka's protocol.
                 let mechanism = match mechanism {
                     SaslMechanism::ScramSha256 => 1,
                     SaslMechanism::ScramSha512 => 2,
                     SaslMechanism::Plain | SaslMechanism::OauthBearer | SaslMechanism::Gssapi => return None,
                 };
+                // A random credential preserves the user and its mechanism, but matches no password.
                 let salt = rand::random::<[u8; 20]>().to_vec();
                 let salted_password = rand::random::<[u8; 32]>().to_vec();
                 Some(ScramCredentialChange {
@@ -147,6 +150,7 @@ impl Access {
     /// to one week, and lose its older records. Other broker configs may be specific to the original machines.
     async fn add_broker_configs(&mut self, admin: &Admin) -> Result<(), ClientError> {
         let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| Some(broker.id));
+        // `Broker(None)` holds the cluster-wide defaults, which are the only configs that are copied.
         let resources: Vec<ConfigResource> = [None].into_iter().chain(brokers).map(ConfigResource::Broker).collect();
         let response = admin.describe_configs(&resources).await;
         let response = response.and_then(|per_resource| per_resource.into_iter().map(|(_, configs)| configs).collect());

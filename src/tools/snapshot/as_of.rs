@@ -135,8 +135,10 @@ impl AssembledLogDir {
 
             let reader = log.reader();
             let start = self.start_offsets.get(&id).copied().unwrap_or(0);
+            // `cut` is the offset to truncate at, or `None` if no record is newer than the restore time.
             let cut = reader.end_at(restore_time).map_err(fail)?;
             let log_start = reader.log_start_offset();
+            // The restore time may fall within records that exist only in the object store.
             if remote.contains_key(&id) && (cut == Some(log_start) || log_start == reader.log_end_offset()) {
                 return Err(CopyError::RemoteMoment { partition: id, offset: log_start });
             }
@@ -252,9 +254,9 @@ impl AssembledLogDir {
     ) -> Result<Option<&'static str>, TruncateToTimeError> {
         // A snapshot taken over the Kafka protocol does not know how far compaction had progressed. The cleanup policy
         // may have changed since, so offset gaps are the only evidence.
-        let has_passed =
+        let may_be_compacted =
             self.cleaned_offsets.get(id).map_or(cut < reader.log_end_offset(), |to| *to > cut && *to > start);
-        if has_passed && has_gaps(reader, start, cut)? {
+        if may_be_compacted && has_gaps(reader, start, cut)? {
             return Ok(Some("compaction has removed the values of keys that were overwritten later"));
         }
         Ok((start > 0 && cut <= start).then_some("retention or DeleteRecords has deleted all older records"))

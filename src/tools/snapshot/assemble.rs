@@ -163,6 +163,7 @@ fn choose<'a>(
     let mut chosen = Chosen::new();
     for part in parts {
         for copied in &part.led_partitions {
+            // During a leader change, two brokers may both have written the partition. The higher epoch wins.
             let current = chosen.get(&copied.id());
             if current.is_none_or(|(_, current)| current.leader_epoch < copied.leader_epoch) {
                 chosen.insert(copied.id(), (part, copied));
@@ -243,6 +244,7 @@ pub fn assemble(
     let replicas = spec.single_broker.map(|_| &single_replica as &dyn Fn(&str, i32) -> Vec<NodeId>);
     let copy = image.copy(|topic| is_copied(topic, spec.topics), replicas, latest_epoch)?;
 
+    // These logs must be recovered before use, to end their open transactions.
     let unchecked: Vec<TopicPartition> =
         chosen.iter().filter(|(_, (_, copied))| copied.has_open_transaction).map(|(id, _)| id.clone()).collect();
     let offsets = |offset: fn(&BrokerSnapshotPartition) -> i64| -> CheckpointOffsets {
@@ -323,6 +325,7 @@ impl AssembledLogDir {
 
         write_metadata(fs, &target.root, &self.image, voters, durability, now)?;
         write(meta_properties::FILE, &target.meta.encode())?;
+        // The marker lets the broker skip log recovery, so it is written last.
         write(CLEAN_SHUTDOWN, "{\"version\":0,\"brokerEpoch\":-1}")
     }
 }

@@ -82,6 +82,7 @@ impl AssembledLogDir {
         broker: &ConfigValues,
     ) -> Result<(), CopyError> {
         for (key, name) in KEYS {
+            // The empty broker name holds the cluster-wide defaults.
             let is_set = self.image.configs(ResourceType::Broker, "").is_some_and(|set| set.contains_key(name))
                 || is_property(broker, key);
             if !is_set && let Some(value) = defaults.get(name) {

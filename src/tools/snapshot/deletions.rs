@@ -24,12 +24,13 @@ pub(super) struct Watch {
 impl Watch {
     /// Starts watching these topics, which must be in `network`'s cached metadata.
     pub(super) fn begin(network: &Arc<NetworkClient>, topics: impl Iterator<Item = (String, Uuid)>) -> Watch {
-        let (ended, _ends) = Shutdown::scoped();
+        // Polling ends when the `Watch` is dropped. `deleted` fires as soon as a topic is found to be deleted.
+        let (ended, stop_guard) = Shutdown::scoped();
         let watch = Watch {
             network: network.clone(),
             ids: Arc::new(topics.collect()),
             deleted: Shutdown::new(),
-            _stop_on_drop: _ends,
+            _stop_on_drop: stop_guard,
         };
 
         let network = network.clone();

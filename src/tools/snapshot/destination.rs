@@ -83,6 +83,7 @@ impl Destination {
             return Err(not_empty(foreign));
         }
 
+        // Locking creates the marker. It must be durable before any data is written, so that a crash leaves it behind.
         let lock = fs.lock(&marker).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => not_empty(marker.clone()),
             _ => file_error()(error),

@@ -154,6 +154,7 @@ pub fn diff(
         }
     }
 
+    // Group offsets are comparable only if records are matched by offset.
     let has_offsets = !options.by_key && !options.ignores("offset");
     let offsets = pairs(&ours.offsets, &theirs.offsets).filter(|(_, (our, their))| has_offsets && our != their);
     differences.extend(offsets.map(|((group, id), (our, their))| Difference {
@@ -179,6 +180,7 @@ fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
         differences.push(Difference { what: "partitions", here, there, ..Difference::default() });
     }
 
+    // A mirror topic stores as overrides the values that its source only inherits, so compare effective values.
     let is_mirror = ours.is_mirror || theirs.is_mirror;
     let [ours, theirs] = [ours, theirs].map(|topic| if is_mirror { &topic.mirrored_configs } else { &topic.configs });
     let configs = pairs(ours, theirs).filter(|(_, (our, their))| our != their);
@@ -201,6 +203,7 @@ fn pairs<'a, K: Ord, V>(
     keys.into_iter().map(|key| (key, (ours.get(key), theirs.get(key))))
 }
 
+/// Reads the configs and leaders of the `wanted` topics (or of all topics), and the groups' offsets in them.
 fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents, DiffError> {
     admin.network().connector().runtime.clone().block_on(async {
         let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.iter().any(|other| other == name));
@@ -236,6 +239,7 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
                 committed.map(|committed| committed.into_iter().map(|(id, committed)| (id, committed.offset)).collect())
             };
             let positions = match positions {
+                // The group was deleted after the listing.
                 Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => continue,
                 positions => positions?,
             };

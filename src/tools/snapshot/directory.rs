@@ -150,6 +150,7 @@ fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest
         let path = root.join(&name);
         let file = fs.open(&path, OpenMode::Read).map_err(CopyError::file(&path))?;
         let size = file.sync().and_then(|()| file.len()).map_err(CopyError::file(&path))?;
+        // A segment's batches have their own CRCs, so only the header fields outside them need a checksum.
         let info = if name.ends_with(".log") {
             FileInfo { size, crc: None, headers: Some(Headers::read(fs, &path)?.crc) }
         } else {
@@ -163,6 +164,7 @@ fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest
         fs.sync_dir(&dir).map_err(CopyError::file(&dir))?;
     }
 
+    // The manifest marks the snapshot as complete, so it is written after everything else is durable.
     let mut manifest = Manifest { format: FORMAT, files: listed, ..manifest };
     manifest.crc = Some(manifest.checksum());
     let path = root.join(MANIFEST);
@@ -325,6 +327,7 @@ fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
         return workspace.move_out(&workspace.file());
     }
 
+    // A rename cannot replace a directory that has content, so move the older snapshot aside first.
     if check_free(fs, path)? {
         workspace.keep_access(&workspace.snapshot_dir())?;
         workspace.set_aside()?;

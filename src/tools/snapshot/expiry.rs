@@ -30,6 +30,7 @@ impl AssembledLogDir {
         broker: &ConfigValues,
         now: Timestamp,
     ) -> Result<(), CopyError> {
+        // No broker has the id -1, so only the cluster-wide dynamic configs apply.
         let values = Arc::new(plan::broker_values(&self.image, broker, -1).0);
         let mut expired = BTreeMap::new();
         for id in &self.unchecked_partitions {

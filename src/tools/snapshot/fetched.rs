@@ -188,6 +188,8 @@ impl SnapshotWriter<'_> {
         self.admin.network().connector().runtime.block_on(request)
     }
 
+    /// Copies the records in rounds, until a round sees no inconsistency or `MAX_ROUNDS` is reached. Then adds the
+    /// schemas, access control and group offsets.
     fn write(
         &mut self,
         topics: Option<&[String]>,
@@ -202,16 +204,18 @@ impl SnapshotWriter<'_> {
         let groups = loop {
             let views = self.topic_metadata(topics, std::mem::take(&mut is_first))?;
             self.remove_deleted_topics(&views)?;
-            let watch =
+            let deletion_watch =
                 Watch::begin(self.admin.network(), views.iter().map(|topic| (topic.name.to_string(), topic.id)));
-            let (groups, note, overtaken) = match self.copy_round(&views, &watch, topics.is_none(), mask) {
-                Err(_) if self.block_on(watch.has_deletions()) => continue,
+            let (groups, note, inconsistencies) = match self.copy_round(&views, &deletion_watch, topics.is_none(), mask)
+            {
+                // A topic was deleted during the round. Retry without it.
+                Err(_) if self.block_on(deletion_watch.has_deletions()) => continue,
                 ended => ended?,
             };
 
             round += 1;
-            if overtaken.is_empty() || round == MAX_ROUNDS {
-                self.copy.notes.extend(note.into_iter().chain(overtaken));
+            if inconsistencies.is_empty() || round == MAX_ROUNDS {
+                self.copy.notes.extend(note.into_iter().chain(inconsistencies));
                 break groups;
             }
         };
@@ -231,6 +235,7 @@ impl SnapshotWriter<'_> {
         copy.end_offsets.extend(written.map_err(CopyError::from)?);
         copy.notes.extend(groups.notes.into_iter().chain(access.notes));
 
+        // Compaction may have removed the tombstone of a key whose value was already copied.
         let elapsed_ms = clock.monotonic().saturating_sub(started_at).as_millis();
         let tombstones_at_risk =
             self.topics.iter().filter(|(_, topic)| topic.has_gaps && topic.tombstone_ms <= elapsed_ms);
@@ -256,6 +261,7 @@ impl SnapshotWriter<'_> {
         let before = self.block_on(offsets(self.admin, partitions(views), LATEST))?;
         let note = self.block_on(wait_for_commits(self.admin))?;
         let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
+        // Read the group offsets before the records, so that no group is ahead of the copied logs.
         let groups = self.block_on(Groups::read(self.admin, is_copied, is_whole))?;
         let found = self.add_new_records(views, &before, watch.deleted(), mask)?;
         Ok((groups, note, self.inconsistencies(&found)?))
@@ -416,12 +422,14 @@ impl SnapshotWriter<'_> {
         &self,
         observations: &BTreeMap<TopicPartition, PartitionObservations>,
     ) -> Result<Vec<String>, ClientError> {
+        // In a compacted partition that has grown, an uncopied record may have replaced one that was never read.
         let compacted = observations.iter().filter(|(_, observations)| observations.has_gaps).map(|(id, _)| id.clone());
         let ends = self.block_on(offsets(self.admin, compacted.collect(), LATEST))?;
         let grown = ends.iter().filter(|(id, end)| self.copy.end_offsets.get(*id) < Some(*end)).map(|(id, _)| id);
 
         let ended: BTreeSet<&ProducerId> =
             observations.values().flat_map(|observations| &observations.ended_producers).collect();
+        // A transaction is torn if it ended in one copied partition, but is still open in another.
         let is_torn = |observations: &PartitionObservations| {
             observations
                 .open_producers
@@ -467,10 +475,11 @@ impl SnapshotWriter<'_> {
     ) -> Result<PartitionObservations, FetchedError> {
         let id = &part.id;
         let dir = self.copy.root.join(part.id.to_string());
-        let copied = self.copy.end_offsets.get(id).copied();
-        let first = copied.map_or(offsets.start, |_| self.copy.start_offsets.get(id).copied().unwrap_or(0));
-        let start = copied.unwrap_or(first);
-        let mut log_start = first;
+        let copied_end = self.copy.end_offsets.get(id).copied();
+        let first_log_start =
+            copied_end.map_or(offsets.start, |_| self.copy.start_offsets.get(id).copied().unwrap_or(0));
+        let start = copied_end.unwrap_or(first_log_start);
+        let mut log_start = first_log_start;
         let mut range = PartitionOffsetRange { partition: id.partition, start, end: offsets.end.max(start) };
 
         let observations = loop {
@@ -487,7 +496,9 @@ impl SnapshotWriter<'_> {
             }
         };
 
-        self.copy.notes.extend((log_start > first).then(|| deleted_meanwhile(id, first..log_start)));
+        self.copy
+            .notes
+            .extend((log_start > first_log_start).then(|| deleted_meanwhile(id, first_log_start..log_start)));
         self.copy.start_offsets.extend((log_start > 0).then(|| (id.clone(), log_start)));
         Ok(observations)
     }
@@ -501,7 +512,7 @@ impl SnapshotWriter<'_> {
     ) -> Result<PartitionObservations, FetchedError> {
         let mut log =
             open_log(self.fs, &self.copy.root, partition, self.copy.end_offsets.contains_key(partition), self.now)?;
-        let mut last_producer = -1;
+        let mut max_producer_id = -1;
         let mut observations = PartitionObservations { next_offset: range.start, ..PartitionObservations::default() };
         log.set_topic_id(*topic_id)?;
 
@@ -527,7 +538,7 @@ impl SnapshotWriter<'_> {
                 }
 
                 observations.add(&batch, *recent);
-                last_producer = batch.producer_id().max(last_producer);
+                max_producer_id = batch.producer_id().max(max_producer_id);
                 let bytes = match mask {
                     Some(mask) if !batch.is_control() => {
                         mask.apply(&partition.topic, &batch).map_err(|(offset, problem)| fail(offset, problem))?
@@ -551,7 +562,8 @@ impl SnapshotWriter<'_> {
             self.fs.open(&path, OpenMode::Create).map_err(CopyError::file(&path))?;
         }
 
-        self.copy.image.set_next_producer_id(last_producer.saturating_add(1))?;
+        // The restored cluster must not reassign a producer id that appears in the log.
+        self.copy.image.set_next_producer_id(max_producer_id.saturating_add(1))?;
         self.copy.end_offsets.insert(partition.clone(), log.log_end_offset().max(range.end));
         let open = log.producers().describe().into_iter().filter(|(_, entry)| entry.current_txn_first_offset.is_some());
         Ok(PartitionObservations {

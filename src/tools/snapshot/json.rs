@@ -51,6 +51,7 @@ struct Walk<'a, 'p> {
 }
 
 impl<'a, 'p> Walk<'a, 'p> {
+    /// Walks a JSON document, and replaces the values of `fields` with pseudonyms.
     fn through(
         text: &'a [u8],
         fields: &[Field<'_>],
@@ -138,6 +139,7 @@ impl<'a, 'p> Walk<'a, 'p> {
 
         let mut inner = Vec::new();
         let name = raw::string(quoted)?;
+        // Each field is a dotted path. An exact match masks this value, and a longer path continues inside it.
         for (index, field) in fields {
             match field.strip_prefix(&*name) {
                 Some("") => {

@@ -87,6 +87,7 @@ pub fn origin_in_store(name: &str, topic: &RemoteStorageTopic) -> TopicOrigin {
     let end = |index| topic.partitions.get(&index).map_or(0, |state| state.end().unwrap_or(state.log_start));
     TopicOrigin {
         folder: store_prefix(&topic.cluster_id, name, topic.topic_id),
+        // The topic continues in a leader epoch above every epoch in the store.
         epoch: topic.partitions.values().map(latest_epoch).fold(0, i32::max).saturating_add(1),
         ends: Some((0..count).map(end).collect()),
         is_fork: false,
@@ -132,6 +133,7 @@ impl AssembledLogDir {
         self.end_offsets.extend(settled.end_offsets);
         self.notes.extend(settled.warnings);
 
+        // Bump every leader epoch, so that new records can be distinguished from the origin's later records.
         let next_epoch = |topic: &str, index: i32| {
             let in_metadata = self.image.partition(topic, index)?.leader_epoch;
             let in_log = settled.leader_epochs.get(&TopicPartition::new(topic, index));
@@ -166,6 +168,8 @@ impl AssembledLogDir {
     }
 
     /// Sets `remote.log.restore.from` on topics that use the object store, and removes a stale value from other topics.
+    /// `continued` holds the offsets at which the copy diverges from its origin, and `aborted` the first offsets that
+    /// recovery aborted.
     fn record_origins(
         &mut self,
         fs: &dyn FileSystem,

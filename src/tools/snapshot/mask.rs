@@ -68,6 +68,7 @@ impl Mask {
 
     /// Returns the batch with its records masked. On failure, returns the offending record's offset and the reason.
     pub(super) fn apply(&mut self, topic: &str, batch: &Batch<'_>) -> Result<Bytes, (Offset, String)> {
+        // Masking by field name would corrupt the registry's own records.
         if topic == SCHEMAS_TOPIC && matches!(self.0, Kind::Names(_)) {
             return Ok(Bytes::copy_from_slice(batch.as_bytes()));
         }
@@ -123,6 +124,7 @@ struct Seen {
 }
 
 impl Names {
+    /// Replaces a record's selected JSON fields, key and headers with pseudonyms, and records which names matched.
     fn replace(&mut self, topic: &str, mut content: RecordKeyValueHeaders) -> Result<RecordKeyValueHeaders, String> {
         if !self.topics.contains_key(topic) {
             self.topics.insert(topic.to_owned(), Seen::default());
@@ -134,6 +136,7 @@ impl Names {
         let names = self.names.iter().map(String::as_str).enumerate();
         let fields: Vec<_> = names.filter(|(_, name)| *name != KEY && !name.starts_with(HEADER)).collect();
         let value = if fields.is_empty() { None } else { content.value.as_deref() };
+        // Sample the names that do occur, for the error message about a name that never matches.
         if seen.record_count <= SAMPLE_RECORDS {
             let headers = content.headers.iter().map(|(name, _)| format!("{HEADER}{}", String::from_utf8_lossy(name)));
             seen.sampled_names.extend(headers);
@@ -172,6 +175,8 @@ impl Names {
         Ok(content)
     }
 
+    /// Fails if a name to mask matched no record, because a misspelled name would leave data unmasked. Warns if it
+    /// matched in only some topics.
     fn check(&self) -> Result<(), String> {
         for (index, name) in self.names.iter().enumerate() {
             // Tombstones have no fields, so ignore topics that contain only tombstones.

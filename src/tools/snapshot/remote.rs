@@ -66,9 +66,13 @@ impl AssembledLogDir {
             };
             let files = files.clone();
             Some(async move {
+                // A partition with no remote state of its own still uses the segments of its previous incarnation.
+                let whole_segments = false;
                 let state = match (files.newest_state(&name).await.map_err(failed(&files))?, earlier) {
                     (Some((_, state)), _) => state,
-                    (None, Some(earlier)) => files.inherited(&name, &earlier, false).await.map_err(failed(&files))?,
+                    (None, Some(earlier)) => {
+                        files.inherited(&name, &earlier, whole_segments).await.map_err(failed(&files))?
+                    }
                     (None, None) => RemoteLogState::none(),
                 };
                 let lacking = state.covered_end().max(offsets.start)..offsets.end;

@@ -88,6 +88,7 @@ pub fn restore(
 
     let manifest = if options.durable { Manifest::verify(fs, &root)? } else { Manifest::open(fs.as_ref(), &root)? };
     let restored = Restoring { fs, root: &root, options, values, now }.write(manifest, to);
+    // Remove the unpacked archive before the destination is marked complete, or cleared after an error.
     drop(unpacked);
     let restored = restored?;
     destination.complete().map(|()| restored)
@@ -104,8 +105,9 @@ struct Restoring<'a> {
 impl Restoring<'_> {
     fn write(&self, manifest: Manifest, to: &Path) -> Result<RestoreResult, CopyError> {
         let fs = self.fs.as_ref();
-        let is_alone = self.options.nodes.len() == 1;
-        let staged = if is_alone { to.to_owned() } else { to.join("copy") };
+        let is_single_broker = self.options.nodes.len() == 1;
+        // Several brokers get their partitions from a staging directory. A single broker uses the copy in place.
+        let staged = if is_single_broker { to.to_owned() } else { to.join("copy") };
         let mut copy = self.copy(&manifest, &staged)?;
 
         let references = manifest.references(fs, self.root)?;
@@ -117,6 +119,7 @@ impl Restoring<'_> {
         self.options.users.iter().try_for_each(|record| copy.image.apply(record))?;
 
         let as_of = self.options.as_of.map(|moment| copy.cut_at(self.fs, moment, self.now)).transpose()?;
+        // If the new brokers' properties are unknown, predict expiry from the original brokers' defaults.
         let origin_values = if self.options.has_properties { None } else { shorter_retention(&manifest.defaults) };
         copy.note_expired(self.fs, origin_values.as_ref().unwrap_or(self.values), self.now)?;
 
@@ -130,11 +133,11 @@ impl Restoring<'_> {
 
         let durability = self.options.durability();
         let target = |id: &NodeId| {
-            let root: PathBuf = if is_alone { to.to_owned() } else { to.join(format!("broker-{id}")) };
+            let root: PathBuf = if is_single_broker { to.to_owned() } else { to.join(format!("broker-{id}")) };
             TargetLogDir { root, meta: identity(&cluster_id, *id) }
         };
         let targets: Vec<TargetLogDir> = self.options.nodes.iter().map(target).collect();
-        if is_alone && let [target] = targets.as_slice() {
+        if is_single_broker && let [target] = targets.as_slice() {
             copy.finish(fs, target, &target.voters(), durability, self.now)?;
         } else {
             let voters = TargetLogDir::first_voters(&targets);
@@ -176,6 +179,7 @@ impl Restoring<'_> {
         check_topics(fs, staged, image.topics().map(|topic| topic.name.as_str())).map_err(CopyError::file(staged))?;
 
         let assign_replicas = |topic: &str, index: i32| self.replicas(manifest, topic, index);
+        // Keep all topics and their leader epochs, and change only the replica assignment.
         let mut copy = AssembledLogDir::new(image.copy(|_| true, Some(&assign_replicas), |_, _| None)?, staged);
 
         for dir_name in manifest.subdirs() {

@@ -134,6 +134,7 @@ impl Workspace {
         for entry in fs.list(parent).map_err(CopyError::file(parent))? {
             let is_workspace = entry.is_dir && entry.name.starts_with(&prefix) && is_workspace_name(&entry.name);
             let dir = parent.join(&entry.name);
+            // A running command holds its workspace's lock, so a workspace that can be locked was abandoned.
             if is_workspace && let Ok(_unused) = fs.lock(&dir.join(LOCK)) {
                 clean_up(fs.as_ref(), &dir, path).map_err(CopyError::file(&dir))?;
             }

@@ -111,6 +111,7 @@ impl DiffOptions {
                 parts.push((format!("{HEADER}{name}"), pair.map(|record| record.header(name).map(joined))));
             }
         }
+        // The header order is reported only if no header's values differ.
         if parts.len() == count_before && our_names != their_names {
             parts.push(("header order".to_owned(), [our_names, their_names].map(|names| Some(names.join(", ")))));
         }

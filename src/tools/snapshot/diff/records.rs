@@ -62,6 +62,7 @@ fn retry_on_deletion(
         for (scan, remaining) in scans.iter_mut().zip(&remaining) {
             let mut ranges = remaining.ranges().to_vec();
             for range in &mut ranges {
+                // `within` intersects the ranges, so this keeps the original end offset.
                 range.end = Offset::MAX;
                 if is_by_offset {
                     range.start = later_start;
@@ -88,6 +89,7 @@ pub(super) fn compare_by_key(
     })
 }
 
+/// Pairs the records of each key in order, and adds those that differ or have no counterpart to `differences`.
 fn compare_keys(
     mut ours: Rows,
     mut theirs: Rows,
@@ -155,6 +157,7 @@ fn compare_rows(
     while differences.len() < options.limit {
         // If any part is ignored, most rows probably differ in that part, so skip the bulk comparison.
         let mut step = if options.ignore.is_empty() { ours.remaining_rows().min(theirs.remaining_rows()) } else { 0 };
+        // Skip a run of equal rows in bulk, halving its length until both sides match.
         while step > 0 && ours.slice(step) != theirs.slice(step) {
             step /= 2;
         }
