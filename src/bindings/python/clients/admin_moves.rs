@@ -66,6 +66,7 @@ impl MoveArguments {
         Call::raw(self.watch(moves), |py, report| plan(py, &report?))
     }
 
+    /// Awaits the moves, and passes each progress update to the callback. Fails when the timeout expires.
     async fn watch(self, mut moves: impl Future<Output = PyResult<BalanceReport>> + Unpin) -> PyResult<BalanceReport> {
         let mut changes = self.options.progress.subscribe();
         let mut timeout_timer = Box::pin(tokio::time::sleep(self.timeout.unwrap_or_default()));
@@ -83,6 +84,7 @@ impl MoveArguments {
                 }
             };
 
+            // Report the final update too, if it arrived together with the result.
             if report.is_none() || changes.has_changed().unwrap_or(false) {
                 let progress = changes.borrow_and_update().clone();
                 self.report(progress).await?;

@@ -64,6 +64,7 @@ pub(crate) fn create_topics(
             names.push(name);
         }
 
+        // A local cluster has already waited for its brokers to learn about the topics.
         if brokers.is_none() {
             admin.until_usable(&names).await;
         }

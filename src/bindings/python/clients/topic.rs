@@ -130,6 +130,7 @@ async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<TopicSizes>
             let TopicPartition { topic, partition } = &replica.partition;
             let known = usize::try_from(*partition).ok().and_then(|index| view.partitions.get(index));
             let is_leader = **topic == *view.name && known.is_some_and(|known| known.leader == Some(broker));
+            // Count each partition once. A future replica is a copy being moved between log directories.
             if is_leader && !replica.is_future {
                 local += replica.size;
                 remote = remote.zip(replica.remote_size).map(|(sum, size)| sum + size);
@@ -241,6 +242,7 @@ impl Topic {
                 include_topic_authorized_operations: true,
                 ..Default::default()
             };
+            // The operations are a bit set, which is negative if the broker omitted it.
             let denies = |operations: i32| operations > 0 && operations & (1 << Operation::Write as i8) == 0;
             Ok(connection.call(&request).await?.topics.iter().any(|topic| denies(topic.topic_authorized_operations)))
         };
@@ -633,22 +635,22 @@ impl Topic {
         let admin = source.admin()?;
         let request = async {
             let view = single_result(admin.describe_topics(&[name.to_owned()]).await)?;
-            let reach = admin.replica_offsets(&view).await;
-            Ok((view, reach))
+            let offsets = admin.replica_offsets(&view).await;
+            Ok((view, offsets))
         };
-        let (view, reach) = runtime::wait(py, request)?.map_err(errors::client)?;
+        let (view, offsets) = runtime::wait(py, request)?.map_err(errors::client)?;
 
-        let partitions = view.partitions.iter().zip(reach).enumerate().map(|(index, (partition, reach))| {
+        let partitions = view.partitions.iter().zip(offsets).enumerate().map(|(index, (partition, offsets))| {
             let log_ends = PyDict::new(py);
             for node in &partition.replicas {
-                log_ends.set_item(node, reach.log_ends.get(node))?;
+                log_ends.set_item(node, offsets.log_ends.get(node))?;
             }
             let epoch = types::epoch(partition.leader_epoch);
             let replicas = &partition.replicas;
             let isr = &partition.isr;
             let offline = &partition.offline;
             let fields =
-                (index, partition.leader, epoch, replicas, isr, offline, reach.earliest, reach.latest, log_ends);
+                (index, partition.leader, epoch, replicas, isr, offline, offsets.earliest, offsets.latest, log_ends);
             names::types::PartitionStatus.call(py, fields)
         });
         let partitions = PyList::new(py, partitions.collect::<PyResult<Vec<_>>>()?)?;

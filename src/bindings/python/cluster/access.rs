@@ -178,6 +178,7 @@ fn ssl_context<'py>(
     let context = py.import("ssl")?.call_method("create_default_context", (), Some(&trusted))?;
 
     if let Some((certificate, key)) = certificate {
+        // Python loads a client certificate only from a file.
         let directory = TemporaryDir::new()?;
         let path = write_certificate(directory.path(), certificate, key)?;
         context.call_method1("load_cert_chain", (path,))?;

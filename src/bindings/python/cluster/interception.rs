@@ -22,7 +22,8 @@ const LONGEST_DELAY: Duration = Duration::from_secs(86_400);
 /// the request's fields and the partition's fields.
 fn rows<'py>(py: Python<'py>, requests: &[RequestLogEntry]) -> PyResult<Bound<'py, PyList>> {
     let rows = PyList::empty(py);
-    let whole = [RequestLogPartitionEntry::default()];
+    // A request without partitions still gets one row.
+    let no_partition = [RequestLogPartitionEntry::default()];
     for request in requests {
         let api = ApiKey::from_i16(request.api).map(ApiKey::name);
         let group_id = request.group_id.as_deref();
@@ -33,7 +34,7 @@ fn rows<'py>(py: Python<'py>, requests: &[RequestLogEntry]) -> PyResult<Bound<'p
         let head =
             (number, time, request.client_id.as_str(), connection, api, request.version, group_id, transactional_id);
 
-        for part in if request.parts.is_empty() { &whole[..] } else { &request.parts[..] } {
+        for part in if request.parts.is_empty() { &no_partition[..] } else { &request.parts[..] } {
             let error = part.error.or(request.error).map(|code| ErrorCode::from_code(code).name());
             let topic = part.topic.as_deref();
             let fault = request.fault.as_deref();

@@ -277,6 +277,7 @@ impl Cluster {
             let store_dir = if data_dir.as_os_str().is_empty() { ".".as_ref() } else { data_dir.as_path() };
             settings = settings.with_store_in(&paths::resolve(store_dir)?);
         }
+        // Temporary data is deleted on close, so fsync would only cost time.
         if temporary.is_some() {
             settings = settings.without_sync();
         }
@@ -310,6 +311,7 @@ impl Cluster {
         }
 
         let cluster = Cluster::from_parts(brokers, source.clone());
+        // A warnings filter may turn the warning into an exception, which must not leave the brokers running.
         if let Some(Err(raised)) = durable_dirs.map(|dirs| startup::warn_of_expired(py, &source, dirs)) {
             cluster.close(py)?;
             return Err(raised);
@@ -582,6 +584,7 @@ impl Cluster {
         #[pyo3(from_py_with = arg::timeout)] timeout: f64,
     ) -> PyResult<NodeId> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
+        // This fails if the cluster is closed.
         self.source()?;
         let brokers = self.inner.get()?.brokers.clone();
         let not_in = not_in.unwrap_or_default();

@@ -107,6 +107,7 @@ impl RequestFault {
         })
     }
 
+    /// Injects a fault that holds or delays matching requests on a broker, or holds or drops their responses.
     pub(crate) fn interrupting(
         py: Python<'_>,
         (brokers, id): (&Arc<LocalBrokers>, NodeId),

@@ -117,7 +117,8 @@ impl Cluster {
     ) -> PyResult<Py<PyAny>> {
         let local = self.running()?.local().clone();
         let admin = self.source()?.owned_admin()?;
-        let moving = MoveArguments::new(false, throttle, timeout, progress)?;
+        let dry_run = false;
+        let moving = MoveArguments::new(dry_run, throttle, timeout, progress)?;
         let removing =
             |options| async move { local.remove_broker(&admin, broker, &options).await.map_err(errors::local) };
         moving.call(removing).wait(py)

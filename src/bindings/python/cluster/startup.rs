@@ -35,6 +35,7 @@ pub(super) fn initial_settings(py: Python<'_>, isolation: &str, time: &ClusterTi
     if let ClusterTime::Manual(clock) = time {
         settings = settings.with_moved_clock(clock.clone());
     }
+    // Kafka's default would delay each new group's first records by three seconds.
     settings.set("group.initial.rebalance.delay.ms", "0");
     Ok(settings)
 }
