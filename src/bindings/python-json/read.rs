@@ -27,6 +27,7 @@ pub fn read<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> {
     Some(parsed)
 }
 
+/// Parses the next JSON value. Returns `None` if it is invalid or nested too deeply. `names` caches object keys.
 fn value<'py>(
     py: Python<'py>,
     json: &mut Reader<'_>,
@@ -80,6 +81,8 @@ fn other_number<'py>(py: Python<'py>, text: &[u8]) -> Option<Bound<'py, PyAny>> 
     Some(PyFloat::new(py, double).into_any())
 }
 
+/// Returns an object key as a Python string. Keys repeat across records, so short ones are kept in a direct-mapped
+/// cache.
 #[inline]
 fn name<'py>(py: Python<'py>, text: &[u8], names: &mut Option<&mut Names>) -> Option<Bound<'py, PyString>> {
     let names = match names {
@@ -90,9 +93,9 @@ fn name<'py>(py: Python<'py>, text: &[u8], names: &mut Option<&mut Names>) -> Op
     let hash = text.iter().fold(0usize, |hash, byte| hash.wrapping_mul(33).wrapping_add(usize::from(*byte)));
     match &mut names[hash % NAME_CACHE_SLOTS] {
         Some((known, name)) if **known == *text => Some(name.bind(py).clone()),
-        recent => {
+        slot => {
             let name = PyString::from_bytes(py, text).ok()?;
-            *recent = Some((text.into(), name.clone().unbind()));
+            *slot = Some((text.into(), name.clone().unbind()));
             Some(name)
         }
     }

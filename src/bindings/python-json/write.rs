@@ -72,11 +72,13 @@ fn write_short<const N: usize>(text: &[u8], out: &mut Vec<u8>) -> bool {
         ((word ^ (ONES * 2)).wrapping_sub(ONES * 0x21) | (word ^ (ONES * u64::from(b'\\'))).wrapping_sub(ONES)) & !word
     };
 
+    // `escapes` tests eight bytes at a time, and sets a high bit if any is a control character, `"` or `\`.
     if (escapes(first) | escapes(last)) & (ONES << 7) != 0 {
         return false;
     }
 
     let start = out.len();
+    // Fill the longest possible output (16 bytes and two quotes) with quotes, then overwrite its inside.
     out.extend_from_slice(&[b'"'; 18]);
     let inside = &mut out[start + 1..][..text.len()];
     inside[..N].copy_from_slice(first);
@@ -187,6 +189,7 @@ impl Writer {
             };
 
             if !is_written {
+                // Undo the partial entry, and write it again with owned references, because Python code may run now.
                 self.out.truncate(entry_start);
                 let entry = next_entry(dict, &mut entry_position).ok_or_else(changed)?;
                 // SAFETY: the pointers were just read from the dict again.
@@ -209,6 +212,7 @@ impl Writer {
     /// Appends any value that `scalar` does not handle. The scalar fast path is inlined into the loops over elements.
     #[inline(never)]
     fn compound(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
+        // An integer reaches this point only if it does not fit in 64 bits.
         if value.is_exact_instance_of::<PyInt>() {
             self.out.extend_from_slice(value.str()?.to_str()?.as_bytes());
         } else if depth >= MAX_DEPTH {
@@ -243,6 +247,8 @@ impl Writer {
         Ok(())
     }
 
+    /// Appends a value of a less common type. Python's `plain` reduces any type that is not handled here to a simpler
+    /// value, and names the form of that value.
     #[inline(never)]
     fn other(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
         let py = value.py();
