@@ -338,6 +338,7 @@ impl AsyncDelivery {
             }
         }
         let removed = before - kept.len();
+        // Insert at the front, ahead of any callbacks that were added in the meantime.
         self.state.lock().callbacks.splice(..0, kept);
         Ok(removed)
     }

@@ -87,6 +87,7 @@ impl<'a, 'py> Encoding<'a, 'py> {
         if matches(plain) || ["avro", "json-schema", "protobuf"].into_iter().any(matches_as) {
             return Ok(());
         }
+        // No format matches. Encode once more to raise the mismatch error.
         write_object(plain, value, if self.is_key { "key" } else { "value" })?.map(drop)
     }
 
@@ -219,6 +220,8 @@ impl Schemas {
             if let Some(schema) = encoding.schema {
                 let has_format =
                     encoding.format.is_some() || self.formats.lock().contains_key(&(topic.to_owned(), encoding.is_key));
+                // Only the registry knows the subject's format, but an object that matches no format can be rejected
+                // now.
                 if !has_format {
                     let default = encoding.compile(schema, topic)?;
                     if !default.needs_id() {

@@ -47,6 +47,7 @@ impl HandlerMeter {
         let mut is_retry = false;
         for message in messages {
             let message = message.cast::<Message>()?.get();
+            // A message counts as received only the first time. Seeing it again means that this call is a retry.
             if message.mark_received() {
                 received.add(message.record_size);
             } else {

@@ -202,6 +202,7 @@ impl Message {
             ));
         }
 
+        // An unpickled message has only the registry's location, not its client.
         let unpickled = || source::registries::find(self.origin.registry_location.get()?);
         let registry = self.origin.registry.clone().or_else(unpickled).ok_or_else(source::no_registry)?;
         let Some(data) = data else { return Ok(EncodedPart::Null) };
@@ -389,6 +390,7 @@ impl Message {
         let data = PyBytes::new(py, data);
         py.import("json")?.call_method1("loads", (&data,)).map_err(|cause| {
             let (topic, partition, offset) = self.parts();
+            // A leading zero is the schema registry's magic byte.
             let advice = if data.as_bytes().first() == Some(&0) { "; decode() reads values with a schema" } else { "" };
             PyValueError::new_err(format!(
                 "the {part} at offset {offset} of {topic}-{partition} is not JSON: it is {} ({}){advice}",

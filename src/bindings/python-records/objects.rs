@@ -177,12 +177,15 @@ impl Object<'_, '_> {
         shown
     }
 
+    /// Visits an object of a less common type. Python's `reduced` converts any type but `datetime` to a simpler value,
+    /// and names the form of that value.
     #[inline(never)]
     fn other(&self, take: Take<'_>) -> PyResult<Written> {
         let value = self.0;
         let py = self.0.py();
         let class = DATETIME.import(py, "datetime", "datetime")?;
         if value.is_exact_instance(class) {
+            // Python cannot subtract a naive datetime from an aware one, so there is an epoch for each.
             let epochs = EPOCHS.get_or_try_init(py, || {
                 let utc = py.import("datetime")?.getattr("timezone")?.getattr("utc")?;
                 PyResult::Ok([
@@ -213,6 +216,7 @@ impl Object<'_, '_> {
             "uuid" => take(Datum::Uuid(simple.extract()?)),
             "integer" => take(Datum::Int(simple.extract()?)),
             "digits" => take(Datum::Digits(name)),
+            // For a timestamp, `name` is empty if there is no time zone.
             "timestamp" => take(Datum::Timestamp(simple.extract()?, !name.is_empty())),
             "date" => take(Datum::Date(simple.extract()?)),
             "time" => take(Datum::Time(simple.extract()?)),

@@ -32,7 +32,8 @@ pub(crate) fn parse_cached<'py>(
         return Ok(entry.parsed.clone());
     }
 
-    let Some(parsed) = SchemaArgument::parse(schema.py(), format, Some(schema), false)?.plain.map(Arc::new) else {
+    let is_key = false;
+    let Some(parsed) = SchemaArgument::parse(schema.py(), format, Some(schema), is_key)?.plain.map(Arc::new) else {
         return Err(PyTypeError::new_err(
             "schema must be a generated Protobuf class, .proto source or an Avro schema: to use a model or an Arrow \
              schema, also pass format=\"plain-avro\" or \"plain-protobuf\"",

@@ -600,6 +600,7 @@ faces! {
             let key = self.0.encode_or_defer(inner, topic, key, key_encoding)?;
             let headers = headers.map(|object| HeadersArgument { object, encodings: [key_encoding, value_encoding] });
 
+            // Encoding that needs the registry must not block the event loop, so it runs in the background.
             let (RecordPart::Encoded(value), RecordPart::Encoded(key)) = (&value, &key) else {
                 return with_record(topic, None, None, partition, timestamp, headers, |record| {
                     self.0.send_deferred(py, event_loop, record, key, value)
@@ -608,16 +609,18 @@ faces! {
 
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 inner.log_if_old(topic, record.timestamp)?;
-                let mut held = None;
-                let taken = || {
+                // If the record cannot join a batch yet, the backlog queues it and calls `on_queued`, which creates the
+                // delivery.
+                let mut queued_delivery = None;
+                let on_queued = || {
                     let delivery = untracked(py, AsyncDelivery::new(event_loop.clone_ref(py), None));
-                    held = delivery.as_ref().ok().map(|delivery| delivery.clone_ref(py));
+                    queued_delivery = delivery.as_ref().ok().map(|delivery| delivery.clone_ref(py));
                     delivery.map_or_else(|_| Box::new(drop) as _, AsyncDelivery::on_accepted_callback)
                 };
 
-                match inner.backlog.send(record, taken).map_err(errors::client)? {
+                match inner.backlog.send(record, on_queued).map_err(errors::client)? {
                     Some(sent) => untracked(py, AsyncDelivery::new(event_loop, Some(sent))),
-                    None => held.ok_or_else(|| errors::closed("producer")),
+                    None => queued_delivery.ok_or_else(|| errors::closed("producer")),
                 }
             })
         }

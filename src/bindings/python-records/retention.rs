@@ -66,6 +66,8 @@ impl Retention {
         None
     }
 
+    /// Returns a warning if `age`, in milliseconds, exceeds the topic's retention. Otherwise caches the limit, so that
+    /// later records need no lookup.
     async fn look_up(&self, source: &ClusterSource, topic: &str, age: i64) -> Option<String> {
         let admin = source.admin().ok()?;
         let (limit, ttl_ms, setting) = match admin.topic_retention(topic).await {

@@ -151,19 +151,20 @@ pub(crate) struct Arguments<'a, 'py> {
 }
 
 impl Table {
-    /// Validates the arguments and starts reading the data. `waits` is true for a blocking caller, which cannot modify
-    /// the data before it is sent and can afford to read a whole scan. It is false on an event loop.
+    /// Validates the arguments and starts reading the data. `is_blocking` is true for a blocking caller, which cannot
+    /// modify the data before it is sent and can afford to read a whole scan. It is false on an event loop.
     pub(crate) fn new(
         inner: &Arc<ProducerState>,
         schemas: &Schemas,
         data: &Bound<'_, PyAny>,
         arguments: Arguments<'_, '_>,
-        waits: bool,
+        is_blocking: bool,
     ) -> PyResult<Table> {
         let py = data.py();
         let Arguments { topic, mut options, keep_key, mut key, value, pace } = arguments;
         let names_columns = !options.used().is_empty() || options.keeps_timestamp;
-        let array_arguments = (data, value.format, value.schema.is_some() || names_columns, options.allow_nan, !waits);
+        let array_arguments =
+            (data, value.format, value.schema.is_some() || names_columns, options.allow_nan, !is_blocking);
         let array_table: Option<Bound<'_, PyAny>> = names::arrays::as_table.call(py, array_arguments)?.extract()?;
         if array_table.is_some() {
             options.value = KeyOrValueColumnMapping::Column("value".to_owned());
@@ -171,17 +172,17 @@ impl Table {
         let data = array_table.as_ref().unwrap_or(data);
 
         let has_default_key_format = key.format.is_none() && key.schema.is_none();
-        let is_framed =
+        let has_key_schema_format =
             matches!(key.format, Some("json-schema" | "avro" | "protobuf" | "plain-avro" | "plain-protobuf"))
                 || key.schema.is_some();
-        if is_framed && options.key == KeyOrValueColumnMapping::Null {
+        if has_key_schema_format && options.key == KeyOrValueColumnMapping::Null {
             return Err(PyValueError::new_err("key_format and key_schema need a key: name its columns with key="));
         }
         if options.allow_nan && value.schema.is_some() {
             return Err(PyValueError::new_err("allow_nan works only without a schema"));
         }
 
-        let key_format = key.format.take_if(|_| !is_framed).unwrap_or("binary");
+        let key_format = key.format.take_if(|_| !has_key_schema_format).unwrap_or("binary");
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
 
         let schema = |encoding: Encoding<'_, '_>| {
@@ -194,20 +195,22 @@ impl Table {
             }
             Ok(declared.map(Schema::Declared).or(language.map(Schema::OfTopic)).unwrap_or(Schema::None))
         };
+        // `schemas[0]` is for keys, and `schemas[1]` for values.
         let schemas = [schema(key)?, schema(value)?];
 
-        let read = rows_for_schema(data, &schemas[1], &mut spec, key_format, waits)?;
+        let read = rows_for_schema(data, &schemas[1], &mut spec, key_format, is_blocking)?;
 
         // Skip the check if the topic's schema is used: it may accept the scan's reported column types but not the
         // widened types.
         let is_checked = !matches!(schemas[1], Schema::OfTopic(_));
         let rows = match read {
             Some(rows) => rows,
-            None if is_checked && !waits && data.is_instance(names::scan::Scan.get(py)?)? => {
+            None if is_checked && !is_blocking && data.is_instance(names::scan::Scan.get(py)?)? => {
                 Rows::Scan(data.clone().unbind(), spec.clone())
             }
             None => {
                 let read = if is_checked { Read::with_widened_types(data, &spec)? } else { Read::new(data, &spec)? };
+                // Build a plan only to validate the columns, so that mistakes raise before anything is sent.
                 if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
                     ArrowProducePlan::new(&read.batches.schema(), &read.options).map_err(error)?;
                 }
@@ -257,6 +260,7 @@ impl Table {
         })
     }
 
+    /// Resolves and registers the key and value schemas (`schemas[0]` and `schemas[1]`), and then sends all rows.
     fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
         let Table { inner, topic, rows, mut schemas, existing_records, pace, has_default_key_format } = self;
         let registry =
@@ -361,7 +365,7 @@ fn rows_for_schema(
     schema: &Schema,
     spec: &mut TableSpec,
     key_format: &str,
-    waits: bool,
+    is_blocking: bool,
 ) -> PyResult<Option<Rows>> {
     let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
     Ok(match schema {
@@ -383,7 +387,8 @@ fn rows_for_schema(
                 && *kind != SchemaType::Json
                 && !matches!(spec.options.value, KeyOrValueColumnMapping::Column(_)) =>
         {
-            let rows = if waits { Some(data.clone()) } else { objects::deep_copy(data, 0) };
+            // An async caller may modify the list before it is sent, so copy it.
+            let rows = if is_blocking { Some(data.clone()) } else { objects::deep_copy(data, 0) };
             rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
         }
         _ => None,
@@ -514,6 +519,7 @@ impl Thread<'_> {
             Thread::Caller(py, ..) => return Ok(runtime::step_by_step(*py, step)??),
             Thread::Pool(caller) => caller,
         };
+        // On a pool thread, the call is cancelled once its caller is dropped or the runtime has stopped.
         while caller.strong_count() > 0 && runtime::running().is_some() {
             if let Some(done) = step(CANCEL_CHECK_INTERVAL) {
                 return Ok(done?);
@@ -541,9 +547,9 @@ fn encode_object_rows(
     let left_out = Vec::from_iter(given.used());
     let is_declared = coercion == TypeCoercion::Exact;
     let kept = if is_declared { declared.fields().unwrap_or_default() } else { Vec::new() };
-    let is_alone = matches!(given.value, KeyOrValueColumnMapping::Column(_));
+    let is_single_column = matches!(given.value, KeyOrValueColumnMapping::Column(_));
     let split = names::declared::split
-        .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
+        .call(py, (rows, &used, (given.value.names(), is_single_column), (left_out, &kept), is_declared))?;
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
         return Ok(None);
     };
@@ -566,6 +572,7 @@ fn encode_object_rows(
         return Ok(Some(Read { values: encoded, ..Read::new(&rest, &other_columns)? }));
     }
 
+    // No other record field uses a column, so a batch without columns carries only the row count.
     let schema = Arc::new(arrow_schema::Schema::empty());
     let batch_options = RecordBatchOptions::new().with_row_count(Some(values.len()));
     let batch = RecordBatch::try_new_with_options(schema.clone(), Vec::new(), &batch_options);
@@ -590,6 +597,7 @@ pub(crate) fn _first_misfit(
 /// Builds the `SentTable` result. Like `flush`, this also logs failed rows, because the application may ignore the
 /// result.
 fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
+    // This call only warns if the timestamps appear to be in the wrong unit.
     oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
     source::warn(py, &warnings)?;
     if let Some(summary) = summary {

@@ -87,6 +87,8 @@ impl Shared {
         };
         let begun = move |py: Python<'_>, result: Result<()>| {
             let Err(error) = result else { return Ok(transaction) };
+            // A transactional producer fails this way if a transaction is already open. Mark the exception for Python
+            // code that needs to recognize that case.
             let is_busy = is_transactional && matches!(error, ClientError::Invalid(_));
             let exception = errors::client(error);
             if is_busy {

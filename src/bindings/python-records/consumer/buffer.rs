@@ -79,6 +79,7 @@ impl Buffer {
         let record_start = records.range().start;
         let record = records.pop_front()?;
         let offsets = record.offset..record.offset + 1;
+        // Track the offsets that the application has received but not finished, in one range per batch.
         match self.in_progress.last_mut() {
             Some(last) if Arc::ptr_eq(&last.origin, origin) => {
                 let start = if last.offsets.is_empty() { offsets.start } else { last.offsets.start };

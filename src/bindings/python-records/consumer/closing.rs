@@ -67,8 +67,8 @@ impl Inner {
     /// Determines whether the in-progress messages are finished, and returns the final `on_revoke` call if one is
     /// needed.
     fn last_callback(self: &Arc<Self>, py: Python<'_>, cause: CloseCause) -> PyResult<Option<LastCallback>> {
-        let is_working = self.buffer.lock().has_in_progress();
-        let is_finished = !is_working || self.recipient.has_finished(py, cause)?;
+        let has_in_progress = self.buffer.lock().has_in_progress();
+        let is_finished = !has_in_progress || self.recipient.has_finished(py, cause)?;
         self.buffer.lock().record_completion(is_finished);
 
         let callbacks = self.callbacks.lock().clone();
@@ -77,6 +77,8 @@ impl Inner {
             return Ok(None);
         }
 
+        // Closing waits while the state is `Running`. The callback is passed the partitions that were reported as
+        // assigned.
         self.revoking.send_replace(Revoking::Running);
         let partitions: Vec<_> = std::mem::take(&mut self.buffer.lock().announced_partitions).into_iter().collect();
 
@@ -180,8 +182,9 @@ impl Close for Inner {
                 return;
             };
 
-            let is_undecided = self.buffer.lock().is_undecided();
-            if is_undecided
+            // Only `begin_close` determines whether the last messages were finished, and a dropped consumer skips it.
+            let is_completion_unknown = self.buffer.lock().is_undecided();
+            if is_completion_unknown
                 && let Some(group) = &reader.config().group_id
                 && reader.config().auto_commit.is_some()
             {

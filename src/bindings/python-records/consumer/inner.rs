@@ -257,6 +257,7 @@ impl Inner {
     /// Waits for a message, a rebalance or the timeout. With `to_end`, first checks whether the iteration has reached
     /// the end, and waits only briefly so that the caller checks again. Dropping the future releases the reader and
     /// loses no messages.
+    /// `Advanced::Look` tells the caller to check the buffer and the consumer's state again.
     pub(super) async fn advance(
         self: Arc<Self>,
         max_records: Option<usize>,
@@ -272,6 +273,7 @@ impl Inner {
             if self.is_closing.load(Ordering::Acquire) {
                 return Ok(Advanced::Look);
             }
+            // Another call is waiting for the reader, and takes priority over fetching.
             if self.reader_claims.load(Ordering::Acquire) > 0 {
                 drop(reader);
                 tokio::task::yield_now().await;
@@ -314,6 +316,7 @@ impl Inner {
         }
 
         let partitions = reader.assignment();
+        // A partition's end offset is looked up only once, so that later writes do not extend the iteration.
         let unlisted: HashMap<_, _> = {
             let ends = self.end_offsets.lock();
             partitions

@@ -27,6 +27,7 @@ impl ConsumerMeters {
     }
 }
 
+/// Returns the consumer's metrics. Buffered records, and those waiting for a handler, do not count as consumed.
 fn read(py: Python<'_>, inner: &Inner) -> PyResult<Py<PyDict>> {
     let earlier_record_counts = waiting_for_handlers(py, inner)?;
     let received = inner.meters.handlers.received();

@@ -69,6 +69,7 @@ impl Polling {
         }
 
         let remaining = self.deadline.saturating_duration_since(Instant::now());
+        // Even with a zero timeout, poll once before returning.
         if remaining.is_zero() && has_waited {
             return Ok(None);
         }
@@ -229,9 +230,11 @@ faces! {
             match runtime::wait(py, inner.lock_for_request())? {
                 Ok(mut reader) => {
                     inner.rewind(&mut reader, positions);
+                    // An empty set lifts the backpressure from all partitions.
                     reader.throttle(&HashSet::new());
                     reader.set_auto_commit(processing.auto_commit);
                 }
+                // A closed consumer has nothing to restore.
                 Err(client::ClientError::Closed(_)) => {}
                 Err(error) => return Err(errors::client(error)),
             }
@@ -576,6 +579,7 @@ impl AsyncConsumer {
         let mut polling = Polling::new(&inner, inbox, seconds, max_records)?;
         let mut running: Option<RunningFuture<client::Result<Advanced>>> = None;
 
+        // The closure runs again after each awaited step. `running` holds the wait that has just finished, if any.
         Ok(Coroutine::new("AsyncConsumer._poll", slf, move |py| {
             if let Some(ended) = running.take()
                 && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?

@@ -23,6 +23,7 @@ pub(super) fn poll(
     timeout: Option<Duration>,
 ) -> PyResult<Py<PyAny>> {
     inner.recipient.note_thread();
+    // Asking for more messages implies that the previous ones were processed, so they may be committed.
     inner.buffer.lock().finish_in_progress();
 
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
@@ -34,12 +35,14 @@ pub(super) fn poll(
 
         let messages = inner.take_messages(py, max_records.unwrap_or(usize::MAX))?;
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
+        // Even with a zero timeout, poll once before returning.
         if !messages.is_empty() || (remaining.is_zero() && waited) {
             return inner.recipient.track_polled(messages.into_pyobject(py)?);
         }
 
         waited = true;
-        Inner::wait(py, inner.clone().advance(max_records, remaining, false))?;
+        let to_end = false;
+        Inner::wait(py, inner.clone().advance(max_records, remaining, to_end))?;
     }
 }
 
@@ -87,11 +90,12 @@ pub(super) fn poll_coroutine(
     let inner = consumer.get().0.inner()?.clone();
     inner.recipient.note_task(consumer.py())?;
 
-    let mut is_new = true;
+    let mut is_first_step = true;
     let mut running: Option<RunningFuture<strandline_client::Result<Advanced>>> = None;
     let mut deadline: Option<Option<Instant>> = None;
     let mut waited = false;
 
+    // The closure runs again after each awaited step. `running` holds the wait that has just finished, if any.
     Ok(Coroutine::new(name, consumer, move |py| {
         if let Some(ended) = running.take()
             && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
@@ -100,7 +104,8 @@ pub(super) fn poll_coroutine(
             return Err(PyStopAsyncIteration::new_err(()));
         }
 
-        if std::mem::take(&mut is_new) {
+        // Asking for more messages implies that the previous ones were processed, so they may be committed.
+        if std::mem::take(&mut is_first_step) {
             inner.buffer.lock().finish_in_progress();
         }
         inner.check_reading()?;
@@ -121,6 +126,7 @@ pub(super) fn poll_coroutine(
         let messages = inner.take_messages(py, max_records.unwrap_or(usize::MAX))?;
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
         let remaining = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
+        // Even with a zero timeout, poll once before returning.
         if !messages.is_empty() || (remaining.is_zero() && std::mem::replace(&mut waited, true)) {
             return Ok(CoroutineStep::Done(inner.recipient.track_polled(messages.into_pyobject(py)?)?));
         }

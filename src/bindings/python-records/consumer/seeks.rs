@@ -38,10 +38,11 @@ impl Inner {
     pub(crate) fn seek(&self, py: Python<'_>, partitions: Vec<TopicPartition>, target: Target) -> PyResult<()> {
         let mut reader = self.lock_reader(py)?;
         let assigned = reader.assignment();
-        let mut expected = reader.subscription();
-        expected.extend(self.unresolved_topics.lock().iter().cloned());
+        let mut subscribed_topics = reader.subscription();
+        subscribed_topics.extend(self.unresolved_topics.lock().iter().cloned());
         let is_valid = !matches!(target, Target::Offset(..0) | Target::Time(..0));
-        if is_valid && assigned.is_empty() && partitions.iter().all(|name| expected.contains(&name.topic)) {
+        // Before the first assignment, defer the seek. A negative target falls through, so that it fails immediately.
+        if is_valid && assigned.is_empty() && partitions.iter().all(|name| subscribed_topics.contains(&name.topic)) {
             self.early_seeks.lock().push((partitions, target));
             return Ok(());
         }

@@ -44,6 +44,7 @@ impl Shared {
         inner.rewind_buffered(&mut reader, None);
         *inner.end_offsets.lock() = Ends::default();
         inner.unresolved_topics.lock().clear();
+        // Dropping the old callbacks may run Python code, so it happens after their lock is released.
         let previous_callbacks = std::mem::replace(&mut *inner.callbacks.lock(), Arc::new(callbacks));
         drop(previous_callbacks);
 
@@ -52,6 +53,8 @@ impl Shared {
                 reader.subscribe(topics).map_err(errors::client)
             }
             (Some(topics), None) => {
+                // Without a group, the consumer assigns itself all partitions, which requires a metadata request. An
+                // async consumer must not block here, so it does that later.
                 *inner.unresolved_topics.lock() = topics;
                 if inner.is_multi_task {
                     return Ok(());

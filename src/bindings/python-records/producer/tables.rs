@@ -147,7 +147,10 @@ impl Producer {
         let arguments = Arguments { topic, options, keep_key, key, value, pace };
         let producer = self.0.inner()?;
         let schemas = &*self.0.schemas;
-        signals::watched(py, |raised| Table::new(producer, schemas, data, arguments, true)?.send_blocking(py, raised))
+        let is_blocking = true;
+        signals::watched(py, |raised| {
+            Table::new(producer, schemas, data, arguments, is_blocking)?.send_blocking(py, raised)
+        })
     }
 }
 
@@ -279,6 +282,9 @@ impl AsyncProducer {
         let arguments = Arguments { topic, options, keep_key, key, value, pace };
         let producer = slf.get().0.inner()?;
         let schemas = &*slf.get().0.schemas;
-        Ok(Table::new(producer, schemas, data, arguments, false)?.send_async().later("AsyncProducer.send_table", slf))
+        let is_blocking = false;
+        Ok(Table::new(producer, schemas, data, arguments, is_blocking)?
+            .send_async()
+            .later("AsyncProducer.send_table", slf))
     }
 }

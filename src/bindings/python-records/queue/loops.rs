@@ -80,6 +80,7 @@ impl Current {
     /// # Errors
     /// Fails in explicit mode if the previous message was not acknowledged.
     pub(super) fn begin_iteration(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
+        // End the previous message's tracing span.
         self.trace(py, None);
         match (self.take_undecided(), queue.is_explicit) {
             (None, true) => Ok(()),
@@ -94,6 +95,7 @@ impl Current {
             }
             (job, false) => {
                 job.map_or(Ok(()), |job| accept(job.bind(py)))?;
+                // The watcher later determines whether the loop was left normally or by an exception.
                 self.watch(py)
             }
         }
@@ -112,17 +114,18 @@ impl Current {
     /// message.
     fn watch(&self, py: Python<'_>) -> PyResult<()> {
         let caller = caller(py).ok();
-        let turn = self.0.lock();
-        if turn.watcher.is_some() && turn.caller == caller {
+        let state = self.0.lock();
+        if state.watcher.is_some() && state.caller == caller {
             return Ok(());
         }
-        drop(turn);
+        // Creating or dropping a watcher runs Python code, so the lock must not be held.
+        drop(state);
         let watcher = names::loops::Loop.call(py, ())?;
-        let mut turn = self.0.lock();
-        turn.caller = caller;
-        let before = turn.watcher.replace(watcher.unbind());
-        drop(turn);
-        drop(before);
+        let mut state = self.0.lock();
+        state.caller = caller;
+        let previous_watcher = state.watcher.replace(watcher.unbind());
+        drop(state);
+        drop(previous_watcher);
         Ok(())
     }
 
@@ -156,6 +159,8 @@ impl Current {
         }
     }
 
+    /// Settles the last message of a loop that was dropped with no exception pending. Accepts the message only if the
+    /// loop body is known to have finished, and otherwise arranges its release.
     fn end_without_error(&self, job: &Bound<'_, QueueMessage>) -> PyResult<()> {
         let held = &job.get().0;
         let Some(watcher) = self.watcher(job.py()) else { return held.defer_release() };

@@ -53,10 +53,13 @@ impl AcquiredMessage {
         match *decided {
             None => {
                 *decided = Some(decision);
+                // A deferred release must be cancelled first. If it has already happened, it is too late to
+                // acknowledge.
                 if self.is_release_deferred.load(Ordering::Acquire) && !self.queue.get().opened.get()?.reclaim(self.id)
                 {
                     return Ok(false);
                 }
+                // The broker is told only after the message has been written to the dead-letter topic.
                 if decision == ShareRecordOutcome::Reject
                     && self.queue.get().run.get().is_some_and(|run| run.has_dead_letters)
                 {
@@ -111,6 +114,7 @@ impl Drop for AcquiredMessage {
             let _ = self.release_soon();
             return;
         }
+        // Return an unsettled message to the queue, so that it is redelivered without waiting for its lock to expire.
         let native = self.queue.get();
         if (self.outcome.get_mut().is_none() || *self.awaits_dead_letter.get_mut())
             && let Ok(queue) = native.queue()
