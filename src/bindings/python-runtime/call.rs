@@ -89,6 +89,7 @@ struct AsyncCallState {
 }
 
 impl AsyncCallState {
+    /// Advances the call: runs the callbacks in order, then awaits the future, then converts its output.
     fn step(&mut self, py: Python<'_>) -> PyResult<CoroutineStep> {
         if let Some(callback) = self.awaited_callback.take() {
             callback.succeed();
@@ -101,6 +102,7 @@ impl AsyncCallState {
                     self.awaited_callback = Some(callback);
                     return Ok(CoroutineStep::Await(awaitable));
                 }
+                // A failed callback does not prevent the call. The first such error is raised at the end.
                 Err(error) => self.callback_error = self.callback_error.take().or(Some(error)),
             }
         }

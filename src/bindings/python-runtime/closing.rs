@@ -127,6 +127,7 @@ impl MessageRecipient {
         }
 
         let task = self.task.lock().as_ref().map(|task| task.clone_ref(py));
+        // Only the task or thread that received the messages can show that they were processed.
         let is_recipient = match task.filter(|task| !task.is_none(py)) {
             Some(task) => task.call_method0(py, "is_here_or_has_returned")?.is_truthy(py)?,
             None => self.thread.load(Ordering::Relaxed) == this_thread(),
@@ -258,8 +259,9 @@ impl CloseRegistry {
         let (brokers, clients): (Vec<_>, Vec<_>) = open.into_iter().partition(|open| open.is_broker());
 
         let deadline = Instant::now() + within;
-        for (resources, share) in [(clients, 2), (brokers, 1)] {
-            let within = deadline.saturating_duration_since(Instant::now()) / share;
+        // Clients get half of the time, so that the brokers still have time for a clean shutdown.
+        for (resources, time_divisor) in [(clients, 2), (brokers, 1)] {
+            let within = deadline.saturating_duration_since(Instant::now()) / time_divisor;
             let closing = futures_util::future::join_all(resources.into_iter().map(|resource| resource.close(within)));
             let _ = tokio::time::timeout(within + GRACE, closing).await;
         }

@@ -330,6 +330,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     } else if value.get_type().name()? == "datetime64" {
         let millis: Timestamp =
             value.call_method1("astype", ("datetime64[ms]",))?.call_method1("astype", ("int64",))?.extract()?;
+        // NumPy represents NaT as the smallest integer.
         return if millis == Timestamp::MIN { Err(type_error()) } else { Ok(millis) };
     } else if !value.is_instance_of::<PyBool>() && value.hasattr("__index__")? {
         return millis(py, value.extract()?);
@@ -367,6 +368,7 @@ fn parse_timestamp_text(py: Python<'_>, text: &str, type_error: impl Fn() -> PyE
     }
     // Python would also misread a fractional hour or minute as a fractional second.
     let whole = text.split_once(['.', ',']).map_or("", |(whole, _)| whole);
+    // A date has 8 digits, so 10 end at the hour and 12 at the minute. `W` marks a week date, which has fewer.
     if !whole.contains('W') && matches!(whole.bytes().filter(u8::is_ascii_digit).count(), 10 | 12) {
         return Err(PyValueError::new_err(format!("the timestamp is {text:?}: only its seconds may have a fraction")));
     }
@@ -376,6 +378,7 @@ fn parse_timestamp_text(py: Python<'_>, text: &str, type_error: impl Fn() -> PyE
 /// Returns `number` unchanged, but warns if it looks like a timestamp in a unit other than milliseconds.
 #[inline]
 pub fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
+    // The second element is the number of units per second: 1 for seconds, and 1,000 for milliseconds.
     match likely_unit(number) {
         None | Some((_, 1_000)) => {}
         Some((_, 1)) => warn(

@@ -66,6 +66,7 @@ impl Coroutine {
         Coroutine::new(name, owner, move |py| Ok(CoroutineStep::Done(entered.clone_ref(py))))
     }
 
+    /// Resumes the coroutine, or throws an exception into it. The `Runs` state rejects reentrant calls, as Python does.
     fn drive<'py>(&self, py: Python<'py>, action: Drive) -> PyResult<Bound<'py, PyAny>> {
         let previous = std::mem::replace(&mut *self.state.lock(), CoroutineState::Runs);
         let (mut steps, mut awaited) = match previous {

@@ -68,6 +68,7 @@ pub fn client(error: ClientError) -> PyErr {
 
 fn client_with_message(error: &ClientError, message: String) -> PyErr {
     match error {
+        // This record failed only because another one did. Raise that cause, marked as collateral.
         ClientError::Collateral(cause) => Python::attach(|py| {
             let exception = client_with_message(cause, message);
             let marked = exception.value(py).setattr("collateral", true);

@@ -51,6 +51,7 @@ pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, mut future: BoxFuture<'s
             Err(Some(pending)) => pending,
         };
 
+        // Store the future where a signal handler can drop it, because the handler may need the locks that it holds.
         let thread = std::thread::current().id();
         INTERRUPTED.lock().push((thread, Box::new(pending)));
         let handled = py.check_signals();

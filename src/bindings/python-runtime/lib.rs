@@ -266,6 +266,7 @@ pub(crate) fn sleep_if_ending() {
 
 /// Runs `f` without the GIL. Use this for anything that may block or take a long time.
 pub fn outside<T: Send>(py: Python<'_>, f: impl FnOnce() -> T + Send) -> T {
+    // The exit hook uses this count to wait for threads that still need the runtime.
     OUTSIDE.fetch_add(1, Ordering::SeqCst);
     let result = py.detach(|| {
         let result = f();

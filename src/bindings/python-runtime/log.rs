@@ -77,6 +77,7 @@ impl LogQueue {
 
     /// Runs the delivery thread until the queue is empty. The exit hook delivers whatever is left at exit.
     fn deliver(&self) {
+        // Under gevent, logging must run on the hub's thread, so only schedule the flush there.
         if let Some(hub) = self.hub.get() {
             let wake = |py: Python<'_>| {
                 let scheduled = wrap_pyfunction!(_flush_log, py).and_then(|flush| hub.schedule.call1(py, (flush,)));

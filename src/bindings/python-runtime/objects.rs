@@ -151,6 +151,7 @@ pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Boun
     let decimal = py.import("decimal")?.getattr("Decimal")?;
     let options = PyDict::new(py);
     options.set_item("parse_float", &decimal)?;
+    // Wrap the document in a list, so that a top-level number also has a container to be replaced in.
     let whole = PyList::new(py, [py.import("json")?.call_method("loads", (PyBytes::new(py, data),), Some(&options))?])?;
 
     // A stack of `(container, index or key, value, type)` entries that remain to be visited.

@@ -70,6 +70,7 @@ struct Watch<'py> {
 }
 
 impl Watch<'_> {
+    /// Wraps each Python signal handler, so that an exception that it raises is also recorded in `raised`.
     fn begin(&mut self, raised: &SignalException) -> PyResult<()> {
         let py = self.module.py();
         let valid_signals = self.module.call_method0("valid_signals")?;
