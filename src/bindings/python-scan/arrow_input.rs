@@ -73,6 +73,7 @@ pub fn read(data: &Bound<'_, PyAny>) -> PyResult<InputBatches> {
         PyValueError::new_err(format!("data is {type_name}, which is not a table: {cause}"))
     };
 
+    // Call a PyArrow reader through Python, because the C stream interface would reduce its exceptions to text.
     if data.hasattr("read_next_batch")?
         && let Some(schema) = data.getattr_opt("schema")?
         && schema.hasattr("__arrow_c_schema__")?

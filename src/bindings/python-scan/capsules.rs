@@ -137,6 +137,7 @@ struct Array {
 unsafe fn clear_null_buffers(array: *mut Array, schema: &FFI_ArrowSchema) {
     // SAFETY: the array has not been released and matches the schema, so its child and dictionary pointers are valid.
     unsafe {
+        // "n" is Arrow's null type, which must have no buffers.
         if schema.format() == "n" {
             (*array).n_buffers = 0;
         }

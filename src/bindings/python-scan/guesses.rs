@@ -13,6 +13,7 @@ pub fn reject_unknown(class: &str, method: &str, unknown: Option<&Bound<'_, PyDi
     Err(PyTypeError::new_err(format!("{class}.{method}() got an unexpected keyword argument '{name}'{hint}")))
 }
 
+/// Returns advice for a keyword that `scan` or `stream` does not accept, if it is a common guess.
 fn hint(method: &str, name: &str, value: &str) -> Option<String> {
     let is_scan = method == "scan";
     Some(match (name, is_scan) {

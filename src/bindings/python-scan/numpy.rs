@@ -59,6 +59,8 @@ pub(crate) fn stack<'py>(
     Ok(array)
 }
 
+/// Checks that each value has `row_size` bytes. If that is unknown, the first value sets it. The batch's columns are
+/// the value, the partition and the offset.
 fn check_sizes(topic: &str, batch: &RecordBatch, unit: usize, row_size: &mut Option<usize>) -> PyResult<()> {
     for (row, value) in batch.column(0).as_binary_view().iter().enumerate() {
         let problem = match (value.map(<[u8]>::len), *row_size) {

@@ -182,6 +182,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
         read_committed: item(dict, "read_committed")?,
     };
 
+    // The `schemas` entry is `None` if values have no schemas, and otherwise says whether they are Debezium changes.
     let form = item::<Option<bool>>(dict, "schemas")?
         .map(|changes| if changes { ColumnForm::Debezium } else { ColumnForm::Value });
     let key_type: Option<Vec<u8>> = item(dict, "key_type")?;
@@ -199,6 +200,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
         parts.scan_schema.key_schemas = Some((restore_schemas("key_schema", ColumnForm::Key)?, kind));
     }
 
+    // Pickles from earlier versions have no `fails_at_gaps` entry.
     let fails_at_gaps = optional(dict, "fails_at_gaps")?.unwrap_or(dict.contains("strict")?);
     let gap_policy = if fails_at_gaps { GapPolicy::Fail } else { GapPolicy::Skip };
     let scan = TopicScan::from_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);

@@ -93,6 +93,7 @@ impl RangeCheck {
             ScanBound::Offsets(ends) => ends.get(&partition) == Some(&0),
             end => *end == ScanBound::Offset(0),
         };
+        // A read with fixed end offsets should be reproducible, so warn if its first records were deleted.
         if start.is_none()
             && let Some(range) = scan.ranges().iter().find(|range| range.start > 0 && !ends_at_zero(range.partition))
         {
@@ -177,7 +178,8 @@ fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRa
     }
 
     let source = scan.source().clone();
-    let logs = crate::work::run(py, move || source.bounds(false))?;
+    let read_committed = false;
+    let logs = crate::work::run(py, move || source.bounds(read_committed))?;
     let topic = scan.topic();
     let advice = "if the topic was recreated, saved offsets belong to the old topic, so save the ranges of a new scan";
     let mut problems = Vec::new();

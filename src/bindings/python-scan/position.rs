@@ -172,12 +172,14 @@ pub(crate) fn check_offset(scan: &TopicScan, position: &ScanBound, what: &str) -
     }
 }
 
+/// Rejects an offset that looks like a Unix time in any common unit, and is far beyond the end of the topic.
 fn check_not_time(scan: &TopicScan, offset: Offset, what: &str) -> PyResult<()> {
     let units = [("s", 1), ("ms", 1_000), ("us", 1_000_000), ("ns", 1_000_000_000)];
     // Values such as `i32::MAX` and `u32::MAX` mean "no end", and are not timestamps.
-    let is_time =
-        |length: i64| convert::SECONDS.contains(&(offset / length)) && !(offset.unsigned_abs() + 1).is_power_of_two();
-    match units.into_iter().find(|(_, length)| is_time(*length)) {
+    let is_time = |per_second: i64| {
+        convert::SECONDS.contains(&(offset / per_second)) && !(offset.unsigned_abs() + 1).is_power_of_two()
+    };
+    match units.into_iter().find(|(_, per_second)| is_time(*per_second)) {
         Some((unit, _)) if scan.ranges().iter().all(|range| range.end < offset / 2) => {
             Err(PyValueError::new_err(format!(
                 "{what} is {offset}: as an offset it is after the end of topic {}, and it looks like a time; for that \
@@ -222,9 +224,10 @@ pub(crate) fn resumed(
     }
 
     let is_read = |partition: i32| scan.ranges().iter().any(|range| range.partition == partition);
-    let bounds = source.bounds(false)?;
-    let ahead = bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
-    let ahead = ahead.map(|bound| {
+    let read_committed = false;
+    let bounds = source.bounds(read_committed)?;
+    let past_end = bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
+    let past_end = past_end.map(|bound| {
         format!(
             "start is offset {} of {}-{}, which ends at {}: all existing records are skipped. If the topic was \
              recreated, the offsets belong to the old topic: start at 'earliest'",
@@ -234,9 +237,9 @@ pub(crate) fn resumed(
             bound.end
         )
     });
-    let ahead = ahead.collect();
+    let past_end = past_end.collect();
 
     let inside = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
     let min_positions = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
-    Ok(Resumed { scan, past_end_warnings: ahead, min_positions })
+    Ok(Resumed { scan, past_end_warnings: past_end, min_positions })
 }

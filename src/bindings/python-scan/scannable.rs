@@ -588,6 +588,7 @@ pub fn read<'py>(
 
     // Start the progress display before calling `scan`, which downloads the sample.
     guarded::call(&display.getattr("__enter__")?, (), None)?;
+    // An error is returned only after the progress display has been closed.
     let result = topic
         .call_method("scan", (), Some(&options))
         .and_then(|scan| guarded::call(&scan.getattr(method)?, arguments, Some(&method_options)));

@@ -51,10 +51,10 @@ impl StartCheck<'_> {
             return Err(self.out_of_range(scan, log, offsets.start, &bound));
         }
         let reader = self.group_id.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
-        let is_pin =
+        let has_fixed_offsets =
             matches!((self.start, self.end), (ScanBound::Offset(_), ScanBound::Offset(_) | ScanBound::Offsets(_)));
         let warnings = deleted.iter().map(|(log, offsets)| {
-            if is_pin {
+            if has_fixed_offsets {
                 pins::deleted(scan.topic(), log)
             } else {
                 format!(

@@ -193,6 +193,7 @@ impl Inner {
 }
 
 impl Close for Inner {
+    /// Returns the final `on_revoke` call, if the stream still owns partitions that it reported as assigned.
     fn begin_close(self: Arc<Self>, py: Python<'_>, ending: CloseCause) -> PyResult<Option<LastCallback>> {
         let partitions: Vec<_> = std::mem::take(&mut *self.announced_partitions.lock()).into_iter().collect();
         let is_due = !partitions.is_empty() && !self.is_ending.load(Ordering::Acquire);
@@ -301,19 +302,20 @@ pub fn make<'py>(
 
     let ResolvedScan {
         scan,
-        is_auto_binary: auto,
+        is_auto_binary: has_auto_binary,
         lacks_fields,
         columns,
-        min_positions: least,
+        min_positions: position_floors,
         member_offsets,
         start_group,
         ..
     } = scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
-        range.start = least.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
+        range.start =
+            position_floors.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
     }
-    if auto {
+    if has_auto_binary {
         // Use large binary columns, because pyarrow cannot process view types.
         parts.scan_schema.binary = Binary::Large;
     }
@@ -343,6 +345,7 @@ pub fn make<'py>(
     }
 
     follow.expect_committed(member_offsets);
+    // There were no records to infer the fields from, so the first rows that arrive determine them.
     if lacks_fields {
         follow.infer_from_first_rows(columns.clone());
     }
@@ -350,6 +353,7 @@ pub fn make<'py>(
         follow.report_rebalances();
     }
 
+    // The callbacks are `on_assign`, `on_revoke` and `on_lost`, in that order.
     let on_revoke = following.callbacks[1].clone().map(Bound::unbind);
     let requested_columns = if lacks_fields { columns } else { None };
     let inner = Arc::new(Inner::new(source, follow, scan_schema, on_revoke, requested_columns));

@@ -34,6 +34,7 @@ impl Bounds {
         topic: &str,
         given: &ScanArguments<'_, 'py>,
     ) -> PyResult<Bounds> {
+        // `start` may be another scan, whose offset ranges are then reused.
         let base = given.start.and_then(|start| start.cast::<NativeScan>().ok());
         let base = base.map(|base| base.get().scan.get().cloned()).transpose()?;
         let start = if base.is_none() { given.start } else { None };
@@ -51,6 +52,7 @@ impl Bounds {
         let start = match (&start_group, start) {
             (Some(group), _) => ScanBound::Offsets(group.offsets.clone()),
             (None, Some(start)) => position::parse(origin, topic, partitions, start, "start")?,
+            // By default, a stream starts at the end, and a scan at the beginning.
             (None, None) if given.follows => ScanBound::Latest,
             (None, None) => ScanBound::Earliest,
         };

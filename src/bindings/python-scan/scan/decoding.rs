@@ -28,6 +28,7 @@ pub(super) struct DecodingArguments<'py> {
 impl<'py> DecodingArguments<'py> {
     pub(super) fn parse(py: Python<'py>, given: &ScanArguments<'_, 'py>) -> PyResult<DecodingArguments<'py>> {
         let columns = given.columns.map(columns).transpose()?;
+        // Selecting a field of the value requires decoding it.
         let default_value_format = if selects_field(columns.as_deref()) { "auto" } else { "binary" };
 
         let key = ReadFormat::parse_key("key_format", name_or(given.key, "binary")?).map_err(errors::scan)?;
