@@ -147,15 +147,18 @@ impl LocalBrokers {
     /// Stops the brokers, then deletes the temporary data directory, if any.
     pub async fn stop(local: Arc<LocalCluster>, temporary: Option<TemporaryData>) -> Result<(), UncleanStopError> {
         let failure = local.failure().or_else(|| local.panic_cause());
+        // A temporary fork also deletes what it wrote to the object store.
         let stopped = if temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
             local.discard().await
         } else {
             local.stop_all().await
         };
+        // An earlier broker failure takes precedence over an error from stopping.
         let stopped = failure.map_or(stopped.map_err(|error| error.to_string()), Err);
         // Deleting files may block on disk I/O.
         let deleted =
             tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;
+        // The directory is deleted even after an unclean stop.
         stopped?;
         let deleted = deleted.map_err(|error| error.to_string())?;
         deleted.map_err(|error| UncleanStopError(format!("could not remove the temporary data directory: {error}")))

@@ -38,6 +38,7 @@ pub(crate) fn normalize(
     Ok(adopted)
 }
 
+/// Converts one Python setting, and appends the resulting config pairs.
 fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>) -> PyResult<()> {
     let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("config keys must be str"))?;
     let name = name.to_str()?.replace('_', ".");
@@ -79,6 +80,7 @@ fn ssl_context_settings(context: &Bound<'_, PyAny>) -> PyResult<Vec<(String, Str
     let mut pairs = Vec::new();
     let mut set = |name: &str, value: &str| pairs.push((name.to_owned(), value.to_owned()));
     let mut authorities = String::new();
+    // The argument is `binary_form=True`.
     for der in context.call_method1("get_ca_certs", (true,))?.try_iter()? {
         authorities += ssl.call_method1("DER_cert_to_PEM_cert", (der?,))?.cast::<PyString>()?.to_str()?;
     }

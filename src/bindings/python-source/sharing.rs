@@ -83,7 +83,8 @@ async fn wait_for_brokers(lease: &Arc<DirectoryLease>) -> Result<Result<BrokerLo
     let started = Instant::now();
     let mut has_warned = false;
     while started.elapsed() < OPEN_TIMEOUT {
-        let lookup = lease.look_up(true).await?;
+        let may_start = true;
+        let lookup = lease.look_up(may_start).await?;
         let is_ready = match &lookup {
             BrokerLookup::Started(..) => true,
             BrokerLookup::Running(_) => lease.host.brokers().await.is_some() || is_listening(lease).await,

@@ -81,6 +81,7 @@ impl DirectoryHost {
     ) -> Result<BrokerLookup, LocalError> {
         let mut hosted = self.hosted.lock().await;
         if let Some(hosted) = &*hosted {
+            // Failed brokers count as busy until `forget_on_failure` removes them.
             let has_failed = hosted.brokers.local.failure().is_some();
             return Ok(if has_failed { BrokerLookup::Busy } else { BrokerLookup::Running(hosted.owners.clone()) });
         }

@@ -95,6 +95,7 @@ impl DirectoryLease {
             }
 
             let mut state = lease.state.lock();
+            // An unpickled lease that starts the brokers becomes one of their users, which keeps them running.
             if matches!((&*state, &lookup), (LeaseState::Unpickled, BrokerLookup::Started(..))) {
                 *state = LeaseState::Held { _token: lease.host.user_token() };
             }
