@@ -148,6 +148,7 @@ def explore(
         raise ValueError(f"kinds is {kinds!r}: it must be a list of values from {', '.join(KINDS)}")
 
     if workers is None:
+        # With `reset`, the program keeps state outside its run's directory, which concurrent runs would share.
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
     timeout = convert.seconds("timeout", timeout)
     trace = convert.paths("trace", trace)
@@ -160,6 +161,7 @@ def explore(
     if fixed_schedule and not callable(program) and any(fault.kind in AT_LINES for fault in fixed_schedule):
         raise ValueError(f"schedule is {schedule!r}: a command is not traced, so it supports only request faults")
 
+    # `KINDS` is in search order, whatever the order of the argument.
     selected_kinds = [kind for kind in KINDS if kind in kinds]
     options = Options(
         outcome,
@@ -183,7 +185,9 @@ def explore(
             fill(seeded, seed)
 
         launcher.wait_ready()
-        rules = Rules(timeout, 10 * timeout, done, seeded_topics=offsets.filled_topics(seeded))
+        rules = Rules(
+            stall_timeout=timeout, total_timeout=10 * timeout, done=done, seeded_topics=offsets.filled_topics(seeded)
+        )
         return Explorer(seeded, launcher, directory, rules, options).explore()
 
 
@@ -271,7 +275,13 @@ def replay(
         if rewind:
             offsets.rewind(recorded.admin())
 
-        rules = Rules(timeout, math.inf, done, is_traced=False, seeded_topics=offsets.filled_topics(recorded))
+        rules = Rules(
+            stall_timeout=timeout,
+            total_timeout=math.inf,
+            done=done,
+            is_traced=False,
+            seeded_topics=offsets.filled_topics(recorded),
+        )
         forks = {name: stack.enter_context(recorded.fork()) for name in programs}
         written_topics: set[str] = set()
         read_topics: set[str] = set()
@@ -280,7 +290,7 @@ def replay(
             with closing(Trial(forks[name], launcher, directory / name, rules, Habits())) as trial:
                 if reset is not None:
                     reset(trial.run)
-                for _ in trial.play(()):
+                for _ in trial.play(schedule=()):
                     time.sleep(TICK)
             if trial.stuck_reason:
                 raise ExplorationError(f"the {name} version does not finish even without faults: {trial.stuck_reason}")

@@ -54,6 +54,8 @@ def _record_labels(value: Any) -> list[str]:
 
 
 def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a consumer's blocking or asyncio poll method, so that it reports the returned records to the tracer."""
+
     async def later(tracer: Tracer, consumer: object, result: Awaitable[object], inbox: object) -> object:
         value = await result
         tracer.polled(consumer, _record_labels([value, inbox]))
@@ -61,6 +63,7 @@ def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(poll)
     def watched(consumer: object, /, *arguments: Any, **options: Any) -> Any:
+        # One poll method may call another, and only the outer call is reported.
         if (tracer := Watch.tracer) is None or _IS_POLLING.get():
             return poll(consumer, *arguments, **options)
 
@@ -109,6 +112,8 @@ def _wrap_confluent(module: Any) -> None:
             if timeout is None or timeout <= 0 or Watch.tracer is None:
                 return super().flush(timeout)
             deadline = monotonic() + timeout
+            # The test creates this file when the broker holds a request. Waiting any longer would not help, so the
+            # flush then returns as if it had timed out.
             held = Watch.tracer.launch.file("held")
             while (unsent := super().flush(min(timeout, INTERVAL))) and not held.exists():
                 if monotonic() >= deadline:

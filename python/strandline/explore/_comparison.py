@@ -43,7 +43,11 @@ def differences(
     recorded: Cluster,
     inputs: Collection[str],
 ) -> Differences:
-    """Diff `topics` between two forks of `recorded`. This may rewrite the topics in both forks."""
+    """Diff `topics` between two forks of `recorded`. This may rewrite the topics in both forks.
+
+    Records whose order is not deterministic would show up as false differences. Each equal pair of them is given a
+    unique key, and the topics are compared again.
+    """
     ignored = ["timestamp", "offset", *ignore]
     result = new.diff(old, topics=topics, ignore=ignored, by=by)
     if not result or by != "key":
@@ -53,11 +57,16 @@ def differences(
     # A key is ordered if its input records are all in one partition. With a single input partition, all keys are
     # ordered.
     input_messages = [message for topic in inputs for message in committed(recorded.bootstrap_servers, topic)]
-    is_mixed = len({(message.topic, message.partition) for message in input_messages}) > 1
-    ordered = {message.key for message in input_messages} - _multi_partition_keys(input_messages) if is_mixed else None
+    has_several_inputs = len({(message.topic, message.partition) for message in input_messages}) > 1
+    ordered = (
+        {message.key for message in input_messages} - _multi_partition_keys(input_messages)
+        if has_several_inputs
+        else None
+    )
 
     for topic in set(topics).intersection(new.admin().list_topics(), old.admin().list_topics()):
-        if new.topic(topic).num_partitions == old.topic(topic).num_partitions == 1 and not is_mixed:
+        # With one input partition and one output partition, the order is deterministic.
+        if new.topic(topic).num_partitions == old.topic(topic).num_partitions == 1 and not has_several_inputs:
             continue
         new_messages = committed(new.bootstrap_servers, topic)
         old_messages = committed(old.bootstrap_servers, topic)
@@ -82,22 +91,22 @@ def pairs(
     A key is unordered if it was written to several partitions at or after the offsets in `ends`, or if `ordered` is
     given and does not contain it.
     """
-    written = [
+    ours_written, theirs_written = (
         [record for record in side if record.partition >= len(ends) or record.offset >= ends[record.partition]]
         for side in (ours, theirs)
-    ]
+    )
     # A key that has earlier records is also unordered if the two versions wrote it to different partitions.
     earlier_keys = {
         record.key for record in ours if record.partition < len(ends) and record.offset < ends[record.partition]
     }
 
     unordered = (
-        _multi_partition_keys(written[0])
-        | _multi_partition_keys(written[1])
-        | (_multi_partition_keys(written[0] + written[1]) & earlier_keys)
+        _multi_partition_keys(ours_written)
+        | _multi_partition_keys(theirs_written)
+        | (_multi_partition_keys(ours_written + theirs_written) & earlier_keys)
     )
     if ordered is not None:
-        unordered |= {record.key for record in written[0] if record.key not in ordered}
+        unordered |= {record.key for record in ours_written if record.key not in ordered}
 
     unpaired: dict[Hashable, deque[int]] = defaultdict(deque)
     for index, message in enumerate(theirs):

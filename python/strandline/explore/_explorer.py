@@ -106,7 +106,11 @@ class Explorer:
         return self._report
 
     def _run_schedules(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
-        """Run schedules concurrently, and return the finished runs in schedule order."""
+        """Run schedules concurrently, and return the finished runs in schedule order.
+
+        With `until_failure`, no run starts after the first failure. Each run is a generator that advances once per
+        tick.
+        """
         waiting = list(enumerate(schedules))
         deadline = math.inf
         running: dict[int, Iterator[_Played | None]] = {}
@@ -125,6 +129,7 @@ class Explorer:
                     if until_failure and self._is_failure(played.result):
                         # Let runs that have already started finish, so that the same failure is reported every time.
                         waiting.clear()
+                        # Lost or duplicated work is already a finding, so do not wait long for runs that may be stuck.
                         if not played.trial.stuck_reason:
                             deadline = monotonic() + self._concurrent_run_timeout
                 time.sleep(max(tick_start + TICK - monotonic(), 0))
@@ -157,10 +162,11 @@ class Explorer:
             yield from trial.play(schedule)
             # If all the work is done, only a commit is missing. Reading the outcome of a stuck run may fail.
             with suppress(Exception):
-                if trial.has_stopped_on_request and not verdicts.without(
-                    self._expected_work, self._collect_work(trial)
-                ):
-                    trial.stuck_reason = ""
+                if trial.has_stopped_on_request:
+                    missing_work = verdicts.without(self._expected_work, self._collect_work(trial))
+                    if not missing_work:
+                        trial.stuck_reason = ""
+            # A stuck run has no final outcome, so it reports nothing as lost or duplicated.
             work = self._expected_work if trial.stuck_reason else self._collect_work(trial)
 
         for event in (event for instance in trial.instances for event in instance.events):
@@ -168,11 +174,13 @@ class Explorer:
                 self._lines_by_event[event["event"]].add((event["file"], event["line"]))
 
         lost = verdicts.without(self._expected_work, work)
-        doubled = verdicts.without(work, self._expected_work)
+        duplicated = verdicts.without(work, self._expected_work)
         verdict = verdicts.verdict_of(
             self._expected_work, work, is_stuck=bool(trial.stuck_reason), is_reached=not trial.pending_faults
         )
-        yield _Played(trial, work, Result(name_of(schedule), verdict, lost, doubled, trial.story(), trial.stuck_reason))
+        yield _Played(
+            trial, work, Result(name_of(schedule), verdict, lost, duplicated, trial.story(), trial.stuck_reason)
+        )
 
     def _collect_work(self, trial: Trial) -> list[object]:
         if (outcome := self._options.outcome) is None:
@@ -188,7 +196,8 @@ class Explorer:
 
     def _add_caveats(self, points: search.Points) -> None:
         """Add to the report what no run covered, and warnings that a clean result may be misleading."""
-        if lines := search.unreached(self._lines_by_event["function"] - self._lines_by_event["line"]):
+        unexecuted_lines = self._lines_by_event["function"] - self._lines_by_event["line"]
+        if lines := search.unreached(unexecuted_lines):
             self._report.not_tried.append(f"{some(lines)}, which no run reached")
         self._report.not_tried.append(_OUT_OF_SCOPE)
 
@@ -197,6 +206,7 @@ class Explorer:
         warnings = self._report.warnings
         if self._is_outcome_a_set and options.expect != "at_least_once":
             warnings.append("outcome returns a set, which hides duplicate work: return a list")
+        # `points.working` holds the lines that execute while a record is being processed.
         if options.schedule is None and not points.working and any(kind in AT_LINES for kind in options.kinds):
             advice = "poll and process records on separate lines, and list installed packages in trace="
             warnings.append(
@@ -213,15 +223,17 @@ class Explorer:
         initial_work = self._work_at_start()
         baseline: list[_Played] = []
         # The first run keeps the program's own timers, and measures how long the program pauses while working.
-        for count in (1, 2):
+        for run_count in (1, 2):
             started_at = monotonic()
-            baseline += self._run_schedules([()] * count)
+            no_faults: Schedule = ()
+            baseline += self._run_schedules([no_faults] * run_count)
             self._concurrent_run_timeout = 4 * (monotonic() - started_at)
             trials = [played.trial for played in baseline]
             if stuck := [trial.stuck_reason for trial in trials if trial.stuck_reason]:
                 raise ExplorationError(f"the program does not finish even without faults: {stuck[0]}")
             points = search.common([trial.points() for trial in trials], self._lines_by_event["idle"])
-            self._habits = Habits(trials, points.steady if count == 2 else ())
+            # A line is steady if it executes equally often in every run, which a single run cannot show.
+            self._habits = Habits(trials, points.steady if run_count == 2 else ())
 
         self._expected_work = baseline[0].work
         for played in baseline[1:]:
@@ -239,6 +251,8 @@ class Explorer:
                 "input with seed=, and pass outcome= if the program does not write its results to topics"
             )
 
+        # A new run must start empty. Work is stale if the baseline runs left it behind, or if the whole outcome exists
+        # before the program starts.
         remaining_work = self._work_at_start()
         stale = verdicts.without(remaining_work, initial_work)
         if not stale and not verdicts.without(self._expected_work, remaining_work):
@@ -253,6 +267,7 @@ class Explorer:
         return points
 
     def _search(self, points: search.Points) -> None:
+        """Test each single fault and then, if requested, pairs of faults. Report what the search does not cover."""
         options = self._options
         not_tried = self._report.not_tried
         schedules: list[Schedule] = [(fault,) for fault in search.singles(points.points, options.kinds, points.working)]
@@ -266,6 +281,7 @@ class Explorer:
         if options.faults == 1:
             not_tried.append("pairs of faults; pass faults=2 to test them")
         else:
+            # Extend each run that passed with a second fault, at the crash points that it reached after the first.
             first_faults = [
                 (trial.schedule, search.named(trial.points(), points.short_file_names, points.steady))
                 for trial in passed
@@ -289,6 +305,7 @@ class Explorer:
         report = self._report
         allowed = schedules[: options.max_runs - len(report.results)]
         tried: dict[Schedule, _Played] = {}
+        # A failure interrupts the batch of runs. If repeating it does not confirm it, the search resumes.
         while options.find_all or not report.findings:
             waiting = [schedule for schedule in allowed if schedule not in tried]
             if not waiting:
@@ -302,7 +319,8 @@ class Explorer:
             is_found = report.findings and not options.find_all
             reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
             report.not_tried.append(f"{skipped} of {len(schedules)} {description}, because {reason}")
-            if not is_found and len(schedules[0]) == 1:
+            are_single_faults = len(schedules[0]) == 1
+            if not is_found and are_single_faults:
                 report.warnings.append(f"max_runs={options.max_runs} skips {skipped} single faults")
         return [
             trial for trial, _, result in tried.values() if not trial.pending_faults and not self._is_failure(result)
@@ -314,8 +332,10 @@ class Explorer:
         Without `find_all`, report only the first that fails every time, or else the most reproducible one.
         """
         found = []
+        # Check lost or duplicated work before stuck runs, each of which takes a full timeout to repeat.
         for trial, _, result in sorted(suspects, key=lambda played: bool(played.trial.stuck_reason)):
             finding = self._build_finding(trial.schedule, result, self._run_repeatedly(trial.schedule))
+            # `failed` counts the repeats that failed. An unconfirmed or allowed failure is reported only as a doubt.
             if not finding.failed or self._is_allowed(finding):
                 self._report.doubts.append(finding)
                 continue
@@ -329,6 +349,7 @@ class Explorer:
             self._report.findings.append(max(found, key=lambda candidate: candidate.failed))
 
     def _repeat_given_schedule(self, schedule: Schedule) -> None:
+        """Run the schedule from `schedule=` repeatedly, and report its first failure, or else its first result."""
         results = self._run_repeatedly(schedule)
         reached = [result for result in results if result.verdict != "not reached"]
         if not reached:
@@ -337,7 +358,8 @@ class Explorer:
                 "numbers have changed, explore it without schedule="
             )
 
-        finding = self._build_finding(schedule, next(filter(self._is_failure, reached), reached[0]), results)
+        reported_result = next(filter(self._is_failure, reached), reached[0])
+        finding = self._build_finding(schedule, reported_result, results)
         self._report.results.append(finding.result)
         if finding.failed:
             findings = self._report.doubts if self._is_allowed(finding) else self._report.findings

@@ -52,7 +52,8 @@ def _serialize_program(program: Program) -> _SerializedProgram:
             raise TypeError(
                 f'the program is {program!r}: it must be a function, or a command as a list, like ["python", "bill.py"]'
             )
-        return _SerializedProgram(pickle.dumps([os.fspath(argument) for argument in program]), [], [])
+        command = [os.fspath(argument) for argument in program]
+        return _SerializedProgram(pickle.dumps(command), [], [])
 
     function: Any = program
     while isinstance(function, functools.partial):
@@ -66,6 +67,8 @@ def _serialize_program(program: Program) -> _SerializedProgram:
     file = getattr(sys.modules.get(name), "__file__", None)
     modules = [(name, os.path.abspath(file))] if file and file.endswith(".py") else []
 
+    # Prefer pickling by reference. That is impossible for a lambda or a local function, and for a `__main__` without a
+    # source file, as in a notebook.
     if modules or name != "__main__":
         with suppress(pickle.PicklingError, AttributeError):
             return _SerializedProgram(pickle.dumps(program), modules, files)
@@ -104,6 +107,7 @@ class Launcher:
         """Start the server, which keeps its files in `directory`."""
         if sys.platform == "win32":
             raise ExplorationError("explore and replay do not work on Windows, which has no fork: run them in WSL")
+        # The fork server has this variable set. An exploration started by its import of the program would recurse.
         if INSIDE in os.environ:
             raise ExplorationError(
                 'importing the program starts an exploration: call it in a test, or under `if __name__ == "__main__":`'
@@ -115,6 +119,7 @@ class Launcher:
         directory.mkdir()
         self._output_path = directory / "output"
         self._is_ready = False
+        # The server receives its end of the bidirectional pipe as stdin.
         self._pipe, other_end = Pipe()
         with other_end, self._output_path.open("wb") as output:
             self._server = subprocess.Popen(
@@ -127,6 +132,7 @@ class Launcher:
             )
 
         files += [os.fspath(path) for path in traced]
+        # `serve` unpacks this tuple as its first message.
         self.send((os.getpid(), [os.path.abspath(path) for path in sys.path], modules, pickled, files))
 
     def wait_ready(self) -> None:

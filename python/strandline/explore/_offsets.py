@@ -28,12 +28,13 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
     found = []
     for group_id, is_queue in sorted({(source.group_id, source.is_queue) for source in inputs}):
         partitions = sorted(
-            TopicPartition(source.topic, source.partition) for source in inputs if source[0] == group_id
+            TopicPartition(source.topic, source.partition) for source in inputs if source.group_id == group_id
         )
         offsets = admin.earliest_offsets(partitions)
         ends = admin.latest_offsets(partitions)
 
         lags: dict[TopicPartition, int | None] = {}
+        # A group that does not exist yet is at the earliest offsets.
         with suppress(GroupIdNotFoundError):
             if is_queue:
                 jobs = admin.count_jobs(group_id)
@@ -47,6 +48,7 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
         # Transaction markers and aborted records may follow the last committed record.
         counts = admin.count_records(ranges) if ranges else {}
         for name in partitions:
+            # Only a queue (share group) has a lag here. A lag of zero overrides the count from its start offset.
             remaining = 0 if lags.get(name) == 0 else counts.get(name, 0)
             found.append(Position(name, offsets[name], remaining))
     return found

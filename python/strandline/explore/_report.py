@@ -149,7 +149,11 @@ def some(names: list[str]) -> str:
 
 
 def hint(schedule: Schedule, result: Result, is_loss: bool) -> str:
-    """Return the usual remedy for a finding."""
+    """Return the usual remedy for a finding.
+
+    The advice depends on the last fault: "refuse" rejects a Produce request, "hold" withholds a request from the
+    broker, "lose" drops a response, and "zombie" freezes an instance until another has replaced it.
+    """
     kind = schedule[-1].kind
     if result.verdict == "stuck":
         return "no data loss was detected. If the stack trace ends inside the client library, the bug may be there"

@@ -94,6 +94,7 @@ def parse(text: str) -> Schedule:
 
 
 def _parse_fault(text: str) -> Fault:
+    """Parse `kind:point`, where the point is a source line, the nth request to an API, or an offset commit."""
     name, _, point = text.partition(":")
     kind = next((kind for kind in KINDS if kind == name), None)
     if kind is None:
@@ -103,15 +104,17 @@ def _parse_fault(text: str) -> Fault:
 
     if kind in AT_LINES:
         if match := re.fullmatch(r"(.+):(\d+)([#@])([1-9]\d*)", point):
-            return Fault(kind, Line(match[1], int(match[2]), int(match[4]), match[3] == "@"))
+            return Fault(
+                kind, Line(file=match[1], line=int(match[2]), number=int(match[4]), has_record=match[3] == "@")
+            )
         raise ValueError(f'the schedule contains {text!r}: {kind} needs a line, as in "{kind}:billing.py:23#1"')
 
     if kind == "refuse" and not point.startswith("Produce#"):
         raise ValueError(f'the schedule contains {text!r}: refuse needs a Produce request, as in "refuse:Produce#1"')
     if (match := re.fullmatch(r"(\w+)#([1-9]\d*)", point)) and match[1] in WRITES:
-        return Fault(kind, Nth(match[1], int(match[2])))
+        return Fault(kind, Nth(api=match[1], number=int(match[2])))
     if (match := re.fullmatch(r"(\w+):([\w.-]+)\[(\d+)\]@(\d+)", point)) and match[1] in COMMITS:
-        return Fault(kind, Commit(match[1], match[2], int(match[3]), int(match[4])))
+        return Fault(kind, Commit(api=match[1], topic=match[2], partition=int(match[3]), offset=int(match[4])))
     raise ValueError(
         f'the schedule contains {text!r}: {kind} needs a request, as in "{kind}:Produce#1" or '
         f'"{kind}:OffsetCommit:orders[0]@1". The APIs are '

@@ -61,8 +61,10 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
     """
     lines = [[point for point in run if isinstance(point, Line) and not point.has_record] for run in runs]
     shared = set(runs[0]).intersection(*runs)
-    working = {point[:2] for point in shared if isinstance(point, Line) and point.has_record}
+    # The lines that execute while a record is being processed.
+    working = {(point.file, point.line) for point in shared if isinstance(point, Line) and point.has_record}
 
+    # `number` counts a line's executions, so sorting leaves each line with its total. Counting stops at `MAX_HITS`.
     hit_counts = [{(point.file, point.line): point.number for point in sorted(run)} for run in lines]
     known_lines = sorted(set(chain.from_iterable(hit_counts)))
     steady = frozenset(

@@ -47,6 +47,8 @@ def _import(name: str, file: str) -> None:
                 importlib.import_module(name)
                 return
 
+    # A script gets another name, so that its `if __name__ == "__main__":` block does not run. It is also registered as
+    # `__main__`, where unpickling looks for it.
     spec = importlib.util.spec_from_file_location("__explored__" if name == "__main__" else name, file)
     if spec is None or spec.loader is None:
         raise ImportError(f"could not import {name} from {file}")
@@ -61,6 +63,7 @@ def _import(name: str, file: str) -> None:
 
 def serve() -> None:
     """Load the program, and serve launch requests until the test's process closes the pipe."""
+    # The pipe arrives as stdin. Move it to another descriptor, so that the program cannot read from it.
     pipe = Connection(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     parent, sys.path[:], modules, pickled, traced = pipe.recv()
@@ -74,6 +77,7 @@ def serve() -> None:
     gc.freeze()
     server = os.getpid()
     with pipe:
+        # Tell the test's process that the program has loaded.
         pipe.send(True)
         launch = _fork_on_requests(pipe, parent)
 
@@ -92,20 +96,22 @@ def _fork_on_requests(pipe: Connection, parent: int) -> LaunchRequest | None:
     shared = _child_processes()
 
     with suppress(EOFError, ConnectionError):
+        # The parent PID changes if the test's process dies.
         while os.getppid() == parent:
-            _reap(children, os.WNOHANG, shared)
+            _reap(children, options=os.WNOHANG, shared=shared)
             match pipe.poll(0.01) and pipe.recv():
                 case LaunchRequest() as launch:
                     if not (pid := _fork()):
                         return launch
                     children[launch.file("events")] = pid
+                # A request to send the signal `number` to an instance, or to its whole process group.
                 case (events, number, is_for_group) if events in children:
                     _signal(children[events], number, is_for_group)
 
     for pid in children.values():
         _signal(pid, signal.SIGKILL, is_for_group=True)
-    _reap(children, 0, set())
-    _kill_orphans(set())
+    _reap(children, options=0, shared=set())
+    _kill_orphans(spared=set())
     return None
 
 
@@ -167,9 +173,11 @@ def _reap(children: dict[Path, int], options: int, shared: set[int]) -> None:
 
 
 def _run_instance(program: Any, launch: LaunchRequest, traced: list[str], server: int) -> None:
+    """Run the program in a forked child: execute a command, or call a function under the tracer."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     # The instance adopts its own daemons, so the server inherits them only after the instance has exited.
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    # The server may have died before the parent-death signal was set up.
     if os.getppid() != server:
         os._exit(1)
 
@@ -189,6 +197,7 @@ def _run_instance(program: Any, launch: LaunchRequest, traced: list[str], server
     events = os.open(launch.file("events"), os.O_WRONLY | os.O_APPEND)
     faulthandler.register(STACK, file=os.open(launch.file("stack"), os.O_WRONLY), all_threads=True)
 
+    # Cached, so that only the program's first check of `run.stopping` emits the event.
     @functools.cache
     def stop_file() -> Path:
         emit(events, "reads stopping")

@@ -48,7 +48,10 @@ def _action(row: Request, has_one_input: bool) -> str | None:
 
 
 def request_steps(rows: Iterable[Request], stalls: Sequence[tuple[float, float]], has_one_input: bool) -> list[Step]:
-    """Return the steps for the program's write requests. `stalls` holds the position ranges in which it was stalled."""
+    """Return the steps for the program's write requests. `stalls` holds the position ranges in which it was stalled.
+
+    A step is one line of a run's report. `row.fault` names the fault that the broker injected into the request.
+    """
     steps: list[Step] = []
     for row in rows:
         action = _action(row, has_one_input)
@@ -61,6 +64,7 @@ def request_steps(rows: Iterable[Request], stalls: Sequence[tuple[float, float]]
             steps.append(Step(row.number, "fault", text.format(action)))
             continue
 
+        # While the program is stalled, only its client's background thread or timer can send a request.
         is_stalled = any(start <= row.number <= end for start, end in stalls)
         text = f"its client {action} in the background" if is_stalled else f"the program {action}"
         if row.error:
@@ -72,18 +76,18 @@ def request_steps(rows: Iterable[Request], stalls: Sequence[tuple[float, float]]
 
 
 def story(steps: Iterable[Step]) -> list[str]:
-    """Return the steps that explain a run."""
+    """Return the steps that explain a run: from the last poll before the first fault to the last fault or restart."""
     ordered = sorted(steps, key=lambda step: step.sort_key)
-    marks = [index for index, step in enumerate(ordered) if step.kind in ("fault", "end")]
-    if not marks:
+    fault_indexes = [index for index, step in enumerate(ordered) if step.kind in ("fault", "end")]
+    if not fault_indexes:
         return []
 
-    polls = [index for index, step in enumerate(ordered[: marks[0]]) if step.kind == "poll"]
-    first = polls[-1] if polls else max(marks[0] - 2, 0)
+    polls = [index for index, step in enumerate(ordered[: fault_indexes[0]]) if step.kind == "poll"]
+    first = polls[-1] if polls else max(fault_indexes[0] - 2, 0)
     # If the program survives the last fault, its next steps show the effect.
-    later_steps = ordered[marks[-1] + 1 :] if ordered[marks[-1]].kind == "fault" else []
+    later_steps = ordered[fault_indexes[-1] + 1 :] if ordered[fault_indexes[-1]].kind == "fault" else []
 
-    texts = [step.text for step in [*ordered[first : marks[-1] + 1], *later_steps[:3]]]
+    texts = [step.text for step in [*ordered[first : fault_indexes[-1] + 1], *later_steps[:3]]]
     if len(texts) > _MAX_STEPS:
         half = _MAX_STEPS // 2
         return [*texts[:half], f"({len(texts) - 2 * half} more steps)", *texts[-half:]]

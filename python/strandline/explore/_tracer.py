@@ -131,9 +131,11 @@ class Tracer:
         sys.settrace(self._trace_call)
 
     def _trace_call(self, frame: FrameType, _event: str, _argument: object) -> Callable[..., Any] | None:
+        """Handle a function call for `sys.settrace`, and return the line tracer if the function is user code."""
         code = frame.f_code
         file = code.co_filename
         is_traced = self._is_traced(file)
+        # A pending "stall" fault takes effect when its task next calls library code that can suspend it.
         if self._task_to_stall is not None and not is_traced and actor() is self._task_to_stall:
             is_asyncio = str(frame.f_globals.get("__name__")).startswith("asyncio.")
             if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
@@ -144,6 +146,7 @@ class Tracer:
         if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
             return None
 
+        # Report all of the function's lines once, so that the report can list those that never ran.
         if self.launch.traces and code not in self._seen_functions:
             self._seen_functions.add(code)
             for line in {line for _, _, line in code.co_lines() if line and line != code.co_firstlineno}:
@@ -159,6 +162,8 @@ class Tracer:
         return not is_library or any(map(path.is_relative_to, self._extra_paths))
 
     def _trace_line(self, frame: FrameType, event: str, _argument: object) -> Callable[..., Any] | None:
+        """Handle a line or return event in a traced function. A bug in the tracer ends the process."""
+        # Processes forked by the program have no crash points.
         if os.getpid() != self._pid:
             return self._trace_line
         try:
@@ -175,21 +180,25 @@ class Tracer:
         return self._trace_line
 
     def _note_line(self, frame: FrameType) -> None:
+        """Count and report a line's execution, and inject the pending fault if this execution is its crash point."""
         file = frame.f_code.co_filename
         line = frame.f_lineno
         key = (file, line)
 
         current_actor = actor()
-        count, empty_polls = self.work.poll_counts.get(current_actor, (0, 0))
-        if empty_polls > 1 and self._poll_count_by_line.get(key) == count - 1 and key not in self._idle_lines:
+        poll_count, empty_polls = self.work.poll_counts.get(current_actor, (0, 0))
+        # A line that runs again between consecutive empty polls belongs to the idle loop.
+        ran_after_previous_poll = self._poll_count_by_line.get(key) == poll_count - 1
+        if empty_polls > 1 and ran_after_previous_poll and key not in self._idle_lines:
             self._idle_lines.add(key)
             emit(self._events, "idle", file=file, line=line)
-        self._poll_count_by_line[key] = count
+        self._poll_count_by_line[key] = poll_count
 
-        passes = []
+        # Each line has two counters: all executions, and executions while a record is being processed.
+        reached_points = []
         for has_record in {False, self.work.has_record(current_actor)}:
             number = self._hit_counts[file, line, has_record] = self._hit_counts[file, line, has_record] + 1
-            passes.append((line, number, has_record))
+            reached_points.append((line, number, has_record))
             if number <= (MAX_HITS_WITH_RECORD if has_record else MAX_HITS):
                 emit(self._events, "line", file=file, line=line, number=number, has_record=has_record)
 
@@ -197,13 +206,15 @@ class Tracer:
         if fault is None or not isinstance(fault.point, Line):
             return
         point = fault.point
-        if point[1:] in passes and (file == point.file or file.endswith(f"/{point.file}")):
+        is_reached = (point.line, point.number, point.has_record) in reached_points
+        if is_reached and (file == point.file or file.endswith(f"/{point.file}")):
             self._fault = None
             self._inject_fault(fault, frame)
 
     def _inject_fault(self, fault: Fault, frame: FrameType) -> None:
-        entries = tasks.offsets_of(frame, "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
-        if fault.kind == "raise" and any(offset < frame.f_lasti for offset in entries):
+        """Stall, raise in, kill or freeze the program, just before the current line of `frame` executes."""
+        with_entry_offsets = tasks.offsets_of(frame, "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
+        if fault.kind == "raise" and any(offset < frame.f_lasti for offset in with_entry_offsets):
             # A `with` line runs again when its block exits. No real error could skip `__exit__` at that point.
             return
 
@@ -219,4 +230,5 @@ class Tracer:
             self.work.ends(actor())
             raise _injected_error_type()("injected by the explorer to simulate a failed write")
         else:
+            # Signal this process's own group. A "zombie" stays frozen until the test resumes it.
             os.killpg(0, signal.SIGKILL if fault.kind == "kill" else signal.SIGSTOP)

@@ -46,12 +46,15 @@ class Traffic:
         # The first request number that `add` needs to see. Earlier requests can no longer change.
         self.start = 0
         self.last_request = -1
+        # The request number of each of the explorer's marker requests, by its client ID.
         self.marks: dict[str, int] = {}
         self.has_transactions = False
         self.last_produce = -1
+        # The log rows of each of the program's requests, by request number.
         self._requests: dict[int, list[Request]] = {}
         self._open_requests: list[Request] = []
         self._broken_connections: set[int] = set()
+        # The faulted requests that `take_interrupted` has already returned.
         self._claimed_requests: set[int] = set()
         self.request_span_by_group: dict[str, RequestSpan] = {}
         self._fetch_numbers: list[int] = []
@@ -64,6 +67,7 @@ class Traffic:
 
         Idle polls and repeated commits do not count as progress.
         """
+        # A request that covers several partitions has several rows, which share its number.
         requests: dict[int, list[Request]] = {}
         for row in rows:
             requests.setdefault(row.number, []).append(row)
@@ -71,19 +75,22 @@ class Traffic:
         # A killed instance's request never completes, so stop tracking open requests once they are old enough.
         self.last_request = max(requests, default=self.last_request)
         self._open_requests = [
-            parts[0] for number, parts in requests.items() if not parts[0].done and number > self.last_request - 200
+            request_rows[0]
+            for number, request_rows in requests.items()
+            if not request_rows[0].done and number > self.last_request - 200
         ]
         self.start = min((row.number for row in self._open_requests), default=self.last_request + 1)
 
         progress_count = len(self._progress_events)
-        for number, parts in requests.items():
-            if parts[0].client_id.startswith(EXPLORER):
-                self.marks[parts[0].client_id] = number
-            elif self._requests.get(number) != parts:
-                if number not in self._requests and parts[0].api in _FETCHES:
+        for number, request_rows in requests.items():
+            # The explorer's own requests are markers, which position the program's events in the request log.
+            if request_rows[0].client_id.startswith(EXPLORER):
+                self.marks[request_rows[0].client_id] = number
+            elif self._requests.get(number) != request_rows:
+                if number not in self._requests and request_rows[0].api in _FETCHES:
                     self._fetch_numbers.append(number)
-                self._requests[number] = parts
-                for row in parts:
+                self._requests[number] = request_rows
+                for row in request_rows:
                     self._note_request(row)
         return len(self._progress_events) > progress_count
 
@@ -92,8 +99,10 @@ class Traffic:
         return bool(self._requests)
 
     def _note_request(self, row: Request) -> None:
+        """Update the groups, inputs and progress from one row of the broker's request log."""
         self.has_transactions |= row.transactional_id is not None
         if row.fault:
+            # The broker injected a fault into this request, so later requests on its connection may never complete.
             self._broken_connections.add(row.connection)
         if row.group_id is not None:
             first, last = self.request_span_by_group.get(row.group_id, (row.number, 0))
@@ -107,6 +116,7 @@ class Traffic:
 
         if row.api == "Produce":
             self.last_produce = max(self.last_produce, row.number)
+        # Progress is a new element in this set. A commit is keyed by its content, so repeating it adds nothing.
         if row.api == "OffsetCommit":
             self._progress_events.add((row.group_id, row.topic, row.partition, row.offset, row.error))
         elif row.api in WRITES or row.api == "SyncGroup" or (row.api in _FETCHES and row.records):
@@ -193,19 +203,20 @@ class Traffic:
 
         counts: Counter[str] = Counter()
         points: dict[Point, Request] = {}
-        for parts in self._requests.values():
-            api = parts[0].api
-            if api not in WRITES or not since < parts[0].number <= until:
+        for request_rows in self._requests.values():
+            api = request_rows[0].api
+            if api not in WRITES or not since < request_rows[0].number <= until:
                 continue
             counts[api] += 1
+            # Timers send commits, so their count differs between runs. A commit is identified by its offset instead.
             if api not in COMMITS:
-                points[Nth(api, counts[api])] = parts[0]
+                points[Nth(api, counts[api])] = request_rows[0]
                 continue
             commits = (
                 Commit(api, row.topic, row.partition, row.offset)
-                for row in parts
+                for row in request_rows
                 if row.topic is not None and row.partition is not None and row.offset
             )
             if new_commit := next((commit for commit in commits if commit not in points), None):
-                points[new_commit] = parts[0]
+                points[new_commit] = request_rows[0]
         return [point for point, row in points.items() if row.number > after]

@@ -81,6 +81,7 @@ class Trial:
 
         (directory / "run").mkdir()
         self.run = Run(cluster.bootstrap_servers, directory / "run")
+        # The cluster may have no schema registry.
         with suppress(InvalidRequestError):
             self.run.schema_registry_url = cluster.schema_registry_url
 
@@ -109,8 +110,7 @@ class Trial:
         self._early_exit_count = 0
         self._positions_at_last_exit: list[offsets.Position] | None = None
 
-        # Durations accumulated from ticks. Silence is time without progress; rest is silence with no record in
-        # progress.
+        # Durations accumulated from ticks. Silent time has no progress; idle time also has no record being processed.
         self._silent_seconds = self._idle_seconds = self._startup_seconds = self.longest_pause = 0.0
         self.longest_working_pause = habits.longest_working_pause
         self._elapsed_seconds = self._progressed_at = self._checked_at = 0.0
@@ -147,6 +147,7 @@ class Trial:
             with ThreadPoolExecutor(1) as pool:
                 return pool.submit(function, self.run).result()
         except Exception as error:
+            # Without faults, the error is a plain bug in the callback and needs no explanation.
             if not self.schedule:
                 raise
 
@@ -170,11 +171,15 @@ class Trial:
             yield
 
     def _step(self, current: Instance) -> bool:
-        """Act on the state observed in the last tick, and return whether the run is over."""
+        """Act on the state observed in the last tick, and return whether the run is over.
+
+        A zombie is an instance that a fault has frozen while a second instance replaces it.
+        """
         # The stop request may reach a program that is already exiting because of a "raise" fault.
         has_failed = bool(current.exit_code) and current is self._raising_instance
         has_ended = has_failed or (current.exit_code is not None and not current.is_stopped)
-        if has_ended and (current.exit_code or (self._habits.reaches_end and not self._is_at_end())):
+        ended_early = has_ended and (bool(current.exit_code) or (self._habits.reaches_end and not self._is_at_end()))
+        if ended_early:
             if not self._running_instances():
                 return not self._restart_if_unfinished(current)
             # The second instance may have exited because the zombie holds a lock. The zombie then does the work.
@@ -190,9 +195,8 @@ class Trial:
 
         if self._zombie is not None:
             # The zombie may block the second instance, with an open transaction or a lock.
-            if self._is_settled(has_ended) or self._silent_seconds > 3 * (
-                self._habits.quiet_seconds + self._startup_seconds
-            ):
+            blocked_after_seconds = 3 * (self._habits.quiet_seconds + self._startup_seconds)
+            if self._is_settled(has_ended) or self._silent_seconds > blocked_after_seconds:
                 self._wake_zombie()
         elif any(not instance.is_stopped for instance in self._running_instances()) and self._is_settled(has_ended):
             for instance in self._running_instances():
@@ -207,6 +211,7 @@ class Trial:
             self._zombie = None
 
     def _tick(self) -> None:
+        """Read new events and requests, advance the run's clocks by one tick, and raise `_Stuck` on a timeout."""
         self._launcher.check()
         rules = self._rules
         current = self.instances[-1]
@@ -222,6 +227,7 @@ class Trial:
             if event["event"] == "poll":
                 self._steps.append(Step(self.traffic.marks[event["mark"]], "poll", f"poll returns {event['record']}"))
             elif event["event"] == "line":
+                # Idle loops also execute lines, so count only a first execution or a line known to do real work.
                 did_work |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady_lines
             did_work |= event["event"] in ("poll", "fault", "exit")
 
@@ -229,6 +235,7 @@ class Trial:
         if not has_begun:
             self._startup_seconds += TICK
         if did_work or has_requests:
+            # Only fault-free runs measure the program's normal pauses, between its first fetch and the stop request.
             if has_begun and not (self.schedule or current.is_stopped):
                 self.longest_pause = max(self.longest_pause, self._silent_seconds)
                 if did_work:
@@ -241,10 +248,8 @@ class Trial:
 
         # A finished program is not stuck while the explorer is delaying its shutdown.
         is_waiting = self._finished_at < self._elapsed_seconds and not current.is_stopped
-        if (
-            self._elapsed_seconds - self._progressed_at > rules.stall_timeout + 2 * self._habits.quiet_seconds
-            and not is_waiting
-        ):
+        seconds_without_progress = self._elapsed_seconds - self._progressed_at
+        if seconds_without_progress > rules.stall_timeout + 2 * self._habits.quiet_seconds and not is_waiting:
             advice = "" if self.schedule or current.is_stopped else _NEEDS_DONE
             advice = advice if self.traffic.has_requests() else _NEEDS_ADDRESS
             raise _Stuck(f"it has made no progress for {rules.stall_timeout:g} s", advice)
@@ -275,13 +280,16 @@ class Trial:
         self._finished_at = math.inf
 
     def _start_instance(self) -> None:
-        """Start an instance and arm its faults."""
+        """Start an instance and arm its faults.
+
+        The broker injects request faults, and the instance's tracer injects a line fault.
+        """
         faults = for_one_instance(tuple(self.pending_faults))
-        at_responses = {"kill-after": self._broker.hold_responses, "lose": self._broker.lose_responses}
+        response_interrupts = {"kill-after": self._broker.hold_responses, "lose": self._broker.lose_responses}
         for fault in faults:
             if isinstance(point := fault.point, Line) or fault in self._armed_faults:
                 continue
-            interrupt = at_responses.get(fault.kind, self._broker.hold_requests)
+            interrupt = response_interrupts.get(fault.kind, self._broker.hold_requests)
             # A resent commit is the same crash point, so a pair of faults may contain it twice.
             times = faults.count(fault)
             if isinstance(point, Commit):
@@ -290,9 +298,9 @@ class Trial:
                 armed = interrupt(point.api, times, skip=point.number - 1)
             self._armed_faults[fault] = armed
 
-        at_line = next((fault for fault in faults if isinstance(fault.point, Line)), None)
+        line_fault = next((fault for fault in faults if isinstance(fault.point, Line)), None)
         prefix = self._directory / str(len(self.instances))
-        launch = LaunchRequest(prefix, self.run, at_line, self._rules.is_traced, self._habits.is_first_run)
+        launch = LaunchRequest(prefix, self.run, line_fault, self._rules.is_traced, self._habits.is_first_run)
         self.instances.append(Instance(self._launcher, launch, self._last_request_number()))
 
     def _apply_faults(self, current: Instance) -> Generator[None, None, bool]:
@@ -304,25 +312,32 @@ class Trial:
                 continue
 
             self.pending_faults.remove(fault)
+            # The same response may be due to be lost twice, in which case the fault stays armed.
             if fault.kind != "lose" or fault not in self.pending_faults:
                 del self._armed_faults[fault]
-            self._next_fault_after = _FaultBoundary(len(self.instances) - (fault.kind == "lose"), number)
+            # After a lost response, the current instance receives the next fault. Otherwise, its successor does.
+            next_instance_index = len(self.instances) - 1 if fault.kind == "lose" else len(self.instances)
+            self._next_fault_after = _FaultBoundary(next_instance_index, number)
             if fault.kind == "refuse":
+                # The broker has been holding the request. Set up the error before releasing it.
                 self._broker.fail_requests("Produce", REFUSAL, 1)
                 armed.end()
             elif fault.kind != "lose":
                 if fault.kind == "hold":
+                    # Let the program do all it can without the response, such as committing, before killing it.
                     current.launch.file("held").touch()
                     yield from self._wait_quiet()
                 yield from self._kill(current)
             return True
 
+        # The instance's tracer reports a line fault with an event.
         if (event := current.latest_events.pop("fault", None)) and current.launch.fault:
             self.pending_faults.remove(current.launch.fault)
             yield from self._apply_line_fault(current, current.launch.fault, event)
         return event is not None
 
     def _apply_line_fault(self, current: Instance, fault: Fault, event: dict[str, Any]) -> Iterator[None]:
+        """Record a fault that the tracer injected at a line, and then replace or restart the instance as needed."""
         assert isinstance(fault.point, Line)
         source = linecache.getline(event["file"], fault.point.line).strip()
         location = f"{fault.point.file}:{fault.point.line}    {source}".rstrip()
@@ -332,6 +347,7 @@ class Trial:
         self._next_fault_after = _FaultBoundary(len(self.instances), request_number)
 
         if fault.kind == "zombie":
+            # Only one instance is frozen at a time, so resume any earlier one.
             self._wake_zombie()
             self._zombie = current
             offsets.end_sessions(self._cluster, self._admin, self.traffic.request_span_by_group)
@@ -344,8 +360,9 @@ class Trial:
                 self._stalls.append(_Stall(request_number, self._last_request_number()))
             yield from self._kill(current)
         elif fault.kind == "kill":
-            yield from self._kill(current, "it")
+            yield from self._kill(current, subject="it")
         else:
+            # The program may handle a "raise" fault, so it is restarted only if it exits.
             self._raising_instance = current
 
     def _wait_quiet(self) -> Iterator[None]:
@@ -379,6 +396,7 @@ class Trial:
             if previous_end == self._positions_at_last_exit:
                 return False
 
+        # Without faults, an early exit is the program's own failure.
         if not self.schedule:
             raise _Stuck(f"it ended with exit code {current.exit_code}")
         self._early_exit_count += 1
@@ -436,18 +454,19 @@ class Trial:
             return False
 
         # Unlike `run.stopping`, SIGTERM can interrupt work that the offsets do not reflect.
-        is_signalled = any(instance.gets_sigterm for instance in self._running_instances()) and self._zombie is None
-        pause = 1.5 * self.longest_working_pause + (
-            2 * self._habits.quiet_seconds if is_signalled or self._habits.is_first_run else TICK
+        stops_by_sigterm = any(instance.gets_sigterm for instance in self._running_instances()) and self._zombie is None
+        required_idle_seconds = 1.5 * self.longest_working_pause + (
+            2 * self._habits.quiet_seconds if stops_by_sigterm or self._habits.is_first_run else TICK
         )
-        if self._idle_seconds >= pause:
+        if self._idle_seconds >= required_idle_seconds:
             return has_ended or self._is_finished()
 
-        is_patient = is_signalled and not self._habits.is_never_idle
-        is_overdue = self._elapsed_seconds - self._finished_at > pause + (
-            rules.stall_timeout if is_patient else self._habits.quiet_seconds
+        # A program that never becomes idle is stopped anyway, after a grace period.
+        waits_for_idle = stops_by_sigterm and not self._habits.is_never_idle
+        is_overdue = self._elapsed_seconds - self._finished_at > required_idle_seconds + (
+            rules.stall_timeout if waits_for_idle else self._habits.quiet_seconds
         )
-        self.was_stopped_while_busy |= is_patient and is_overdue
+        self.was_stopped_while_busy |= waits_for_idle and is_overdue
         return is_overdue
 
     def points(self) -> list[Point]:
@@ -457,15 +476,20 @@ class Trial:
             return []
 
         instance = self.instances[index]
-        events = self.instances[index].events
+        events = instance.events
         polls = [event for event in events if event["event"] == "poll"]
         if polls or any(step.kind == "poll" for step in self._steps):
+            # Skip the events before the last poll that preceded the previous fault, or else before the first poll.
             earlier_polls = [event for event in polls if self.traffic.marks[event["mark"]] < after]
             first_poll = earlier_polls[-1:] or polls[:1]
             events = list(dropwhile(lambda event: [event] != first_poll, events))
 
         until = self.instances[index + 1].started_after_request if index + 1 < len(self.instances) else math.inf
-        lines = [Line(*map(event.__getitem__, Line._fields)) for event in events if event["event"] == "line"]
+        lines = [
+            Line(event["file"], event["line"], event["number"], event["has_record"])
+            for event in events
+            if event["event"] == "line"
+        ]
         return [*lines, *self.traffic.points(instance.started_after_request, until, after)]
 
     def _note_stuck(self, reason: str, advice: str = "") -> Iterator[None]:
@@ -480,6 +504,8 @@ class Trial:
 
         ticks = math.ceil(min(self._rules.stall_timeout, self._elapsed_seconds) / TICK)
         if not self._launcher.is_command and current.exit_code is None:
+            # The signal makes `faulthandler` dump the stack. Wait for the dump to begin, and one more tick for it to
+            # finish.
             current.signal(STACK, group=False)
             yield from takewhile(lambda _: not current.stack(), repeat(None, ticks))
             yield
@@ -493,5 +519,6 @@ class Trial:
         is_polling = is_only_instance and not (current.gets_sigterm or current.is_stopped)
         if self.schedule and is_polling and not (self.traffic.has_transactions or current.has_record):
             current.stop()
+            # Wait up to `ticks` ticks for the instance to exit.
             yield from takewhile(lambda _: current.poll() or current.exit_code is None, repeat(None, ticks))
             self.has_stopped_on_request = current.exit_code == 0

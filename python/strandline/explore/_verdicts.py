@@ -17,6 +17,7 @@ _NAN = object()
 
 def _key(item: object) -> Hashable:
     """Return a hashable comparison key for an item, including lists, dicts and NaN."""
+    # NaN is the only number that differs from itself, so all NaNs share one key.
     if isinstance(item, Number) and item != item:
         return _NAN
     if isinstance(item, Mapping):
