@@ -182,6 +182,7 @@ class Sink(BaseJob[PipelineStatus]):
         batch_rows: int = 250_000,
     ) -> None:
         """Validate the arguments without sending a request."""
+        # Reject an object store URL or a plain path. A libpq connection string contains `=` or `:`.
         if re.fullmatch(r"(s3|gs|az|abfss?|file)://.*|[^=:@]+", str(url)):
             advice = f"use export({name!r}, topic, {str(url)!r}) to write Parquet files or a Delta table there"
             raise ValueError(f"sink {name!r}: {url} is not a database URL: {advice}")

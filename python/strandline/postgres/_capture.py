@@ -92,21 +92,22 @@ class CaptureRunner(DatabaseRunner):
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
         """Wait until the topics contain every transaction that the database has committed."""
-        goal = None
-        while goal is None:
+        goal_lsn = None
+        while goal_lsn is None:
             with self.explained():
                 try:
                     with self.connect() as db:
-                        goal = source.flushed_end(db)
+                        goal_lsn = source.flushed_end(db)
                 except psycopg.OperationalError:
                     pause(RETRY)
 
-        self._progress.awaited_lsns.append(goal)
+        # Registering the LSN makes the capture checkpoint as soon as it gets there, even without changes.
+        self._progress.awaited_lsns.append(goal_lsn)
         try:
-            while self._progress.complete_lsn < goal:
+            while self._progress.complete_lsn < goal_lsn:
                 pause(POLL)
         finally:
-            self._progress.awaited_lsns.remove(goal)
+            self._progress.awaited_lsns.remove(goal_lsn)
 
     def run_attempts(self) -> None:
         """Run the capture, with a second thread that keeps measuring the slot even if a micro-batch is stuck."""
@@ -196,11 +197,13 @@ class CaptureRunner(DatabaseRunner):
         with self.connect() as db:
             source.check_server(db, self.spec)
             state = self._last_state()
+            # A checkpoint names its run. The state is empty before the first run and after a reset.
             if "run" in state:
                 self._measure_slot(db)
 
             tables = catalog.describe_all(db, self.spec)
             for table in tables:
+                # Only a table that is new to the checkpoint is sure to need a full read.
                 if table.read_problem is not None and table.title not in state.get("tables", {}):
                     raise catalog.cannot_capture(self.spec, f"table {table.given_name} {table.read_problem}")
             if self.spec.publication is not None:
@@ -247,14 +250,17 @@ class CaptureRunner(DatabaseRunner):
         )
 
     def _attempt(self, db: Connection) -> None:
+        """Load the checkpoint and run one capture session, until it finishes or fails."""
         limit_ms = longest_transaction(self.client)
         with self.ownership.new_log(transaction_timeout_ms=limit_ms, batch_size=_BATCH_BYTES) as log:
             self.report(read=self.status.written)
 
             state = self.ownership.load(log) or {}
             if "run" not in state:
+                # No run has saved a checkpoint, so an existing slot with this name may belong to someone else.
                 self._check_unused(db)
 
+            # By default, the capture uses its own publication, which is named after it.
             saved_publication = state.get("publication") or self.name
             if state.get("lsn") and saved_publication != self.spec.publication_name:
                 raise self._lost_changes_error(
@@ -288,6 +294,7 @@ class CaptureRunner(DatabaseRunner):
                     [self.name],
                 )
 
+            # Never drop a publication that the user provided. A checkpoint records which one the last run used.
             provided_publication = state.get("publication") if "run" in state else self.spec.publication
             if provided_publication is None and self.spec.publication != self.name:
                 db.execute(f"DROP PUBLICATION IF EXISTS {quoted(self.name)}")

@@ -211,18 +211,22 @@ def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
 
 
 def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Table:
+    """Build a `Table` from the result of the `_TABLE` query, or raise if the table cannot be captured."""
     if not rows:
         raise cannot_capture(spec, f"table {given} does not exist. If it was dropped or renamed, change tables=")
     [(catalog_entry,)] = rows
 
     options = catalog_entry["publication"] or {}
+    # PostgreSQL 18 and later publish generated columns, unless the publication's `pubgencols` is "n" (none).
     sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
     columns = [_column(attribute, spec.tables[given], sends_generated) for attribute in catalog_entry["columns"]]
     if problem := _problem(db, spec, catalog_entry, columns, spec.tables[given]):
         raise cannot_capture(spec, f"table {given} {problem}")
 
+    # The shape identifies each partition's storage and the publication's entries, so that a rewrite or a
+    # publication change is detected.
     shape = Shape(
-        files=[relation[:3] for relation in catalog_entry["tree"]],
+        files=[[oid, file_node, link] for oid, file_node, link, *_ in catalog_entry["tree"]],
         entries=[options.get("version", 0), *(entry for _, _, entry, _ in catalog_entry["entries"] if entry)],
         columns=[list(column) for column in columns],
     )
@@ -302,6 +306,7 @@ def _storage_problem(db: Connection, catalog_entry: dict[str, Any]) -> str | Non
 
 def _replica_identity_problem(catalog_entry: dict[str, Any]) -> str | None:
     """Return why a table's changes cannot be published with their complete old rows."""
+    # `tree` lists the table and its partitions. Kind "r" is an ordinary table, and identity "f" is FULL.
     statements = []
     for oid, _, _, name, kind, _, identity in catalog_entry["tree"]:
         if identity != "f" and (kind == "r" or oid == catalog_entry["oid"]):
@@ -319,8 +324,11 @@ def _replica_identity_problem(catalog_entry: dict[str, Any]) -> str | None:
 
 
 def _unpublished(spec: CaptureSpec, catalog_entry: dict[str, Any]) -> str | None:
+    """Return why the publication misses changes to a table, including the fix, or `None` if it covers them all."""
     name = quoted(catalog_entry["schema"], catalog_entry["name"])
     alter = f"ALTER PUBLICATION {quoted(spec.publication_name)}"
+    # There is an entry for the table and for each partitioned table above it. Its third field is the OID of the catalog
+    # row that publishes it, if any.
     entries = [entry for entry in catalog_entry["entries"] if entry[2] is not None]
     if not entries:
         return f"does not include table {name}: run {alter} ADD TABLE {name}"
@@ -333,7 +341,8 @@ def _unpublished(spec: CaptureSpec, catalog_entry: dict[str, Any]) -> str | None
             statements = f"{alter} DROP TABLE {published}; {alter} ADD TABLE {published}"
             return f"publishes only some rows or columns of {published}: name another publication, or run {statements}"
 
-    if catalog_entry["kind"] == "p" and not publishes_via_root:
+    is_partitioned = catalog_entry["kind"] == "p"
+    if is_partitioned and not publishes_via_root:
         statement = f"{alter} SET (publish_via_partition_root = true)"
         return f"publishes changes to {name} under the names of its partitions: run {statement}"
     return None

@@ -81,6 +81,7 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
     with _connect(job, listed, url) as db, db.transaction():
         query = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass($1)"
         schema = one(db, query, table_name(table))
+        # The target table may have been dropped, while the bookkeeping tables remain in its schema.
         if schema is None and "." in table:
             schema = quoted(table.partition(".")[0])
         prefix = "" if schema is None else f"{schema}."
@@ -89,6 +90,7 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
         if "strandline_state" not in existing:
             return
 
+        # The `run` column holds the owner's ID, followed by `@` and the location of the table.
         owner = one(db, f"SELECT split_part(run, '@', 1) FROM {prefix}strandline_state WHERE name = $1", name)
         if listed is not None and listed["owner"] and owner and owner != listed["owner"]:
             LOG.warning("keeping the checkpoint of %s, because a run on another cluster has written it", job.title)

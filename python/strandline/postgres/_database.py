@@ -114,6 +114,7 @@ def connection_options(job: JobId, url: str) -> dict[str, Any]:
 
     return {
         **{name: value for name, value in defaults.items() if name not in url_parts},
+        # PostgreSQL truncates names to 63 bytes.
         "application_name": f"strandline {job.kind} {job.name}"[:63],
         "client_encoding": "UTF8",
         "autocommit": True,
@@ -182,6 +183,8 @@ class DatabaseRunner(BaseRunner[PipelineStatus]):
         except psycopg.errors.ConnectionTimeout:
             LOG.warning("%s is closing its connections, because PostgreSQL does not respond", self.title)
             for db in connections:
+                # Shutting down the socket wakes a thread that is blocked on it. The duplicate descriptor leaves the
+                # original for libpq to close.
                 with suppress(psycopg.Error, OSError), socket.socket(fileno=socket.dup(db.fileno())) as duplicate:
                     duplicate.shutdown(socket.SHUT_RDWR)
         except psycopg.Error as error:

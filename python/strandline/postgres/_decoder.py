@@ -112,6 +112,7 @@ class Decoder:
         """Decode the messages that arrive within `wait` seconds, and return whether there were any."""
         kind = None
         for message in self._stream.messages(wait):
+            # Any message other than a keepalive wraps a pgoutput message, whose first byte is its type.
             kind = _KEEPALIVE if message[0] == _KEEPALIVE else message[replication.START]
 
             if self.origin is None:
@@ -123,6 +124,7 @@ class Decoder:
                 elif kind == _BEGIN:
                     lsn, millis = replication.begin(message)
                     if self._end_lsn is not None and lsn >= self._end_lsn:
+                        # Transactions arrive in commit order, so all those before the end have been decoded.
                         self.decoded_lsn = self._end_lsn
                         break
                     self.origin = events.origin(lsn, millis)
@@ -225,6 +227,7 @@ class Decoder:
 
         relation = self._relations[oid]
         table, was_locked = self._current_definition(table)
+        # Unless the locked catalog entry matches the Relation message, a schema change may have altered rows.
         may_have_migrated = not was_locked or not _is_described_by(table, relation, partition)
         row_format = _row_format(table, relation, partition)
 

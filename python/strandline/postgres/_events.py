@@ -280,13 +280,14 @@ class Changes:
         """Drain the buffer, and encode its keys and rows as JSON."""
         operations = pa.array(self._operations, pa.string())
         origins = self._origins
-        old = self._json_columns(0)
-        new = self._json_columns(self._column_count)
+        old = self._json_columns(row_start=0)
+        new = self._json_columns(row_start=self._column_count)
 
         self._operations = []
         self._origins = []
         self._values = []
 
+        # Debezium's operation codes are "c" for an insert and "d" for a delete. A missing row is JSON null.
         is_insert = pc.equal(operations, "c")
         keys = _object({name: pc.if_else(is_insert, new[name], old[name]) for name in self.table.key})
         before = pc.if_else(is_insert, "null", _object(old))

@@ -38,6 +38,7 @@ class CaptureWriter:
     def send(self, table: Table, records: pa.Table | None) -> None:
         """Write keys and values within the open micro-batch."""
         context = self.context
+        # This raises if the job has been stopped.
         context.pause(0)
         if records is None or not records.num_rows:
             return
@@ -68,6 +69,7 @@ class CaptureWriter:
     def commit(self) -> None:
         """Write the checkpoint and commit the micro-batch."""
         context = self.context
+        # The stream must resume from the table that is furthest behind.
         self.lsn = min((table["lsn"] for table in self.tables.values()), default=self.lsn)
         state = CaptureState(run=context.run_id, lsn=self.lsn, tables=self.tables, publication=context.spec.publication)
         if self.state_topic_id is not None:
@@ -77,6 +79,7 @@ class CaptureWriter:
         context.progress.checkpoint_lsn = self.lsn
         context.reporter.count(written=self._record_count)
         context.progress.table_titles = list(self.tables)
+        # The topics are complete up to the LSN only if no table's snapshot is still being read.
         if self.tables and not any(table["reading"] for table in self.tables.values()):
             context.progress.complete_lsn = self.lsn
         if self._record_count:

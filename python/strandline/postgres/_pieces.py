@@ -62,10 +62,14 @@ class Pieces:
         return self._end_slot is not None and self._next_slot >= self._end_slot
 
     def read(self, table: Table) -> Piece:
-        """Read the next piece. Raises one of `catalog.LOCK_ERRORS` if the table cannot be locked."""
+        """Read the next piece. Raises one of `catalog.LOCK_ERRORS` if the table cannot be locked.
+
+        A piece is a range of row slots (`ctid` values). A result without rows means that the piece must be retried.
+        """
         try:
             described, [(table_bytes,)] = catalog.describe_locked(self._db, self._spec, table, *self._statements(table))
         except psycopg.errors.QueryCanceled:
+            # The statement timed out, so retry with a smaller piece.
             self._piece_slots = max(1, self._piece_slots // 4)
             return Piece(table, rows=None)
 
@@ -78,6 +82,7 @@ class Pieces:
             self._end_slot = table_bytes // self._page_bytes * self._slots_per_page
         self._next_slot += self._piece_slots
 
+        # Aim for `PIECE_BYTES` in the next piece, but at most double its length.
         ideal_length = self._piece_slots * PIECE_BYTES // max(1, len(rows))
         self._piece_slots = max(1, min(ideal_length, 2 * self._piece_slots, MOST_PAGES * self._slots_per_page))
         return Piece(described, rows)
@@ -87,6 +92,7 @@ class Pieces:
         return f"'({page},{slot})'::tid"
 
     def _statements(self, table: Table) -> list[str]:
+        """Return the statements that measure the table and materialize its next `ctid` range in the cursor `piece`."""
         # A row literal is CSV in parentheses. The two nulls put each parenthesis in a separate field.
         row = f"ROW(NULL::int, {', '.join(quoted('t', column.name) for column in table.columns)}, NULL::int)::text"
         ctid_range = (

@@ -72,6 +72,7 @@ def check_permissions(db: Connection, spec: SinkSpec, target: Target, more_table
     if target.is_staged and not one(db, "SELECT has_database_privilege(current_database(), 'TEMPORARY')"):
         statements.append(f"GRANT TEMPORARY ON DATABASE {quoted(db.info.dbname)} TO {role}")
 
+    # Permissions that only some records need are no reason to fail, but they complete the advice.
     if any(statements):
         statements += _record_dependent_grants(db, spec, target, has_rejected=has_rejected)
         advice = "; ".join(filter(None, statements))
@@ -96,6 +97,7 @@ def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
 
     foreign_keys = db.execute(_FOREIGN_KEYS, [target.oid]).fetchall()
     for name, owner, other_oid, other, state, is_readable in foreign_keys:
+        # Warn if another sink writes the table at the other end, or if its checkpoint table is unreadable.
         if not is_readable or one(db, f"SELECT 1 FROM {state} WHERE table_oid = $1", other_oid):
             problem = f"may stop permanently at the foreign key {name} between {table} and {other}"
             reason = "sinks do not write rows in dependency order"

@@ -139,6 +139,10 @@ class Read:
         self._writer.send(self.table, new_events.take())
 
     def _load_topic(self) -> Iterator[bool]:
+        """Load the topic's latest row for each key into the temporary file, and then start reading the table.
+
+        Yields `True` after each batch, meaning that the read can continue without waiting.
+        """
         topic = self._context.client.topic(self.table.topic)
         topics.await_markers(topic, topics.ends(topic), self._context.pause)
 
@@ -190,6 +194,10 @@ class Read:
         self.awaited = None
 
     def _set_first_marker(self) -> Iterator[bool]:
+        """Mark the current WAL position, and wait until all earlier changes to the table are streamed and visible.
+
+        A row that changes after the marker comes from the stream instead of the table. Yields `False` while waiting.
+        """
         since = monotonic()
         while True:
             try:
@@ -206,6 +214,7 @@ class Read:
         writers = source.writers(self._db, self.table)
         yield from self._await_stream(self.first_marker_lsn)
 
+        # A commit may be in the WAL but not yet visible, so wait for the transactions that wrote to the table.
         while writers := self._remaining_writers(writers):
             pid = next(iter(writers.values()))
             yield self._schedule_retry(
@@ -215,6 +224,7 @@ class Read:
 
         # Check the key encoding here too: the stream reveals a new one only if a row has changed since the migration.
         if self._saved_table["spelling"] != self.table.spelling and not self.is_held:
+            # The key encoding is unknown from here on, which holds back the table's changes until the read ends.
             self._saved_table["spelling"] = None
             self._writer.commit()
 
@@ -223,17 +233,22 @@ class Read:
         return {transaction: pid for transaction, pid in current_writers.items() if transaction in writers}
 
     def _compare_pieces(self) -> Iterator[bool]:
+        """Read the table in `ctid` ranges (pieces), and store the rows that differ from the topic.
+
+        Yields whether the read can continue without waiting.
+        """
         pieces = Pieces(self._db, self._context.spec)
-        since = monotonic()
+        waiting_since = monotonic()
         while not pieces.is_finished:
             try:
                 table, rows = pieces.read(self.table)
             except catalog.LOCK_ERRORS:
-                yield self._wait_for_lock(since)
+                yield self._wait_for_lock(waiting_since)
                 continue
 
-            since = monotonic()
+            waiting_since = monotonic()
             self.waits_for = None
+            # This restarts the read if a schema change may have altered the rows.
             self.adopt_definition(table)
             if rows:
                 for piece in events.of_piece(table, rows):

@@ -99,6 +99,7 @@ class Replica:
         key_texts = ", ".join(f's.{self._stage_columns[column]}::text COLLATE "C"' for column in target.key)
         self._key_sql = f"ARRAY[{key_texts}]"
         key_text = f"{self._key_sql}::text"
+        # A key's ID is its text, or a hash if the text is too long for a B-tree index entry.
         self._key_id_sql = (
             f"CASE WHEN octet_length({key_text}) < 2000 THEN {key_text} ELSE sha256(textsend({key_text}))::text END"
         )
@@ -159,7 +160,11 @@ class Replica:
         return [by_name.get(name) or by_number.get(layout["columns"][name][0]) for name in names]
 
     def delete_written(self, layout: Layout, condition: str = "true") -> None:
-        """Delete the rows whose tracked key meets a condition, and stop tracking them."""
+        """Delete the rows whose tracked key meets a condition, and stop tracking them.
+
+        The sink tracks the key of each row that it has written in `strandline_keys`, which `condition` refers to as
+        `k`.
+        """
         db = self._db
         create_work_table(db)
         delete_keys = f"DELETE FROM {self._keys_table} k WHERE name = $1 AND {condition} RETURNING key"
@@ -174,6 +179,7 @@ class Replica:
         for position, column in enumerate(self._key_columns(layout), 1):
             if column is not None:
                 values[column.name] = f"(s.key[{position}]::{column.staged_type})"
+        # The rows cannot be identified if a key column has been dropped.
         if not values or len(values) < len(layout["key"]):
             raise self._missing_key_error(layout)
 
@@ -219,6 +225,7 @@ class Replica:
         insert = f"INSERT INTO {self._quoted_table} ({names}) OVERRIDING SYSTEM VALUE SELECT {stage_columns}"
         key_values = {name: f"s.{self._stage_columns[name]}" for name in target.key}
 
+        # Null keys need their own join condition, so there is one pass per combination of null key columns.
         for row_filter, join_condition in self._key_conditions(STAGE, key_values):
             if assignments:
                 update = f"UPDATE {self._quoted_table} t SET {', '.join(assignments)} FROM {STAGE} s"
@@ -229,6 +236,7 @@ class Replica:
             # Materialized, so that the search for existing rows never scans the rows that are being inserted.
             db.execute(f"WITH new AS MATERIALIZED ({new_rows}) {insert} FROM new WHERE (SELECT count(*) FROM new) > 0")
 
+        # Track the written keys, so that the sink later deletes only its own rows.
         staged_keys = f"SELECT $1::text, {self._key_id_sql}, {self._key_sql} FROM {STAGE} s"
         db.execute(f"INSERT INTO {self._keys_table} {staged_keys} ON CONFLICT DO NOTHING", [self._sink_name])
 

@@ -76,6 +76,7 @@ def change_type(db: Connection, target: Target, column: Column, type_name: str) 
     name = quoted(column.name)
     retype = f"ALTER COLUMN {name} TYPE {type_name} USING"
 
+    # Try the cast on every row. If a value does not convert, the statement has to discard data instead.
     with suppress(psycopg.DataError):
         db.execute(f"SELECT count({name}::text::{type_name}) FROM {table}")
         return _alter(target, [f"{retype} {name}::text::{type_name}"])

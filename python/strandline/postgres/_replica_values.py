@@ -110,6 +110,7 @@ class Values:
         return None if keys is None else self._to_text_columns(version, target, keys)
 
     def _to_text_columns(self, version: TableVersion, target: Target, rows: pa.Table) -> pa.Table:
+        """Convert rows to PostgreSQL text values, named after the target's columns."""
         table = version.table
         columns = {}
         expressions = {}
@@ -119,6 +120,7 @@ class Values:
                 continue
 
             columns[column.name] = rows[source]
+            # A view's values have DuckDB types and need converting. A captured table's values are already text.
             if table.captured is None:
                 sql_type = self._converter.sql_type(table, source)
                 value = f"CAST({quoted(column.name)} AS {sql_type})"

@@ -68,6 +68,8 @@ class Stream:
         if monotonic() > self._replied_at + REPLY_INTERVAL:
             self.reply()
 
+        # `read(1)` does not block. Its length is 0 if no whole message has arrived, and negative if the stream has
+        # ended.
         read = self._connection.get_copy_data
         length, message = read(1)
         if length == 0:
@@ -145,6 +147,8 @@ class Relation(NamedTuple):
 
 def relation(message: bytes) -> Relation:
     """Parse a Relation message."""
+    # The type byte and the 4-byte OID are followed by the null-terminated schema and table names, the replica identity
+    # ("f" for FULL) and a 2-byte column count.
     schema_end = message.index(0, START + 5)
     name_end = message.index(0, schema_end + 1)
     has_whole_rows = message[name_end + 1 : name_end + 2] == b"f"
@@ -188,6 +192,7 @@ def rows(message: bytes) -> tuple[Row | None, Row | None]:
 
 
 def _row(message: bytes, offset: int, old: Row | None) -> tuple[Row, int]:
+    """Parse the pgoutput TupleData at `offset`, and return the row and the offset after it."""
     column_count = message[offset] << 8 | message[offset + 1]
     offset += 2
 
@@ -198,9 +203,11 @@ def _row(message: bytes, offset: int, old: Row | None) -> tuple[Row, int]:
             row.append(None)
             offset += 1
         elif kind == _UNCHANGED:
+            # The message omits a TOASTed value that has not changed.
             row.append(old[index] if old else None)
             offset += 1
         else:
+            # The kind byte is followed by a 4-byte length and the value's text.
             start = offset + 5
             offset = start + _LENGTH(message, offset + 1)[0]
             row.append(message[start:offset])

@@ -136,6 +136,7 @@ class RowFile:
         """Store the rows of a piece that differ from the topic. `piece` has the columns `key` and `after`."""
         keys = piece["key"].cast(pa.binary()).to_pylist()
         known = list(self._find("key, row, id", "topic", keys))
+        # A key of the topic that no piece marks as seen has been deleted from the table.
         self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(row_id,) for _, _, row_id in known])
 
         if known:
@@ -148,6 +149,7 @@ class RowFile:
             piece = piece.append_column("before", pa.nulls(piece.num_rows, pa.string()))
 
         if piece.num_rows:
+            # Queue the differing rows as an Arrow IPC stream, for `take_part`.
             stream = pa.BufferOutputStream()
             with pa.ipc.new_stream(stream, piece.schema) as writer:
                 writer.write_table(piece)
@@ -159,6 +161,7 @@ class RowFile:
         if only_gone:
             query += " AND id NOT IN seen AND key NOT IN fresh"
 
+        # The caller modifies the table between batches, so page by ID and ignore rows added in the meantime.
         [(max_id,)] = self._db.execute("SELECT max(id) FROM topic")
         last_id = 0
         while True:
@@ -168,6 +171,7 @@ class RowFile:
 
             candidates = self._db.execute(f"{query} ORDER BY id", [first_id, first_id + MICRO_BATCH_ROWS])
             rows = _take_micro_batch(candidates)
+            # Resume after the ID of the last row taken, or after the whole range if nothing in it matched.
             last_id = rows[-1][2] if rows else first_id + MICRO_BATCH_ROWS
             yield [key for key, _, _ in rows]
 
@@ -192,6 +196,7 @@ class RowFile:
         rows = pa.ipc.open_stream(ipc_bytes).read_all()
 
         keys = rows["key"].cast(pa.binary()).to_pylist()
+        # A fresh key has changed since the table read began, so the stream supplies its row.
         if fresh := {key for (key,) in self._find("key", "fresh", keys)}:
             rows = rows.filter([key not in fresh for key in keys])
             keys = [key for key in keys if key not in fresh]

@@ -69,6 +69,7 @@ class Session:
     def run(self) -> None:
         """Take ownership of the checkpoint, and follow the stream until the goal is reached."""
         context = self.context
+        # Take over the checkpoint before touching the slot, so that a run that has been replaced fails first.
         self.writer.commit()
         self.writer.log.settle(context.job.state_topic)
         context.reporter.note_id_saved()
@@ -76,6 +77,7 @@ class Session:
         end_other_backends(self.db)
         source.free_slot(self.db, self.name)
         if not self.writer.lsn:
+            # The LSN is zero until the slot has been created.
             self._create_slot()
         self._handle_failover()
         self._check_slot()
@@ -90,6 +92,7 @@ class Session:
             try:
                 self._stream_changes()
             except NeedsReread as error:
+                # The stream alone cannot keep these tables' topics in sync, so snapshot them again.
                 self._reread(error.tables)
 
         self.writer.log.settle_all()
@@ -178,8 +181,10 @@ class Session:
         db = self.db
         spec = self.context.spec
         tables = catalog.describe_all(db, spec)
+        # The capture manages its own publication, unless the user provided one.
         if spec.publication is None:
             options = source.publication(db, self.name)
+            # A `pubgencols` of "n" means that the publication omits generated columns.
             is_complete = options is not None and source.has_all_changes(options) and options.get("pubgencols") != "n"
             if self.writer.lsn and not is_complete:
                 raise self.context.lost_changes_error(f"publication {self.name} was dropped or altered")
@@ -205,6 +210,8 @@ class Session:
             self._end_read(title)
             del writer.tables[title]
 
+        # A table needs a new snapshot read if it or its topic is new, if a schema change may have altered its rows, or
+        # if an earlier run left its read unfinished.
         for title, table in self.tables.items():
             self._warn_of_omissions(table)
             has_same_rows = title in writer.tables and writer.follow_shape(table)
@@ -223,6 +230,7 @@ class Session:
         return needs_restart
 
     def _warn_of_omissions(self, table: Table) -> None:
+        """Warn once about generated columns and child tables whose data the capture does not include."""
         log_once = self.context.reporter.log_once
         unsent = [
             column.name
@@ -309,6 +317,7 @@ class Session:
         # A small topic finishes loading here, so its table does not have to be excluded from the stream.
         self._advance_reads()
 
+        # A table is excluded from the stream while its read is loading the topic.
         paused = {title: read for title, read in self.reads.items() if not read.can_follow}
         followed = [table for title, table in self.tables.items() if title not in paused]
         source.free_slot(self.db, self.name)
@@ -324,10 +333,12 @@ class Session:
                 self._run_micro_batch(decoder, stream)
                 if not self.reads:
                     context.reporter.note_success()
+                # Check the catalog periodically. A changed set of tables or a new read requires a restart.
                 if monotonic() >= self._reconciled_at + CHORES and self._reconcile():
                     return
                 if self.reads:
                     self._advance_reads()
+                # Restart the stream, so that it includes the tables that have finished loading.
                 if paused and all(read.is_loaded for read in paused.values()):
                     return
 
@@ -335,6 +346,7 @@ class Session:
         """Decode whole transactions until a commit or a table read is due, and then commit if necessary."""
         writer = self.writer
         context = self.context
+        # Commit as soon as the stream reaches an LSN that a table read, `until` or a caller is waiting for.
         if self.reads:
             awaited = [read.awaited for read in self.reads.values()]
         else:
@@ -343,8 +355,10 @@ class Session:
         due_at = (monotonic() if self._has_runnable_read else writer.saved_at) + MICRO_BATCH_SECONDS
 
         while True:
+            # This raises if the job has been stopped.
             context.pause(0)
             is_due = monotonic() >= due_at
+            # `origin` is `None` between source transactions, the only place where a micro-batch may end.
             should_yield = self._has_runnable_read and decoder.origin is None
             has_messages = decoder.read(0 if should_yield else MICRO_BATCH_SECONDS / 2, stops_at_commit=is_due)
             self._check_stream(stream)

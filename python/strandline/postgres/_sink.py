@@ -132,6 +132,7 @@ class SinkRunner(DatabaseRunner):
 
     def saved_status(self) -> PipelineStatus:
         """Return the lag of the checkpoint in the database."""
+        # True for a view or captured table, false for a plain topic, and `None` if the source does not exist yet.
         is_table = self._is_table()
         with self.explained(), self.connect() as db:
             schema = describe_target(self._context, db).schema if is_table is False else self._state_schema(db)
@@ -183,7 +184,9 @@ class SinkRunner(DatabaseRunner):
                     deleted_rows = self._clear_target(db, target, saved)
                 if restart is not None:
                     states.create_tables(db, schema)
-                    states.insert(db, schema, self.name, Saved("", describe_target(self._context, db).oid, restart))
+                    # The checkpoint has no owner until the next run claims it.
+                    unowned = Saved(run="", table_oid=describe_target(self._context, db).oid, checkpoint=restart)
+                    states.insert(db, schema, self.name, unowned)
 
         if deleted_rows:
             problem = f"deleted all rows from table {self.spec.table} ({deleted_rows:,} in total)"

@@ -136,6 +136,7 @@ class Claim:
         """Take ownership. `resume` verifies the locked row, and returns the checkpoint to continue from."""
         runner = self._runner
         create_tables(db, target.schema)
+        # A previous attempt's backend may still hold its locks, if only the client saw the connection drop.
         end_other_backends(db, self._backend_pid if runner.has_loaded_state else None)
         self._backend_pid = db.info.backend_pid
 
@@ -146,12 +147,14 @@ class Claim:
             owner = None if saved is None else saved.run.partition("@")[0]
             runner.check_owner(owner or None)
 
+            # The OIDs of the database and the state table let a later run detect a restore.
             location = one(db, _STATE_LOCATION, _state_table(target.schema))
             self._owner_id = f"{runner.id}@{location}"
             checkpoint = resume(saved)
             if saved is not None:
                 self._update(db, target, checkpoint, saved.run)
             elif not insert(db, target.schema, runner.name, Saved(self._owner_id, target.oid, checkpoint)):
+                # Another run inserted its checkpoint first.
                 raise runner.replaced()
 
         runner.note_id_saved()

@@ -77,6 +77,7 @@ class TableMicroBatchLoop:
                 last_written = version
                 pace.note_micro_batch(started_at, monotonic())
             elif self._target is not None:
+                # An idle sink saves no checkpoint, so it must check explicitly whether another run has taken over.
                 context.check_claim(self._db, self._target)
 
             context.reporter.note_success()
@@ -84,6 +85,7 @@ class TableMicroBatchLoop:
             if context.until is not None:
                 return
 
+            # Pause between micro-batches to limit CPU usage. Otherwise, wait for new records.
             if seconds := pace.rest(monotonic()):
                 context.pause(seconds)
             else:
@@ -127,6 +129,7 @@ class TableMicroBatchLoop:
         return target
 
     def _resume(self, version: TableVersion, target: Target, saved: Saved | None) -> Checkpoint:
+        """Return the checkpoint to continue from, and load or reset the layout that describes the sink's last write."""
         db = self._db
         context = self._context
         layout = replicas.load_layout(db, target.schema, context.name)
@@ -134,6 +137,7 @@ class TableMicroBatchLoop:
         if saved is not None:
             self._check_site(version, saved.checkpoint)
             if saved.table_oid != target.oid and replicas.is_empty(db, target):
+                # The table was recreated and is empty, so start over as if there were no checkpoint.
                 saved = None
             else:
                 context.claim.check_table(db, target, saved)
@@ -143,6 +147,7 @@ class TableMicroBatchLoop:
             layout = Layout(table_oid=target.oid, file=None, columns={}, key=[], digest=None)
         layout["table_oid"] = target.oid
         if saved is None:
+            # Without a digest, the next write is a full snapshot.
             layout["digest"] = None
         replicas.save_layout(db, target.schema, context.name, layout)
         self._layout = layout
@@ -170,8 +175,10 @@ class TableMicroBatchLoop:
         return [column.name for column in target.columns if column.name in dropped and not column.is_generated]
 
     def _check_columns(self, target: Target, types: dict[str, str]) -> None:
+        """Raise, with the DDL that fixes it, if the table's columns cannot store the source's columns."""
         existing = {column.name for column in target.columns}
         if missing := {name: source_type for name, source_type in types.items() if name not in existing}:
+            # A retired column is one that the sink used to write, but that the source does not have anymore.
             retired = self._retired_columns(target, types)
             problem = f"the table lacks columns ({', '.join(missing)})"
             if len(missing) == len(retired) == 1:
@@ -190,13 +197,12 @@ class TableMicroBatchLoop:
     def _check_type(self, target: Target, column: Column, source_type: str) -> None:
         """Compare a column with the source's type, if either has changed since the last micro-batch."""
         _, previous_staged, previous_source_type = self._layout["columns"].get(column.name, (None, None, None))
-        if column.type_name == source_type or (previous_staged, previous_source_type) == (
-            column.staged_type,
-            source_type,
-        ):
+        is_unchanged = (previous_staged, previous_source_type) == (column.staged_type, source_type)
+        if column.type_name == source_type or is_unchanged:
             return
 
         is_lossy = ddl.is_lossy(column, source_type)
+        # A different but lossless type is worth a warning only if the source's type has changed.
         if not is_lossy and previous_source_type in (None, source_type):
             return
 
@@ -210,6 +216,7 @@ class TableMicroBatchLoop:
         self._context.reporter.log_once(statement, f"found that {problem}. To match the source, run {statement}")
 
     def _replicate(self, version: TableVersion) -> None:
+        """Bring the table up to a version of the source, and save the checkpoint in the same transaction."""
         db = self._db
         context = self._context
         types = self._values.types(db, version)
@@ -222,6 +229,7 @@ class TableMicroBatchLoop:
             key=version.key,
             digest=self._layout["digest"],
         )
+        # Any layout change, such as a TRUNCATE or a new column, requires a full snapshot instead of the changes.
         bookmark = bookmark_of(self._checkpoint, layout) if layout == self._layout else None
         changes = version.changes_since(bookmark)
         layout["digest"] = version.bookmark().digest
@@ -229,6 +237,7 @@ class TableMicroBatchLoop:
 
         try:
             with db.transaction():
+                # Saving the checkpoint first locks its row, and fails if another run has taken over.
                 context.claim.save(db, target, checkpoint)
                 replicas.save_layout(db, target.schema, context.name, layout)
                 db.execute("SET CONSTRAINTS ALL DEFERRED")
@@ -255,6 +264,7 @@ class TableMicroBatchLoop:
             if keys is not None and replica.delete_keys(keys, self._layout):
                 written = keys.num_rows
             else:
+                # The deleted keys do not match the current key types, so fall back to a snapshot.
                 changes = None
 
         records = version.snapshot() if changes is None else changes.upserts
@@ -270,6 +280,7 @@ class TableMicroBatchLoop:
 
         replica.delete_unstaged(self._layout)
         replica.upsert_staged(retired)
+        # There is no digest before the first snapshot, so this warns only about rows that preceded the sink.
         if self._layout["digest"] is None and (count := replica.other_rows()) > 0:
             kept = f"keeps the rows of table {self._spec.table} that {version.name} lacks ({count:,} found)"
             advice = f"If they are stale, stop the sink and run TRUNCATE {quoted(target.schema, target.name)}"

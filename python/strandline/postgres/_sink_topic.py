@@ -128,6 +128,7 @@ class TopicMicroBatchLoop:
         return PipelineError(f"{self._context.reporter.title} cannot continue, because {problem}: {advice}")
 
     def _resume(self, saved: Saved | None) -> Checkpoint:
+        """Validate the saved checkpoint, or create the first one, and position the cursor at it."""
         context = self._context
         topic = context.spec.topic
         checkpoint = context.first_checkpoint() if saved is None else saved.checkpoint
@@ -145,6 +146,7 @@ class TopicMicroBatchLoop:
             context.reporter.warn_of_failover(topic)
 
         cursor.positions = cursor.rewound(checkpoint.offsets)
+        # Discard the bookkeeping left behind if this sink previously replicated a table.
         replicas.forget(self._db, self._target.schema, context.name)
         return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions)
 
@@ -168,20 +170,25 @@ class TopicMicroBatchLoop:
             started_at = monotonic()
             now = time.time()
             ends = cursor.checked_log().positions
+            # A milestone is a time and the end offsets at that time. Once they are reached, all unread records are
+            # newer than that time.
             if not cursor.unread(milestone.ends):
                 self._checkpoint = self._checkpoint._replace(unread_since=milestone.time)
                 milestone = _Milestone(now, ends)
 
             if context.until is not None:
+                # The end offsets are fixed on the first pass, and survive retries.
                 ends = context.stop_offsets = context.stop_offsets or ends
             if unread := cursor.unread(ends):
                 self._run_micro_batch(unread, milestone)
                 pace.note_micro_batch(started_at, monotonic())
             elif context.until is None:
+                # An idle sink saves no checkpoint, so it must check explicitly whether another run has taken over.
                 context.check_claim(self._db, self._target)
             context.reporter.note_success()
 
             if cursor.unread(ends):
+                # Continue immediately. This only raises if the job has been stopped.
                 context.pause(0)
             elif context.until is not None:
                 context.reporter.report(lag=0)
@@ -196,6 +203,7 @@ class TopicMicroBatchLoop:
             raise self._needs_reset(f"table {self._context.spec.table} was recreated")
 
     def _run_micro_batch(self, unread: Ranges, milestone: _Milestone) -> None:
+        """Write up to `batch_rows` unread records, and save the checkpoint in the same transaction."""
         context = self._context
         db = self._db
         target = describe_target(context, db)
@@ -205,11 +213,12 @@ class TopicMicroBatchLoop:
             targets.create_stage(db, target)
 
         if context.spec.key:
+            # Compaction may have removed unread tombstones, whose rows would then never be deleted.
             self._cursor.check_tombstones(unread, self._checkpoint.unread_since)
         limit = context.spec.batch_rows
-        share = max(1, limit // len(unread))
+        rows_per_partition = max(1, limit // len(unread))
         partitions = list(unread.items())[:limit]
-        ranges = {partition: (first, min(end, first + share)) for partition, (first, end) in partitions}
+        ranges = {partition: (first, min(end, first + rows_per_partition)) for partition, (first, end) in partitions}
 
         context.spec = with_formats(context.spec, partial(self._cursor.scan, ranges))
         reader = Reader(context.spec, target, self._cursor.scan)
@@ -217,6 +226,7 @@ class TopicMicroBatchLoop:
         self._check_fields(reader)
 
         checkpoint = self._checkpoint._replace(offsets=self._cursor.positions | ends)
+        # Once the milestone's end offsets are reached, all unread records are newer than its time.
         if all(checkpoint.offsets.get(partition, 0) >= end for partition, end in milestone.ends.items()):
             checkpoint = checkpoint._replace(unread_since=milestone.time)
 
@@ -275,6 +285,7 @@ class TopicMicroBatchLoop:
         stops_on_error = self._context.spec.errors == "raise"
         invalid = rows.select(["partition", "offset", "reason"]).filter(is_invalid)
         if invalid.num_rows and stops_on_error:
+            # Still write the earlier rows: if the database rejects one of them, that is the first error.
             first_invalid = pc.index(is_invalid, True).as_py()
             rows = rows[:first_invalid]
         elif invalid.num_rows:

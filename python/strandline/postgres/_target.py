@@ -171,12 +171,14 @@ def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: boo
             copy_rows(db, STAGE, rows.select([*staged, "deleted", "turn"]))
             statements = _from_stage(target, has_deletes=bool(pc.any(rows["deleted"]).as_py()))
             if not is_last:
+                # Empty the staging table for the next write in this transaction.
                 statements.append(f"DELETE FROM {STAGE}")
         else:
             names = ", ".join(quoted(column.name) for column in target.written)
             copy_rows(db, f"{quoted(target.schema, target.name)} ({names})", rows.select(staged))
         db.execute("; ".join([*statements, "RELEASE part"]))
     except psycopg.Error as error:
+        # Only SQLSTATE classes 22 (data exception) and 23 (constraint violation) are caused by a row.
         if not (error.sqlstate or "").startswith(("22", "23")):
             raise
         db.execute("ROLLBACK TO part; RELEASE part")
@@ -194,6 +196,7 @@ def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
         return [f"{insert} {STAGE}"]
 
     keys = ", ".join(staged[name] for name in target.key)
+    # Only the last record for each key is applied. `turn` is the record's position in the micro-batch.
     latest_rows = f"(SELECT DISTINCT ON ({keys}) * FROM {STAGE} ORDER BY {keys}, turn DESC) s"
     statements = []
     if has_deletes:
