@@ -87,7 +87,11 @@ class Arrivals:
                 loop.call_soon_threadsafe(loop.stop)
 
     def wait(self, ends: Mapping[tuple[str, int], int], seconds: float | None = None) -> None:
-        """Wait until a partition has a record at or after its offset in `ends`, for at most `seconds` or `look`."""
+        """Wait until a partition has a record at or after its offset in `ends`, or until the timeout.
+
+        `seconds` defaults to `poll_interval`, which doubles with each wait, up to a limit, while the inputs are idle.
+        Calls to `_pause` raise if the job has been stopped.
+        """
         # Ignore state topics, because heartbeats advance their end offsets even when nothing happens.
         data_ends = {key: end for key, end in ends.items() if not key[0].endswith(STATE_SUFFIX)}
         if data_ends != self._ends or not ends:
@@ -133,6 +137,7 @@ class Arrivals:
             self._consumer = self._client.async_consumer(config=_CONFIGS)
         if ends.keys() != self._assigned:
             self._consumer.assign([TopicPartition(*key) for key in ends])
+            # Partitions that were already assigned keep their positions.
             for key in ends.keys() - self._assigned:
                 self._consumer.seek(TopicPartition(*key), ends[key])
             self._assigned = set(ends)

@@ -115,8 +115,12 @@ class InputCursor:
         return {partition: first for partition, (first, _) in scan._ranges.items()}
 
     def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:
-        """Return a scan of exactly these offsets, with the given options of `Topic.scan`."""
+        """Return a scan of exactly these offsets, with the given options of `Topic.scan`.
+
+        Raises if part of a range is missing from the log, unless `allow_expired` is set.
+        """
         needs_lookup = allow_expired or not options.keys().isdisjoint(latest.RECORD_OPTIONS)
+        # Fast path: narrow the previous scan if it covers the ranges, which avoids an offset lookup.
         if self._last_log is not None and not needs_lookup:
             offsets = [(partition, first, end) for partition, (first, end) in sorted(ranges.items())]
             records = self._last_log._native.within(offsets)
@@ -129,6 +133,7 @@ class InputCursor:
         if allow_expired:
             return scan
 
+        # A scan clamps its ranges to the log, so a different range means expired records or a truncated log.
         found = scan._ranges
         for partition, (first, end) in ranges.items():
             if first < end and found.get(partition) != (first, end):

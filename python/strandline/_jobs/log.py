@@ -70,12 +70,13 @@ StateT = TypeVar("StateT", bound=State)
 def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
     """Return the last committed checkpoint in a state topic, for any kind of job."""
     first, end = topic.scan(columns=["offset"]).ranges[0]
-    count = 16
+    # Status heartbeats share the topic with checkpoints, so search backward in growing windows.
+    window_size = 16
     while first < end:
-        start = max(first, end - count)
+        start = max(first, end - window_size)
         records = topic._job_scan(start, UncheckedEnds({0: end}), partitions=[0], columns=["key", "value"]).to_pyarrow()
         end = start
-        count = min(4 * count, 4096)
+        window_size = min(4 * window_size, 4096)
 
         for index in reversed(range(records.num_rows)):
             record: dict[str, Any] = json.loads(records["value"][index].as_py())
@@ -84,7 +85,7 @@ def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
             # A status points to the last checkpoint before `seen`, so the heartbeats in between need not be read.
             if isinstance(record, dict) and record.get("checkpoint") is not None and record["seen"] >= start:
                 end = min(end, record["checkpoint"] + 1)
-                count = 1
+                window_size = 1
     return None
 
 
@@ -98,12 +99,14 @@ def _checkpoint_of(job: JobId, client: Connected) -> dict[str, Any] | None:
     except errors.KafkaError:
         raise
     except (TypeError, ValueError):
+        # The last record is not JSON, so the topic is rejected below.
         state = {}
     if state is None:
         return None
 
     contents = "records that were not written by a job"
     if isinstance(state, dict) and "format" in state:
+        # A pipeline's format is a number. Other formats are strings that begin with the job's kind.
         kind = "pipeline" if isinstance(state["format"], int) else str(state["format"]).partition("-")[0]
         if kind == job.kind:
             return state
@@ -204,6 +207,7 @@ class StateLog(Generic[StateT]):
             stack.callback(self._group_consumer.close)
 
             self.state_topic_id = self._open_state_topic()
+            # This empty transaction fences earlier processes.
             with self._producer.transaction():
                 pass
             self._close_clients = stack.pop_all()
@@ -221,6 +225,7 @@ class StateLog(Generic[StateT]):
 
         self._started_empty = (checkpoint or {}).get("started_empty", {})
         self._output_ids = (checkpoint or {}).get("output_ids", {})
+        # A checkpoint without "positions" has the legacy format.
         if checkpoint is not None and "positions" not in checkpoint and self.inputs:
             tag_legacy_offsets(self.client, job)
         return topic_id(log)
@@ -344,6 +349,7 @@ class StateLog(Generic[StateT]):
         with untraced():
             sent = self._producer.send_table(topic, table, **options)
         if sent.failed:
+            # A collateral error was caused by another record, so prefer a row that failed on its own.
             causes = ((row, error) for row, error in sent.failed if not error.collateral)
             row, error = next(causes, sent.failed[0])
             if error.retriable or isinstance(error, PRODUCER_ERRORS):
@@ -393,6 +399,7 @@ class StateLog(Generic[StateT]):
             self._group_offsets = commits
             transaction.send_offsets(self._group_consumer, self._group_offsets)
 
+        # Exiting the transaction's context without an exception commits it.
         self._transaction = None
         try:
             transaction.__exit__(None, None, None)

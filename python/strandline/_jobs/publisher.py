@@ -113,12 +113,14 @@ class Publisher:
             self._closed.wait(min(_MIN_INTERVAL, HEARTBEAT))
 
     def _try_publish(self, *, may_create: bool) -> None:
+        """Publish the status without raising. A transient error schedules another attempt, and any other is logged."""
         try:
             self._publish(may_create=may_create)
         except errors.ClosedError:
             return
         except errors.KafkaError as error:
             if error.retriable:
+                # Warn only if the cluster has been unreachable for a while.
                 if self.is_cut_off:
                     self._warn(error)
                 self.note_change()
@@ -129,6 +131,7 @@ class Publisher:
         self._last_contact_at = monotonic()
 
     def _publish(self, *, may_create: bool) -> None:
+        """Send the job's current status to its state topic, and record the response."""
         update = self._snapshot()
         if not self._has_checked_topic and not self._prepare_topic(update["report"]["inputs"], may_create=may_create):
             return
@@ -147,6 +150,7 @@ class Publisher:
         self.latest = published
         self.records_written += published.outcome == "written"
         if published.outcome == "foreign":
+            # The topic exists, but is not this job's state topic.
             self._warn_of_foreign_topic()
 
     def _prepare_topic(self, inputs: Sequence[str], *, may_create: bool) -> bool:
@@ -157,6 +161,7 @@ class Publisher:
             exists = topics.exists(self._client, topic)
             configs = configs_for_check(self._client, topic, STATE_CHECK) if exists else {}
             policy = configs.get("cleanup.policy", "compact")
+            # A state topic is compacted and uses one partition. Anything else is a user's topic of the same name.
             if topic in inputs or policy != "compact" or (exists and self._has_other_partitions_in_use()):
                 self._warn_of_foreign_topic()
                 return False

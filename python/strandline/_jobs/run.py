@@ -56,6 +56,7 @@ def halt(runs: Iterable[Run[Any]], timeout: float = math.inf) -> None:
             return
 
         for run in stopped:
+            # This run has not noticed the stop request yet, so interrupt whatever it is executing.
             run._runner.interrupt()
 
 
@@ -106,6 +107,7 @@ class Run(Generic[StatusT]):
             raise
 
     def _run(self) -> None:
+        """Run the job in its background thread, and keep its error for the caller."""
         try:
             self._runner.run()
         except BaseException as error:  # status, wait and stop raise it
@@ -119,6 +121,7 @@ class Run(Generic[StatusT]):
             if _RUNNING.get(self._key) is self:
                 del _RUNNING[self._key]
             self._ended.set()
+            # Unblock a caller that is still waiting for the job to start.
             self._runner.begun.set()
 
     @property
@@ -209,6 +212,7 @@ class Run(Generic[StatusT]):
         return [*ordered, self]
 
     def _catch_up(self, cancelled: threading.Event) -> None:
+        """Wait until this job has caught up, retrying transient errors. Raise if it stops or `cancelled` is set."""
         from concurrent.futures import CancelledError
 
         from strandline._jobs.health import RETRY
@@ -219,6 +223,7 @@ class Run(Generic[StatusT]):
             if not self.running:
                 raise self._error or self._runner.job.error(f"{self._runner.title} is stopped, so it cannot catch up")
 
+        # Fail immediately if the job has already stopped.
         pause(0)
         while True:
             try:

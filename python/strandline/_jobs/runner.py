@@ -244,6 +244,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.watchdog.note_recovery()
         self.note_progress()
         self._check_inputs()
+        # A job in the state `waiting` has not made real progress, so its health stays as it is.
         if self._waiting_since is not None:
             return
 
@@ -312,6 +313,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             self._waiting_since = monotonic()
 
         if is_new:
+            # A new reason triggers an immediate check of the inputs and a status update.
             self._next_input_check_at = 0.0
         self.note_progress()
         self._check_inputs()
@@ -395,9 +397,14 @@ class BaseRunner(ABC, Generic[StatusT]):
         return blockage is not None and blockage.is_stalled
 
     def _report_blockages(self, ended: threading.Event) -> None:
-        """Log and publish each change of `blockage`, until the run has ended."""
+        """Log and publish each change of `blockage`, until the run has ended.
+
+        A blockage is whatever has kept the job from making progress for `blocked_after` seconds, such as a slow
+        request.
+        """
         reported = None
         was_stalled_retrying = False
+        # Check much more often than the threshold, so that a blockage is reported promptly.
         while not ended.wait(self.watchdog.blocked_after / 15):
             is_stalled_retrying = self.watchdog.has_stalled_retrying(monotonic())
             if is_stalled_retrying and not was_stalled_retrying:
@@ -460,6 +467,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             self._catch_up_callers.remove(pause)
 
     def _snapshot(self) -> Update:
+        """Return the status update to publish, with secrets redacted."""
         description = self.describe()
         status = self.status
         state = self.state
@@ -525,6 +533,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             with suppress(_Stopped), scan_progress.observed(self.note_progress):
                 self.run_attempts()
         except BaseException as error:
+            # An interrupt, or a takeover by another run, stops this run without marking the job as failed.
             has_failed = not isinstance(error, KeyboardInterrupt | SystemExit) and not self.was_replaced
             if has_failed:
                 self.health.note_error(_message(error), monotonic())
@@ -540,6 +549,7 @@ class BaseRunner(ABC, Generic[StatusT]):
     def run_attempts(self) -> None:
         """Call `prepare`, then retry `attempt` until it returns or raises a permanent error."""
         self.prepare()
+        # Once a continuous run has passed validation, its failure must appear in the cluster's job listing.
         self.lists_failure |= self.until is None
 
         while True:
@@ -548,6 +558,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             except Exception as error:
                 if not self.is_retriable(error):
                     raise
+                # `note_error` returns whether the error should be reported, so that retries do not flood the log.
                 if not self.stopping.is_set() and self.health.note_error(_message(error), monotonic()):
                     LOG.warning("%s is retrying from its last checkpoint: %s", self.title, error)
                     self.publisher.note_change()

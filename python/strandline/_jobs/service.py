@@ -195,6 +195,7 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
     """Run jobs until a signal arrives or any job ends. With `keep_going`, run until no job is left to restart."""
     started_at = monotonic()
     signals: list[int] = []
+    # Received signals are appended to `signals`. `deadline` is the timer that limits the shutdown.
     deadline = _catch_signals(signals)
     supervisors: dict[str, Supervisor] = {}
 
@@ -236,6 +237,7 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
             for consequence in filter(None, (run._runner.left_behind() for run in runs().values())):
                 print(f"strandline: all jobs in the file have stopped, and {consequence}", file=sys.stderr)
 
+    # `status` raises a failed job's error. With `keep_going`, a shutdown by signal is always a success.
     if not (keep_going and signals):
         for run in runs().values():
             run.status()

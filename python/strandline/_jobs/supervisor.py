@@ -69,9 +69,10 @@ class Supervisor:
         self.is_done = False
 
         job._stop_earlier_run()
-        self.run = self._start_run(None)
+        self.run = self._start_run(previous=None)
 
     def _start_run(self, previous: Run[Any] | None) -> Run[Any]:
+        """Start a run in the background. A restart keeps the `previous` run's health, positions and counters."""
         runner = self._job._new_runner(None)
         runner.lists_failure = True
         runner.service_started_at = self._service_started_at
@@ -89,6 +90,7 @@ class Supervisor:
         self._started_at = monotonic()
         self._restart_at = None
         self._listed_state = None
+        # Cancel the wait for the job's start, so that the supervisor never blocks.
         return Run(runner, is_cancelled=lambda: True)
 
     def check(self) -> None:
@@ -104,15 +106,18 @@ class Supervisor:
                 self._restart_at = monotonic() + FIRST_DELAY
 
     def _schedule_restart(self) -> None:
+        """Decide when to restart an ended run: soon after a takeover, with backoff after a failure, or never."""
         runner = self.run._runner
-        first = runner.publisher.first
-        if not self._was_listed and first is not None and first.outcome != "foreign":
+        # Remember that the job was in the cluster's job listing, so that a later absence counts as a deletion.
+        first_response = runner.publisher.first
+        if not self._was_listed and first_response is not None and first_response.outcome != "foreign":
             self._was_listed = True
-            self._predecessor_run_id = first.owner
+            self._predecessor_run_id = first_response.owner
 
         if runner.was_replaced:
             self._restart_at = monotonic() + FIRST_DELAY
         elif runner.state == "failed":
+            # A run that worked for longer than the maximum delay resets the backoff.
             if (runner.health.last_success or 0) > self._started_at + MAX_DELAY:
                 self._restart_delay = FIRST_DELAY
             LOG.warning("%s will restart in %g s", runner.title, self._restart_delay)
@@ -127,6 +132,8 @@ class Supervisor:
         if not runner.publishes_status:
             return True
 
+        # A job that was in the cluster's job listing, or was taken over, may since have been deleted or be running
+        # elsewhere. Restarting it without knowing its status could undo that.
         requires_status = self._was_listed or runner.was_replaced
         try:
             listing = registry.read(self._job._client, [self._job.name], timeout=_TIMEOUT)
@@ -148,7 +155,10 @@ class Supervisor:
         return not requires_status
 
     def _may_replace(self, listed: ListedJob) -> bool:
-        """Return whether a new run may replace the run in the cluster's job listing."""
+        """Return whether a new run may replace the run in the cluster's job listing.
+
+        Another process's run is replaced only once it is inactive, and its state has not changed for a while.
+        """
         runner = self.run._runner
         listed_state = _ListedState(listed["run"], listed["state"])
         if listed_state != self._listed_state:
@@ -161,6 +171,7 @@ class Supervisor:
             if runner.was_replaced and unchanged_for >= TAKEBACK_DELAY:
                 self._stand_by("failed", "was taken over by a process that this cluster does not list")
             return not runner.was_replaced
+        # Do not defer to a run that is older than this service, or to a job of another kind.
         if listed["kind"] != runner.kind or self._predates_service(listed):
             return True
 

@@ -117,12 +117,14 @@ class Watchdog:
     def blockage(self, now: float) -> Blockage | None:
         """Return the longest-lasting reason why the job is blocked, if there is one."""
         if self._thread_id is None:
+            # The job's thread has not started.
             return None
 
         waits = []
         if (seconds := now - self._progressed_at) >= self.blocked_after:
             dependency = _awaited_by(self._thread_id)
             waits.append((seconds, self.descriptions.get(dependency, dependency)))
+        # Obstacles are waits that the job reports itself. Copy them, because its thread may change them.
         for obstacle, since in self._obstacles.copy().values():
             if obstacle.is_definite or now - since >= self.blocked_after:
                 waits.append((now - since, obstacle.reason))

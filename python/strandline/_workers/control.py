@@ -141,6 +141,7 @@ def terminable(control: Control) -> Iterator[None]:
     """Make SIGTERM stop the loop gracefully, deferring the default process termination until the block exits."""
     handler = _sigterm_handler()
     if handler is None:
+        # No signal handler can be installed for this call, so only register the loop.
         _CONTROLS_WITHOUT_HANDLER.add(control)
         try:
             yield
@@ -150,6 +151,7 @@ def terminable(control: Control) -> Iterator[None]:
 
     try:
         handler.controls.append(control)
+        # The handler is shared, and may have received the signal before this loop registered.
         if handler.has_received_sigterm:
             control.stop()
         signal.signal(signal.SIGTERM, handler)
@@ -207,19 +209,23 @@ class Supervisor:
         self._has_loop_ended = False
 
     def run(self, loop: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run the loop to completion and raise its error. The first Ctrl-C stops the loop, and a second abandons it."""
+        """Run the loop to completion and raise its error. The first Ctrl-C stops the loop, and a second abandons it.
+
+        The loop runs in its own thread, while this thread executes the calls that the loop relays to it.
+        """
         control = self._control
         thread = threading.Thread(target=self._run_loop, args=(loop,), name="strandline-loop", daemon=True)
         try:
             try:
                 control.caller_thread_id = threading.get_ident()
                 thread.start()
-                self._serve_relayed_calls(None)
+                self._serve_relayed_calls(deadline=None)
             except BaseException as interrupt:  # it is raised after the messages in flight
                 control.stop(interrupt)
                 LOG.info("stopping after the messages in flight: %r", interrupt)
+                # Taking the lock prevents a loop that has not begun from running. Otherwise, wait for it to end.
                 if not self._start_lock.acquire(blocking=False):
-                    self._serve_relayed_calls(None)
+                    self._serve_relayed_calls(deadline=None)
         except BaseException:
             control.abandon()
             self._serve_relayed_calls(monotonic() + GRACE)
@@ -257,9 +263,13 @@ class Supervisor:
             self._wakeups.put(None)
 
     def _serve_relayed_calls(self, deadline: float | None) -> None:
-        """Execute relayed calls until the loop ends. Safe to call again after an interrupt."""
+        """Execute relayed calls until the loop ends. Safe to call again after an interrupt.
+
+        A relayed call is a function that the loop's thread needs to have executed on the caller's thread.
+        """
         while not self._has_loop_ended and (deadline is None or monotonic() < deadline):
             if (call := self._relayed_call) is not None:
+                # A call that was interrupted is not executed a second time.
                 if not call.has_begun:
                     call.has_begun = True
                     try:

@@ -103,6 +103,7 @@ def _wait_for_calls(timeout: float) -> bool:
 
 
 def _stop_all() -> None:
+    """Stop all running `process()` calls at interpreter exit: first gracefully, then by abandoning their handlers."""
     try:
         for control in _stoppable_calls():
             control.stop()

@@ -53,6 +53,7 @@ def check(handler: Any, *, is_async: bool, is_batched: bool) -> None:
     function = handler
     while isinstance(function, partial):
         function = function.func
+    # Check both a plain function and the `__call__` method of a callable object.
     for called in (function, type(function).__call__):
         if inspect.isgeneratorfunction(called) or inspect.isasyncgenfunction(called):
             error_message = f"handler {handler!r} is a generator: {_YIELDS}"

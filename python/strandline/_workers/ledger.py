@@ -142,12 +142,13 @@ class Ledger:
                 # The consumer has rewound to reprocess these messages.
                 progress.inherited_done_ranges.clear()
 
-            opened = [(name, first, end, size, epoch)]
+            admitted_ranges = [(name, first, end, size, epoch)]
             if progress.inherited_done_ranges:
+                # The committed metadata lists messages that the partition's previous owner has finished. Skip those.
                 messages = progress.without_inherited(messages)
-                opened = _offset_ranges(messages)
+                admitted_ranges = _offset_ranges(messages)
             with self._lock:
-                for _, opened_first, opened_end, opened_size, _ in opened:
+                for _, opened_first, opened_end, opened_size, _ in admitted_ranges:
                     progress.open_offsets.add(opened_first, opened_end)
                     progress.open_bytes += opened_size
             progress.advance(end, epoch)
@@ -256,7 +257,11 @@ def encode_done_ranges(offset: int, done: list[Range]) -> str:
 
 
 def decode_done_ranges(committed: CommittedOffset) -> list[Range]:
-    """Decode the done ranges from commit metadata. Return an empty list if another application wrote the metadata."""
+    """Decode the done ranges from commit metadata. Return an empty list if another application wrote the metadata.
+
+    Ranges are inclusive, and relative to the committed offset. They are stored as plain text, such as `1-3,7`, or as
+    the deflated distances between consecutive bounds.
+    """
     text = committed.metadata
     bounds: list[int] = []
     if re.fullmatch(rf"{PLAIN}\d{{1,18}}(-\d{{1,18}})?(,\d{{1,18}}(-\d{{1,18}})?)*", text):
@@ -271,6 +276,7 @@ def decode_done_ranges(committed: CommittedOffset) -> list[Range]:
         except (ValueError, zlib.error):
             return []
 
+    # Valid bounds come in pairs, and never decrease.
     if len(bounds) % 2 or any(after < before for before, after in pairwise([0, *bounds])):
         return []
     offsets = [committed.offset + bound for bound in bounds]

@@ -234,9 +234,11 @@ class Pool(Generic[M]):
         if len(acknowledged) == len(messages):
             LOG.warning("%s was acknowledged by its handler, which then raised: %r", location, error, exc_info=error)
             if self._is_batched:
+                # A single message still goes to `give_up` below.
                 await self._finish_messages(messages, task)
                 return True
         else:
+            # Messages that the handler acknowledged before it raised are not retried.
             await self._finish_messages(acknowledged, task)
             task.acknowledged_messages = acknowledged
             self.log.log_failure(task, failure)
@@ -298,6 +300,7 @@ class Pool(Generic[M]):
             task.failure = None
             self._record_failure(task, failure)
         elif is_done and (self._pause is not None or self._streak.failed_calls):
+            # One success ends both the streak of failures and any pause for an outage.
             self._streak.record_success()
             self._end_pause()
 
@@ -348,6 +351,7 @@ class Pool(Generic[M]):
         if len(task.messages) > 1 and not self._must_back_off_whole(task, kind):
             self._streak.forget(task)
             self.schedule.schedule_retry(task, now, split=True)
+        # Only an ordinary failure uses up one of the task's retries. An outage has its own counter and backoff.
         elif kind is FailureKind.UNKNOWN:
             task.failures += 1
             self.schedule.schedule_retry(task, now + self.rules.retry_delay(task.failures))

@@ -119,10 +119,12 @@ class Processor(Runner[Message]):
         self.has_begun = True
 
         while not self.control.is_stopping:
+            # The inbox holds polled messages that the pool has not accepted yet. Do not poll more until it has.
             if ledger.inbox or pool.is_full():
                 await self._wait_and_keep_alive(pool.has_room)
             elif await self._poll():
                 if pool.is_idle():
+                    # All partitions are at their end. Finish the remaining messages, and then poll again to confirm it.
                     return
                 pool.flush()
                 await self._wait_and_keep_alive(pool.is_idle)
@@ -148,6 +150,7 @@ class Processor(Runner[Message]):
         if not self.control.is_abandoned:
             self._skip_transaction_markers()
 
+        # Retry the final commit while the group is rebalancing.
         deadline = monotonic() + FINAL_COMMIT_TIMEOUT
         warn_at = monotonic() + FIRST_WARNING
         while error := await self._commit():
@@ -161,6 +164,7 @@ class Processor(Runner[Message]):
                     FINAL_COMMIT_TIMEOUT,
                     error,
                 )
+            # The condition is never true, so this pauses for one wait interval.
             await self._wait_and_keep_alive(lambda: False)
 
         await self._preserve_done_ranges()
@@ -234,6 +238,10 @@ class Processor(Runner[Message]):
         return handling if self.pool.is_async else complete(handling)
 
     async def _handle_rebalance(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> None:
+        """Run the user's rebalance callback. For removed partitions, first wait for their handlers.
+
+        Finished work is committed only if the partitions were revoked. Lost partitions cannot be committed.
+        """
         if change == "assigned":
             await self._run_callback(callback, partitions)
             return
@@ -254,6 +262,7 @@ class Processor(Runner[Message]):
                 )
             await self._run_callback(callback, partitions)
         finally:
+            # These handlers are still running, although the rebalance has continued without them.
             for task in overdue:
                 self.overdue.add(task)
             self.ledger.forget(names)
@@ -274,6 +283,7 @@ class Processor(Runner[Message]):
             return []
 
         poll_interval = self.consumer._max_poll_interval()
+        # Leave time to rejoin the group before the coordinator evicts this member.
         timeout = max(poll_interval - REJOIN_TIME, poll_interval / 2)
         deadline = monotonic() + timeout
 
@@ -372,12 +382,14 @@ class Processor(Runner[Message]):
                 if not error.retriable:
                     raise
                 LOG.warning("could not read the offsets of group %s, trying again: %s", self.group_id, error)
+                # The condition is never true, so this pauses for one wait interval.
                 await self._wait_and_keep_alive(lambda: False)
                 return
             for partition, first in untracked.items():
                 self.ledger.begin(partition, first, committed.get(partition))
 
         messages = self.ledger.admit()
+        # A redelivered message may still have a handler running from before a rebalance. Do not start another.
         if self.overdue.tasks:
             messages = [message for message in messages if not self._reclaim_overdue(message)]
         if messages:
@@ -461,6 +473,7 @@ class Processor(Runner[Message]):
                 await self.pool.result(self.consumer.commit(offsets))
             except errors.OffsetMetadataTooLargeError as error:
                 LOG.warning("a restart will redeliver everything after the first unfinished message: %s", error)
+                # The metadata lists the finished messages beyond the committed offset.
                 without_metadata = {name: offset._replace(metadata="") for name, offset in offsets.items()}
                 await self.pool.result(self.consumer.commit(without_metadata))
         except errors.KafkaError as error:
@@ -502,6 +515,7 @@ class Processor(Runner[Message]):
             LOG.warning("could not check whether a transaction committed a message, so it is retried: %s", error)
             return False
 
+        # The group's commit must be the one that the handler sent, and must mark the message as done.
         return any(
             known[:2] == self.sent_offsets[name][:2] and covers(known, samples[name].offset)
             for name, known in committed.items()
@@ -548,7 +562,8 @@ def process(
     """See `Consumer.process`, and `Consumer.process_batches`, which passes `max_records`."""
     rules = Rules(handler, workers, retries, backoff, reject_on, pause_on, max_records, max_wait)
     processor = Processor(consumer, rules, order)
-    return processor.run(dead_letter, consumer._producer, progress, "messages", "messages")
+    progress_label = progress_unit = "messages"
+    return processor.run(dead_letter, consumer._producer, progress, progress_label, progress_unit)
 
 
 async def process_later(
@@ -569,4 +584,5 @@ async def process_later(
     """See `AsyncConsumer.process`, and `AsyncConsumer.process_batches`, which passes `max_records`."""
     rules = Rules(handler, workers, retries, backoff, reject_on, pause_on, max_records, max_wait)
     processor = Processor(consumer, rules, order)
-    return await processor.run_later(dead_letter, consumer._producer, progress, "messages", "messages")
+    progress_label = progress_unit = "messages"
+    return await processor.run_later(dead_letter, consumer._producer, progress, progress_label, progress_unit)

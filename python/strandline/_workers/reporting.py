@@ -71,6 +71,7 @@ class FailureLog:
 
     def log_failure(self, task: Task[M], failure: Failure) -> None:
         """Log a failed call. The first exception for a message or batch is a warning with its traceback."""
+        # Outages and fatal errors have their own log messages.
         if failure.kind in (FailureKind.OUTAGE, FailureKind.FATAL):
             return
 
@@ -85,6 +86,7 @@ class FailureLog:
             text += " (not retried, because of reject_on)"
         else:
             text += f" (attempt {task.failures + 1} of {self._max_attempts})"
+        # Log retries, and errors that recur too often, without a traceback.
         if task.failures or (count := self._count_error(error)) > MAX_TRACEBACKS:
             LOG.info("%s: %s", text, describe(error))
             return
@@ -93,7 +95,11 @@ class FailureLog:
         LOG.warning("%s: %s%s", text, describe(error), note, exc_info=error)
 
     def log_pause(self, task: Task[M], error: Exception, paused_seconds: float) -> None:
-        """Log a call that failed because of an outage."""
+        """Log a call that failed because of an outage.
+
+        The start of a pause is a warning with a traceback. Later failures cause a periodic reminder, or an INFO
+        message.
+        """
         location = batch_location(task.messages)
         if is_producer_busy(error):
             if self.is_due("busy producer"):

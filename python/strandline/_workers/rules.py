@@ -52,6 +52,7 @@ class Rules(NamedTuple):
 
         for name, minimum in minimums.items():
             value = getattr(self, name)
+            # Unlike `value < minimum`, this also rejects NaN.
             if not value >= minimum:
                 error_message = f"{name} is {value}: it must be at least {minimum}"
                 raise ValueError(error_message)

@@ -76,7 +76,10 @@ class Runner(Generic[M]):
     async def run_later(
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
     ) -> ProcessResult:
-        """Run the loop with asyncio tasks."""
+        """Run the loop with asyncio tasks.
+
+        `producer` creates the dead-letter producer, and `names` are the progress bar's label and unit.
+        """
         with (
             terminable(self.control),
             exit_hooks_after_sigterm(self.control),

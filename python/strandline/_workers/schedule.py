@@ -215,6 +215,7 @@ class Schedule(Generic[M]):
 
         self.waiting_bytes += task.size
         for retried in self._split(task) if split else [task]:
+            # The counter breaks ties in the heap, so that retries with the same due time keep their order.
             self._retry_count += 1
             heapq.heappush(self.retries, Retry(due, self._retry_count, retried))
 
@@ -227,6 +228,7 @@ class Schedule(Generic[M]):
             self._blocked_by_key[key] = deque(self._drop_waiting(blocked, which))
             if not self._blocked_by_key[key]:
                 del self._blocked_by_key[key]
+        # A released key waits only for a worker. If it has no blocked messages left, it is free.
         self._busy_keys.difference_update(key for key in self._released_keys if key not in self._blocked_by_key)
         self._released_keys = deque(key for key in self._released_keys if key in self._blocked_by_key)
         # The next batch claims its keys only when it starts, unless they have blocked messages.
@@ -273,6 +275,7 @@ class Schedule(Generic[M]):
         if not is_full and not (batch.messages and self._is_partial_batch_due(now)):
             return None
 
+        # Block other messages with these ordering keys until the batch ends. `None` means no ordering.
         self._busy_keys.update(batch.keys)
         self._busy_keys.discard(None)
         self._next_batch = Task([], [], 0)
@@ -292,7 +295,10 @@ class Schedule(Generic[M]):
         return now >= self._batch_deadline
 
     def _take_released(self) -> None:
-        """Move the blocked messages of the first released key to the next batch, as far as they fit."""
+        """Move the blocked messages of the first released key to the next batch, as far as they fit.
+
+        A key is released once its previous task has ended, so that its blocked messages wait only for a worker.
+        """
         batch = self._next_batch
         key = self._released_keys.popleft()
         blocked = self._blocked_by_key[key]
@@ -350,6 +356,7 @@ class Schedule(Generic[M]):
         """Split a batch between two keys. If it has only one key, keep its first half and block the rest again."""
         keys = task.keys
         middle = (len(keys) + 1) // 2
+        # The halves may run concurrently, so messages with the same ordering key must stay in one half.
         shared_keys = set(keys[:middle]).intersection(keys[middle:]) - {None}
         if not shared_keys:
             halves = [slice(middle), slice(middle, None)]

@@ -29,6 +29,7 @@ def exit_hooks_after_sigterm(control: Control) -> Iterator[None]:
     try:
         yield
     finally:
+        # Only the last loop that is running under the handler shuts the process down.
         handler: object = signal.getsignal(signal.SIGTERM)
         # The default SIGTERM action does not terminate PID 1 in a container.
         if (

@@ -120,6 +120,7 @@ class TaskPool(Pool[M]):
         self._loop_wakeup.notify()
 
     async def _run_worker(self) -> None:
+        """Run one asyncio worker: take tasks from the schedule and call the handler, until the pool stops."""
         task = None
         try:
             CURRENT.set(self.control)
@@ -151,6 +152,7 @@ class TaskPool(Pool[M]):
                 if self._end_attempt(task, is_done):
                     self._worker_wakeup.notify_all()
         except BaseException as error:  # the caller raises it
+            # Cancellation is not an error if closing the pool caused it.
             self.control.stop(None if self._is_closed and isinstance(error, asyncio.CancelledError) else error)
             if isinstance(error, KeyboardInterrupt | asyncio.CancelledError):
                 self.close()
@@ -164,6 +166,7 @@ class TaskPool(Pool[M]):
             self._loop_wakeup.notify()
 
     async def _run_attempt(self, task: Task[M], handler: Callable[[Any], object]) -> bool | None:
+        """Call the handler once. Return `True` if the task is done, `False` if it failed, or `None` to retry it."""
         messages = task.messages
         CURRENT_MESSAGES.set(messages)
         if task is self.schedule.isolated_task:
@@ -171,6 +174,7 @@ class TaskPool(Pool[M]):
 
         call = self._meter.begin(messages)
         try:
+            # The handler gets a copy of the list, which it may change.
             await await_for(handler(messages[:] if self._is_batched else messages[0]))
         except BaseException as error:  # it may belong to the message
             self._meter.end(call, has_failed=True)

@@ -58,6 +58,11 @@ class ThreadPool(Pool[M]):
             self._worker_wakeup.notify_all()
 
     def _run_worker(self) -> None:
+        """Run one worker thread: take tasks from the schedule and call the handler, until the pool stops.
+
+        `is_done` is `True` after a success, `False` after a permanent failure, and `None` if the task must be retried.
+        `complete` runs a coroutine synchronously, so that threads can share code with the asyncio pool.
+        """
         CURRENT.set(self.control)
         handler = traced(self.rules.handler, self.outcomes.client_identity, is_async=False)
         outcomes = self.outcomes

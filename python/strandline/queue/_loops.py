@@ -115,6 +115,7 @@ def _has_finished(caller: _Caller, frame: FrameType, job: QueueMessage) -> bool:
     instructions, request_index = _locate_instruction(caller.code, caller.offset)
     _, current_index = _locate_instruction(caller.code, frame.f_lasti)
 
+    # The message must have been requested by a `for` loop (FOR_ITER) or an `async for` loop (GET_ANEXT).
     if instructions[request_index].opname == "FOR_ITER":
         # Since Python 3.12, an exhausted loop jumps to an `END_FOR`, and may drop its iterator after that.
         loop_ends = [
@@ -131,10 +132,11 @@ def _has_finished(caller: _Caller, frame: FrameType, job: QueueMessage) -> bool:
     ):
         return False
 
+    # A `break` or `return` pops the loop's iterator from the stack.
     # Dropping a call's result, or leaving a `with` around the loop, may free a traceback that owns the iterator.
-    if instructions[current_index].opname not in ("POP_TOP", "POP_ITER") or instructions[
-        current_index - 1
-    ].opname.startswith(("CALL", "YIELD_FROM")):
+    if instructions[current_index].opname not in ("POP_TOP", "POP_ITER"):
+        return False
+    if instructions[current_index - 1].opname.startswith(("CALL", "YIELD_FROM")):
         return False
     return _line_number(caller.code, frame.f_lasti) >= _line_number(caller.code, caller.offset)
 

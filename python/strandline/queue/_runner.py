@@ -71,8 +71,10 @@ class QueueRunner(Runner[QueueMessage]):
                 # The broker does not lock messages far beyond a slow one, so more may arrive once it finishes.
                 is_past_idle_timeout = not await pool.wait(pool.is_idle)
             elif job._is_last and self.dead_letters is not None:
+                # This is the message's last delivery. Dead-letter it now, because another crash would lose it.
                 await self._give_up_untried(job)
             elif job._is_suspect:
+                # It has used half of its deliveries and may be crashing workers, so run it apart from other messages.
                 pool.add_isolated(job)
                 await self._wait_until_acknowledged(job)
             else:
