@@ -42,7 +42,8 @@ class ChunkFile:
         encoded = sink.getvalue()
 
         # A mapping must start at a multiple of the allocation granularity.
-        offset = self._end + -self._end % mmap.ALLOCATIONGRANULARITY
+        padding = -self._end % mmap.ALLOCATIONGRANULARITY
+        offset = self._end + padding
         self._file.seek(offset)
         written = 0
         with explaining_write_errors():

@@ -98,7 +98,7 @@ class Database:
     """A DuckDB connection and the temporary file that stores its tables."""
 
     def __init__(self) -> None:
-        """Create the file."""
+        """Open a DuckDB connection, and attach a temporary database file for the query's inputs."""
         self._changed_rows = 0
         self._name_counter = itertools.count()
         self._undeleted_spill_files: list[Path] = []
@@ -112,6 +112,7 @@ class Database:
 
             config: Any = {
                 "python_enable_replacements": False,
+                # Parallel floating-point sums differ between runs, so each refresh would rewrite every row.
                 "threads": 1,
                 "temp_directory": str(directory / "spilled"),
             }
@@ -124,6 +125,7 @@ class Database:
             file = directory / "inputs.duckdb"
             literal = str(file).replace("'", "''")
             self.connection.execute(f"ATTACH '{literal}' AS {quoted(_FILE)} (RECOVERY_MODE 'no_wal_writes')")
+            # DuckDB keeps the file open. Unlinking it now frees its space even if the process is killed.
             _try_unlink(file)
 
             self._resources = stack.pop_all()
@@ -187,6 +189,7 @@ class Database:
 
         with pa.memory_map(str(path)) as file:
             mapped = pa.ipc.open_stream(file).read_all()
+        # A mapping outlives its file's name. Where a mapped file cannot be deleted, retry on the next spill.
         self._undeleted_spill_files = [
             spilled for spilled in (*self._undeleted_spill_files, path) if not _try_unlink(spilled)
         ]

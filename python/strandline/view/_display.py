@@ -63,6 +63,7 @@ class ResultDisplay:
         self._page = f"{html_table(_with_readable_floats(rows))}<p>{caption}</p>"
         self._shown_version = version
 
+        # Throttle rereads of a large result in proportion to the time that this one took.
         if count > _LARGE_RESULT:
             self._next_read_at = monotonic() + _REST_FACTOR * (monotonic() - started_at)
         return self._page

@@ -63,6 +63,7 @@ def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> Unsta
     for index, token in enumerate(tokens):
         name = token.text.lower()
         previous = tokens[index - 1].text.lower() if index else ""
+        # After a dot or AS, a word such as `current_date` is a column name or an alias.
         if name in _CLOCK_KEYWORDS and previous not in (".", "as"):
             clock = name
 

@@ -85,7 +85,10 @@ def declared(by: list[str], types: Mapping[str, str], input_columns: Mapping[Nam
 
 
 def obstacle(read: syntax.Reads, calls: UnstableCalls, known_tables: Collection[Name]) -> str | None:
-    """Return why the query's syntax rules out derived groups, if it does."""
+    """Return why the query's syntax rules out derived groups, if it does.
+
+    With derived groups, a view uses its GROUP BY columns to recompute only the groups whose input rows changed.
+    """
     if len(read.trees) != 1 or read.trees[0]["type"] != "SELECT_NODE":
         return "the query is not a single SELECT"
 
@@ -168,6 +171,8 @@ class Deriver:
         """
         table = candidates(self._select)[name]
         equivalents = self._equivalent_columns(table)
+        # Keep the SELECT items that can be computed from this table alone, after replacing other tables' join columns
+        # with this table's. A row's group is the hash of those items.
         items = [(column, item) for column, item in self._select_items() if columns is None or column in columns]
         items = [(column, self._substitute_columns(_without_schema(item, name), equivalents)) for column, item in items]
         items = [(column, item) for column, item in items if self._uses_only(item, table)]
@@ -244,6 +249,7 @@ class Deriver:
         source = self._select["from_table"]
         preserved = set(map(_alias_of, _preserved_tables(source)))
 
+        # Build a graph of join equalities. On the nullable side of an outer join, an equality need not hold.
         neighbors: dict[_Column, list[_Column]] = {}
         for left, right in self._equalities(source):
             if left is None or right is None or not {left.alias, right.alias} <= preserved:
@@ -252,6 +258,7 @@ class Deriver:
                 neighbors.setdefault(left, []).append(right)
                 neighbors.setdefault(right, []).append(left)
 
+        # Equality is transitive, so traverse the graph from the columns of `table`.
         equivalents = {column: column for column in neighbors if column.alias == _alias_of(table)}
         pending = list(equivalents)
         while pending:
@@ -275,6 +282,7 @@ class Deriver:
                 continue
             column = self._resolve_column(self._select["from_table"], names.lowered(node["column_names"]))
             if column is not None and (equivalent := equivalents.get(column)) is not None:
+                # Parse a cast to the original column's type, and overwrite the node with it in place.
                 query = f"SELECT CAST({quoted(equivalent.alias, equivalent.name)} AS {column.type})"
                 [cast] = syntax.reads(duckdb, self._connection, query).trees[0]["select_list"]
                 del node["column_names"]
@@ -287,6 +295,7 @@ class Deriver:
         others = [other for other in _tables(source) if other is not table]
         uses_table = False
 
+        # A reference is a dotted name. Its first part is a table alias, or else an unqualified column.
         for first, *rest in _references(item):
             if rest and first == _alias_of(table):
                 uses_table = True

@@ -94,7 +94,10 @@ class Input(ABC):
         return any(ranges.get(partition, (0, 0))[1] < end for partition, (_, end) in self._log_ranges.items())
 
     def update(self, log: NativeScan, wanted: Collection[str] | None, *, must_load: bool = False) -> None:
-        """Catch up with the log, keeping the `wanted` columns."""
+        """Catch up with the log, keeping the `wanted` columns.
+
+        New records are applied incrementally if possible. Otherwise, or with `must_load`, the whole input is reloaded.
+        """
         self.has_changed = False
         records, since = self.source.since_start(log)
         can_advance = not must_load and not self._must_load(Scan(log))
@@ -103,6 +106,7 @@ class Input(ABC):
 
         if self.was_loaded:
             started_at = monotonic()
+            # Mark the input as not loaded, so that the next update starts over if this load fails.
             self._topic_id = None
             self._load(records, wanted, is_thorough=must_load)
             self.has_changed = True
@@ -122,12 +126,14 @@ class Input(ABC):
         for partition, first, end in records.ranges:
             known_first, known_end = self.ranges.get(partition, (first, first))
             if first < known_first:
+                # The range starts before the loaded rows, which cannot be fixed by appending.
                 return False
             if first > known_first:
                 moved_starts[partition] = first
             if max(first, known_end) < end:
                 new_ranges.append((partition, known_end, end))
 
+        # `since` is a start time, which can expire rows even if no offset has changed.
         if not new_ranges and not moved_starts and since is None:
             return True
 
@@ -137,6 +143,7 @@ class Input(ABC):
         except errors.InvalidRecordError as error:
             self.decoding_error = str(error)
             return False
+        # The rows are too large for a DuckDB table, so reload them into a file that is streamed to DuckDB.
         except RowsTooLarge:
             self._start_streaming()
             return False
@@ -187,6 +194,7 @@ class Input(ABC):
         self._append(records)
 
     def _append(self, records: NativeScan) -> None:
+        """Decode records and append their rows, in chunks of about `_APPEND_BYTES`."""
         count = 0
         pending = []
         pending_bytes = 0
@@ -203,6 +211,7 @@ class Input(ABC):
             self.rows.append(pa.Table.from_batches(pending))
 
         self.has_changed |= count > 0
+        # A keyed input has already indexed and counted these records, when it read their keys.
         if not self.source.is_keyed:
             self.rows.index.append(count)
             self.read_count += count
@@ -259,11 +268,16 @@ class LatestRecords(Input):
         self._store_rows(_added_records(records, index.commit()), wanted, is_thorough=is_thorough)
 
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
+        """Apply the `new` records to a keyed input, and expire the rows before the offsets in `starts`.
+
+        Raises `Outgrown` if the input must be reloaded instead. The index has one head per key, including deleted keys.
+        """
         index = self.rows.index
         if index.head_count() > 4 * max(self._loaded_heads, len(index)) + _TOLERATED_TOMBSTONES:
             # A reload forgets the tombstones that compaction has removed from the topic.
             raise Outgrown
-        if self._read_keys(new) and self.source.is_compacted():
+        has_offset_gaps = self._read_keys(new)
+        if has_offset_gaps and self.source.is_compacted():
             # Compaction has reached the new records, so it may have removed tombstones that were never read.
             raise Outgrown
 

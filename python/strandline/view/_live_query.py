@@ -81,6 +81,7 @@ class LiveQuery:
             raise
 
     def _resolve_tables(self, spec: QuerySpec, pause: Callable[[float], object]) -> None:
+        """Parse the query, and create an input for each topic, job table or scan that it reads."""
         client = self._client
         connection = self.database.connection
         read = self.read = syntax.reads(duckdb, connection, spec.text)
@@ -107,6 +108,7 @@ class LiveQuery:
 
         for name, table in resolved.keyword_tables.items():
             if not isinstance(table, Scan):
+                # A DataFrame never changes, so it needs no input that follows a topic.
                 connection.register(names.own_name(name), table)
             elif name in used:
                 headers = query_columns.headers_of_given_scan(name, resolved, read, column_names)
@@ -242,6 +244,7 @@ class LiveQuery:
             with self._waiting_for_columns(), self.database.rolled_back():
                 return run()
         except duckdb.BinderException:
+            # Reload the inputs with all their columns.
             self._wanted_columns = None
             self.update(must_load=True)
 

@@ -75,6 +75,7 @@ class MicroBatchLoop:
         context = self._context
         while True:
             try:
+                # Run a refresh, if one is due.
                 self.take()
                 self._output.check_readable()
                 self._reporter.note_success()
@@ -87,11 +88,13 @@ class MicroBatchLoop:
                 self._show_wait(f"an input: {error}")
 
             if not context.has_begun() or context.until is not None:
+                # Make the result visible to readers before the caller, who waits for the start or the end, continues.
                 self.settle()
             self._reporter.note_begun()
             if context.until is not None:
                 return
 
+            # Pause between refreshes to limit CPU usage. Otherwise, wait for new records.
             if seconds := self._pace.rest(monotonic()):
                 context.pause_while_idle(seconds)
             else:
@@ -140,18 +143,20 @@ class MicroBatchLoop:
             self.check()
 
     def _refresh(self, started_at: float, *, is_full: bool) -> None:
+        """Read new input, and refresh the result: only the changed groups if possible, and otherwise in full."""
         self._query.update()
         for warning in self._type_changes.detect(self._query):
             LOG.warning("%s: %s", self._reporter.title, warning)
 
         if not is_full and self._refresh_groups():
-            self._pace.note_micro_batch(started_at, monotonic(), None)
+            self._pace.note_micro_batch(started_at, monotonic(), whole_query=None)
             return
 
         query_started_at = monotonic()
         try:
             result = self._verified_full_result() if self._needs_full_refresh and self._spec.by else self._query.whole()
         except duckdb.BinderException as error:
+            # A changed column type is a likely cause, so add those warnings to the error.
             raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current_warnings])) from None
         duration = monotonic() - query_started_at
 
@@ -170,7 +175,9 @@ class MicroBatchLoop:
             groups, result = refreshed
             changes = self._output.kept_result.changes(results.encoded(result, self._spec.key), groups)
         except (duckdb.Error, ValueError, pa.ArrowException) as error:
+            # Stopping the run interrupts the query. In that case, this raises the stop instead of the error.
             self._context.pause(0)
+            # Only groups that the view derived itself have a fallback. The user declared those in `by`.
             if self._spec.by:
                 raise
             # If the full query fails too, its error is the one to report.
@@ -190,12 +197,15 @@ class MicroBatchLoop:
         self._refresher.disable(reason)
 
     def _write_full_result(self, result: Result) -> None:
+        """Write the difference between a full result and the stored one, and commit it."""
         try:
             self._refresher.plan(result)
+            # Only a continuous run has later incremental refreshes, which need each row's group.
             if self._context.until is None:
                 self._refresher.take_touched_groups()
                 result = self._refresher.with_groups(result)
         except duckdb.Error as error:
+            # Stopping the run interrupts the query. In that case, this raises the stop instead of the error.
             self._context.pause(0)
             if self._spec.by:
                 raise
@@ -244,6 +254,8 @@ class MicroBatchLoop:
         full_result = self._query.whole()
         difference = results.first_difference(self._output.kept_result.rows(), self._encode_result(full_result))
         if difference is not None:
+            # If the view derived the groups, it stops using them. If the user declared them with `by`, the declaration
+            # is wrong, so the view fails after correcting its result.
             if not self._spec.by:
                 self._fall_back_to_full_refresh("an incremental refresh disagreed with the full query", difference)
             self._write_full_result(full_result)

@@ -25,7 +25,10 @@ class Ordering(NamedTuple):
 
 
 def ordering_of(connection: Any, query: str, read: syntax.Reads, columns: list[str]) -> Ordering:
-    """Return the order of a query whose result has these columns."""
+    """Return the order of a query whose result has these columns.
+
+    At the first ORDER BY term that is not a result column, return the keys so far along with that term's SQL.
+    """
     statement = read.trees[-1] if read.trees else _last_statement(connection, query)
     if statement is None:
         return Ordering([], "in its last statement")
@@ -77,6 +80,7 @@ def _columns_of(connection: Any, expression: Node, statement: Node, columns: lis
         # This is how DuckDB represents ORDER BY ALL.
         matches = columns
     elif text.removeprefix("#").isdecimal():
+        # A one-based position, as in ORDER BY 2 or ORDER BY #2.
         matches = [columns[int(text.removeprefix("#")) - 1]]
     elif named and len(reference) == 1:
         matches = named

@@ -41,9 +41,11 @@ class ResultTopic:
         self._spec = spec
         self._log = log
 
+        # The topic may have been deleted, so discard what the log knows about it.
         log.forget(spec.name)
         log.create(spec.name, partitions=1, configs=CONFIGS)
         log.check_compacted(spec.name)
+        # Wait until earlier commits are visible, so that the rows read below are complete.
         log.settle(spec.name)
         self._upgrade_configs()
 

@@ -189,6 +189,7 @@ class Refresher:
             return None
 
         grouped = self.grouping.inputs
+        # A change in an input that is not split into groups can affect any group.
         if any(query.inputs[name].has_changed for name in query.inputs.keys() - grouped.keys()):
             return None
 
@@ -197,6 +198,7 @@ class Refresher:
             index = query.inputs[name].rows.index
             max_rows = min(_MAX_ROWS, max(_FEW_ROWS, _MAX_SHARE * len(index)))
             if index.count_group_rows(groups) > max_rows:
+                # With this many affected rows, an incremental refresh is not worthwhile.
                 return None
 
         query.gather(grouped, groups)
@@ -249,6 +251,7 @@ class Refresher:
             return WholeAndHalves(whole, [])
 
         lower, upper = map(self.with_groups, halves)
+        # Group hashes are unsigned, but `integer` builds an int64, so pass the same bits as a signed value.
         signed_middle = middle - 2**64 if middle >= 2**63 else middle
         bound = integer(signed_middle).cast(pa.uint64(), safe=False)
         lower = lower.filter(pc.less_equal(lower.groups, bound))

@@ -80,6 +80,7 @@ def encoded(result: Result, key: list[str]) -> pa.Table:
 
     distinct = RowIndex()
     distinct.apply(keys)
+    # The index has one head per distinct key.
     if distinct.head_count() < len(keys):
         counts = pc.value_counts(keys)
         duplicate_keys = counts.filter(pc.greater(counts.field("counts"), 1)).field("values")
@@ -116,6 +117,7 @@ class KeptResult:
         replaced = table.live_rows() if groups is None else table.index.group_rows(groups)
         old = table.store.take(replaced)
 
+        # For each new row: the stored row with the same key, and that row's position among the replaced rows.
         matches = table.index.find(new["key"])
         positions = table.live_positions(matches) if groups is None else pc.index_in(matches, replaced)
         if positions.null_count > matches.null_count:
@@ -124,6 +126,7 @@ class KeptResult:
 
         is_changed = pc.not_equal(old["value"].take(positions), new["value"]).fill_null(TRUE)
         deleted_keys = old["key"].slice(0, 0)
+        # A replaced row that no new row matches has been deleted.
         if len(matches) - matches.null_count < len(replaced):
             deleted_keys = old["key"].filter(pc.invert(pc.is_in(replaced, matches)))
         return Changes(is_changed, new.filter(is_changed), deleted_keys)

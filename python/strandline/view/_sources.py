@@ -167,6 +167,7 @@ class TopicSource(Source):
 
         key_format, value_format = scan.formats
         has_key = any(content == "key" for _, content in self.shape.columns)
+        # Format detection also yields "binary" for a part that has only been null, so note those parts.
         binary_parts = []
         if has_key and key_format == "binary":
             binary_parts.append("key")

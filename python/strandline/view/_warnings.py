@@ -70,6 +70,7 @@ class TypeChanges:
         return [warning for warning in self.current_warnings if warning not in reported]
 
     def _compare_types(self, table: str, query_input: Input, used: frozenset[str] | None) -> dict[str, str]:
+        """Warn about columns that were numeric or temporal and have become text. Return the kinds to expect next."""
         source = query_input.source
         is_inferred = isinstance(source, TopicSource) and source.is_inferred
         fields = [field for field in query_input.schema if field.name not in (PARTITION, OFFSET, TIMESTAMP)]
@@ -84,6 +85,7 @@ class TypeChanges:
                 expected[path] = "numeric" if _is_numeric(data_type) else "temporal"
             elif path in previous and data_type in _TEXT_TYPES:
                 self.current_warnings.append(_became_text(table, path, previous[path], is_inferred=is_inferred))
+                # Removing the offending rows can restore an inferred type, so keep expecting it.
                 if is_inferred:
                     expected[path] = previous[path]
                     query_input.has_degraded_types = True

@@ -43,13 +43,14 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
     stale_tables: set[Name] = set()
     next_stale_check = monotonic()
 
-    with closing(LiveQuery(client, spec, [], time.sleep)) as query:
+    with closing(LiveQuery(client, spec, by=[], pause=time.sleep)) as query:
         while True:
             if monotonic() >= next_stale_check:
                 stale_tables = stale.warn(client, _job_tables(query), query.known_topics, stale_tables)
                 next_stale_check = monotonic() + _STALE_CHECK
 
             started_at = monotonic()
+            # An input that is not available yet is retried on the next pass.
             with suppress(LacksRecords, NotReady):
                 if query.poll() or pace.is_whole_due(started_at):
                     query.update()
