@@ -65,6 +65,7 @@ class DeltaTarget(Target):
             raise ValueError(f"table {spec.target} is partitioned by {store.partition_columns}: {advice}")
 
         if startup == "position":
+            # After `reset(start=...)`, the requested offsets override those in the table.
             cursor.positions = cursor.rewound(dict.fromkeys(partitions, 0) | from_saved(state["first"]))
         else:
             cursor.positions = cursor.rewound(saved)
@@ -73,6 +74,7 @@ class DeltaTarget(Target):
         state["unfinished"] = None
         has_new_failover = store.failovers(lineage) < len(lineage.failovers)
         if startup == "position" or cursor.positions != saved or has_new_failover:
+            # Commit the new offsets without any rows.
             self.write(None, state, cursor, cursor.positions)
 
     def _partitioning_source(self) -> str:
@@ -90,12 +92,16 @@ class DeltaTarget(Target):
     def _check_matches_checkpoint(
         self, state: ExportState, cursor: InputCursor, startup: Startup, offsets: dict[int, int]
     ) -> None:
-        """Check that the table, whose stored offsets are `offsets`, is consistent with the checkpoint."""
+        """Check that the table, whose stored offsets are `offsets`, is consistent with the checkpoint.
+
+        `startup` is "checkpoint" when resuming, "reset" after a reset, and "new" for the first run.
+        """
         target = self.spec.target
         saved_offsets = state.get("finished") or state["unfinished"] or state["offsets"]
         finished = cursor.rewound(from_saved(saved_offsets))
         is_behind = startup == "checkpoint" and bool(cursor.unread(finished))
         if not offsets and self._store.has_rows:
+            # The table has rows but none of this export's offsets. Without a key, exporting again would duplicate rows.
             is_first_use = startup != "checkpoint" or state["target"] != target
             if is_first_use and startup != "reset" and not self.spec.key:
                 self._check_not_exported(cursor)
@@ -108,6 +114,7 @@ class DeltaTarget(Target):
 
         checkpointed = from_saved(state["offsets"])
         is_ahead = any(offset > checkpointed.get(partition, 0) for partition, offset in offsets.items())
+        # A table that is ahead of the checkpoint must have been written from the same records as this cluster has.
         if is_ahead and startup == "checkpoint" and not cursor.has_failed_over:
             cursor.checked_log()
             if self._store.mark("digest") not in (None, cursor.fingerprint(offsets)):
@@ -177,10 +184,13 @@ class DeltaTarget(Target):
             self._warn_of_foreign_change()
 
         last_records = cursor.last_records(ends)
+        # Marks are values stored in the Delta commit. The digests let a later run verify that the topic still has the
+        # same records at these offsets.
         marks = marks_for(cursor.lineage, ends, Contents.TOPIC, digest(last_records))
         marks["payload"] = _payload_digest(last_records)
         marks |= {f"end/{partition}": ends.get(partition, 0) for partition in cursor.known_ranges}
 
+        # Without rows there is no schema to create a table from, so only an existing table gets the offsets.
         if rows is None:
             if not is_blank:
                 store.append(None, marks)

@@ -42,6 +42,7 @@ class DeltaOptions:
         if self._allows_machine_identity or not self._target_url.scheme.startswith("s3"):
             return options
 
+        # The machine's identity is not allowed here, so keep deltalake from querying the instance metadata service.
         sdk_features = [name for name in _SDK_VARIABLES if name in os.environ]
         if _is_true(options, "aws_s3_express") and "aws_endpoint" not in options:
             sdk_features.append("aws_s3_express")

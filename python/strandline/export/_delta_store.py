@@ -214,6 +214,7 @@ class DeltaStore:
         if self._table is None or not self.has_rows:
             return False
 
+        # Walk the history from newest to oldest. A RESTORE undoes the commits after the version that it restores.
         last_relevant_version = self._table.version()
         with self._translate_errors():
             for commit in self._table.history():
@@ -223,6 +224,7 @@ class DeltaStore:
                 parameters = commit.get("operationParameters", {})
                 if commit.get(_AUTHOR) == self._spec.name:
                     if parameters.get("mode") == "Overwrite" and not parameters.get("predicate"):
+                        # This export replaced all rows, so earlier commits do not matter.
                         return False
                 elif commit.get("operation") == "RESTORE" and parameters.get("version") is not None:
                     last_relevant_version = int(parameters["version"])
@@ -251,7 +253,10 @@ class DeltaStore:
         self._write(empty_table(self.schema) if rows is None else rows, marks, mode="append", schema_mode="merge")
 
     def replace(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch], marks: Marks, *, is_keyed: bool) -> None:
-        """Create the table, or replace its rows, columns and partitioning, in one streaming commit."""
+        """Create the table, or replace its rows, columns and partitioning, in one streaming commit.
+
+        `marks` holds the export's offsets and digests, which are stored in the same commit.
+        """
         failures: list[Exception] = []
 
         def stream() -> Iterator[pa.RecordBatch]:
@@ -302,6 +307,7 @@ class DeltaStore:
         version = self._table.version()
 
         with self._translate_errors():
+            # A merge keeps all scanned rows in memory, so a table with large rows is overwritten by predicate.
             overwrite = plan_overwrite(self._table, rows, key)
         if overwrite is None:
             self._execute_merge(rows, key, marks)

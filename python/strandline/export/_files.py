@@ -146,6 +146,7 @@ def _has_linked(path: Path, content: bytes) -> bool:
             # absolute.
             os.link(f"/proc/self/fd/{descriptor}", path, src_dir_fd=descriptor, follow_symlinks=True)
         except OSError as error:
+            # An existing file counts as success, because a repeated micro-batch writes the same rows.
             return isinstance(error, FileExistsError)
     return True
 

@@ -73,7 +73,9 @@ class ParquetTarget(Target):
         last_file = max(batch_numbers, key=batch_numbers.__getitem__, default="")
         last_micro_batch = batch_numbers.get(last_file, 0)
 
+        # Micro-batch numbers jump at each failover, so a file's name shows how many failovers preceded it.
         cursor.lineage.check_failovers(spec.job, spec.target, last_micro_batch // MICRO_BATCHES_PER_FAILOVER)
+        # `step` is the checkpoint's last micro-batch number, and "position" means a start after `reset(start=...)`.
         if last_micro_batch > state["step"] and (cursor.has_failed_over or startup == "position"):
             # The user has chosen to keep these files, or the other site wrote them after the checkpoint was copied.
             state["step"] = last_micro_batch

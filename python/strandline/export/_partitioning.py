@@ -25,11 +25,13 @@ MEANS_NULL = "means null as a partition value"
 
 def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
     """Add a column for each `day` and `hour`, and check that each `partition_by` column can name a directory."""
+    # Internal columns have the prefix `OWN`.
     names = [name for name in rows.column_names if not name.startswith(OWN)]
     has_timestamps = TIMESTAMP in rows.column_names
     for part in spec.partition_by:
         column = part if isinstance(part, str) else part.column
         if isinstance(part, TimePart) and column == "timestamp" and column not in names and has_timestamps:
+            # No selected column has this name, so use the record timestamp.
             column = TIMESTAMP
         elif column not in names:
             raise ValueError(f"partition_by names {column!r}, but the columns are {', '.join(names)}")

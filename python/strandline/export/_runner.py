@@ -193,10 +193,12 @@ class ExportRunner(BaseRunner[JobStatus]):
         return JobStatus(lag=version.lag(bookmark_of(DeltaStore(self.spec), version)))
 
     def _topic_status(self) -> JobStatus:
+        """Return a topic export's lag, measured from where its next run would start."""
         state, startup = self._context.state_to_resume(FORMAT.last(self.job, self.client))
         lineage = lineage_of_topic(self.client, self.spec.topic)
         waits_for = None
         if not lineage.continues(state["id"]):
+            # The topic is not the one in the checkpoint, so report the lag that a reset would leave.
             waits_for = lineage.remedy(self.spec.topic)
             state = self._context.first_state(self._context.start_position)
 
@@ -212,6 +214,7 @@ class ExportRunner(BaseRunner[JobStatus]):
 
     def reset(self, start: Any, *, clear: bool) -> None:
         """Replace the checkpoint, which stops the run that owns it."""
+        # True for a view or captured table, false for a plain topic, and `None` if the source does not exist.
         is_table = None
         with suppress(errors.UnknownTopicOrPartitionError):
             is_table = table_source.is_table(self.client, self.spec.topic)
@@ -235,6 +238,7 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Discard the checkpoint, optionally clear the target, and commit `restart` if there is one."""
         saved = log.load() or {}
         layout = layout_of(saved)
+        # Discard the checkpoint before clearing, so that a crash cannot leave offsets for rows that are gone.
         if clear or restart is None:
             log.commit({"layout": layout})
             log.settle_all()

@@ -67,6 +67,7 @@ class TableMicroBatchLoop:
         self._check_may_overwrite(version)
         self._warn_of_new_source()
 
+        # The Delta table stores its own position. This first commit only takes ownership and reports progress.
         bookmark = bookmark_of(self._store, version)
         self._commit(version, dict.fromkeys(version.ends, 0) if bookmark is None else bookmark.offsets)
         self._log.settle_all()
@@ -131,10 +132,12 @@ class TableMicroBatchLoop:
             raise ValueError(f"{problem}: choose an empty target{alternative}")
 
     def _replicate(self, version: TableVersion, rows: TableRows) -> None:
+        """Bring the Delta table up to `version`, by merging the changes if possible and otherwise with a snapshot."""
         store = self._store
         store.reopen()
         self._check_may_overwrite(version)
 
+        # This is `None` if the changes since the table's stored position cannot be determined.
         changes = version.changes_since(self._trusted_bookmark(version, rows))
         if changes is not None and not changes.record_count:
             return

@@ -50,6 +50,7 @@ class TableRows:
             sql_type = converter.sql_type(version.table, name)
             storable = storable_type(name, sql_type)
             is_text = version.table.schema.field(name).type == pa.string()
+            # Cast a type that Delta cannot store, and a non-text type whose values are carried as text.
             if storable != str(sql_type) or (is_text and storable != "VARCHAR"):
                 self._casts[name] = f"CAST(CAST({quoted(name)} AS {sql_type}) AS {storable})"
 
@@ -95,6 +96,7 @@ class TableRows:
         if self._storage_problem(column) is None:
             return
 
+        # Find the first invalid value by bisection: it ends the shortest prefix that cannot be stored.
         index = bisect_left(
             range(len(column)), True, key=lambda last: self._storage_problem(column[: last + 1]) is not None
         )

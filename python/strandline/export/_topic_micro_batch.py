@@ -89,7 +89,10 @@ class TopicMicroBatchLoop:
         return self._context.new_target(layout["format"]).has_exported_rows(self._context.new_cursor())
 
     def _adopt_state(self) -> None:
-        """Update the checkpoint for this run, this topic and this target."""
+        """Update the checkpoint for this run, this topic and this target.
+
+        After a failover, the saved offsets are rewound to those that exist in this cluster.
+        """
 
         def rewound(offsets: dict[str, int]) -> dict[str, int]:
             return to_saved(self._cursor.rewound(from_saved(offsets)))
@@ -104,6 +107,7 @@ class TopicMicroBatchLoop:
         state["unfinished"] = state["unfinished"] and rewound(state["unfinished"])
         state["backfill"] = rewound(state.get("backfill", {}))
 
+        # These fields are left by a reset, and apply only to the first run after it.
         state.pop("is_reset", None)
         state.pop("layout", None)
         self._advance_offsets(self._cursor.positions)
@@ -154,10 +158,12 @@ class TopicMicroBatchLoop:
     def run(self, arrivals: Arrivals) -> None:
         """Write micro-batches until the run is stopped, or has reached `until`."""
         context = self._context
+        # Called only for its checks of the log, so that a problem is raised before the run counts as started.
         self._unread_records()
         context.reporter.note_begun()
 
         if self._state["unfinished"] is not None:
+            # The last micro-batch was checkpointed, but its rows may not have been written completely.
             self._rewrite_last_micro_batch()
 
         if context.until is not None:
@@ -214,8 +220,10 @@ class TopicMicroBatchLoop:
             rows = self._prepare_rows(batch)
             rejected = self._send_rejected(records, batch)
 
+            # Checkpoint the micro-batch's range and number before writing, so that a restart repeats exactly this one.
             self._advance_offsets(batch.ends)
             state["unfinished"] = to_saved(dict.fromkeys(batch.ends, 0) | self._cursor.positions)
+            # Numbers jump at each failover, so that two sites never use the same file name.
             earlier_micro_batches = len(self._cursor.lineage.failovers) * MICRO_BATCHES_PER_FAILOVER
             state["step"] = max(state["step"], earlier_micro_batches) + 1
             self._commit()
@@ -261,7 +269,10 @@ class TopicMicroBatchLoop:
         self._cursor.check_tombstones(unseen, self._state["unread_since"])
 
     def _without_superseded(self, batch: MicroBatch, records: NativeScan) -> MicroBatch:
-        """Drop superseded records that would stop the export, or that a backfill would write over newer rows."""
+        """Drop superseded records that would stop the export, or that a backfill would write over newer rows.
+
+        A record is superseded if a later one has the same key. `batch.misfits` lists the invalid records.
+        """
         backfill = from_saved(self._state["backfill"])
         is_backfill = bool(self._cursor.unread(backfill))
         would_stop = batch.misfits.num_rows > 0 and self._spec.errors == "raise"
@@ -284,6 +295,7 @@ class TopicMicroBatchLoop:
 
     def _prepare_rows(self, batch: MicroBatch) -> pa.Table | None:
         """Return the rows that a micro-batch writes, and record their columns in the checkpoint."""
+        # `misfits` lists the invalid records, in order.
         if batch.misfits.num_rows and self._spec.errors == "raise":
             partition, offset, reason = (column[0].as_py() for column in batch.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
