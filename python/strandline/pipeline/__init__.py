@@ -549,6 +549,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         return self._preview_frames(preview.inputs_from_frames(self._spec, frames), frame, check)
 
     def _preview_frames(self, inputs: Inputs, frame: str | None, check: bool) -> Any:
+        """Run the preview, and return one DataFrame, or a dict by topic unless only the main output has a result."""
         from strandline.pipeline._preview import preview
         from strandline.pipeline._query import NO_TOPIC, to_frame
 
@@ -557,6 +558,7 @@ class Pipeline(BaseJob[PipelineStatus]):
             raise ValueError(message)
         if frame is None and self._spec.sql is not None:
             frame = next(name for name in ("polars", "pandas", "pyarrow") if find_spec(name))
+        # A query function's results default to the DataFrame type of its first input.
         kind = frame or next(iter(self._kinds.values())).replace("lazy", "polars")
 
         tables = preview(self._spec, self._query(), inputs, check)
@@ -647,6 +649,7 @@ class Pipeline(BaseJob[PipelineStatus]):
 
             # Save the output topics so that a later reset can clear them, even if only the query function names them.
             state["written"] = sorted(outputs)
+            # Commit only the new checkpoint, without results, rejected rows, offsets or watermarks.
             writer.write_micro_batch([], [], state, {}, {})
 
             # The commit made the changelog records obsolete, so failing to delete them is harmless.

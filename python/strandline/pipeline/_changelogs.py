@@ -73,6 +73,7 @@ class Changelog:
         offsets = self.topic.scan(columns=["offset"])
         self.lineage = lineage_of(writer.client, offsets)
         first, end = offsets._ranges[0]
+        # Without a checkpoint, any existing records are obsolete, so the valid rows start at the end of the log.
         self.first_offset: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
         if saved is None:
             return

@@ -67,6 +67,7 @@ def _row_slices(call: Call, count: int) -> list[Call]:
 
 
 def _window_slices(query: Query, call: Call, count: int) -> list[Call]:
+    """Split a query call at window boundaries into up to `count` smaller calls, with similar numbers of windows."""
     spec = query.spec
     tables = [table for parts in call.rows.values() for table in parts]
     if spec.sessions is None:
@@ -79,6 +80,7 @@ def _window_slices(query: Query, call: Call, count: int) -> list[Call]:
     calls = []
     for start, end in itertools.pairwise(cuts):
         sliced = call.part(spec, start, end)
+        # Omit empty slices, unless the query asks for empty windows.
         if query.wants_windows or sliced.in_windows() or (not spec.has_margins and sliced.count):
             calls.append(sliced)
     return calls
@@ -228,6 +230,7 @@ class BatchingCheck:
         """Resume from `saved`, an earlier result of `state()`. If the query has changed, it is checked again."""
         self.query = query
         self._digest = _digest_of(query.spec.query)
+        # `saved` is the query's digest, the row count that has passed, and optionally a dict of further state.
         if not saved or saved[0] != self._digest:
             saved = [self._digest, 0]
 
@@ -259,6 +262,7 @@ class BatchingCheck:
         if self._has_warned or self._passed >= CHECKED_ROWS or not results or not self._may_repeat:
             return
 
+        # The first calls of an unwindowed query may be too small to split, so SQL is checked on accumulated rows.
         whole = self._accumulate(call) if spec.grid is None and spec.sql is not None else call
         if whole.count < min(CHECKED_ROWS, max(2, 4 * self._passed)):
             return
@@ -302,6 +306,7 @@ class BatchingCheck:
             return
 
         def compare() -> str | None:
+            """Return a warning if the results depend on hidden state rows, that is, those of keys outside the call."""
             sample = _sampled(spec, call)
             given, with_hidden = state_store.with_hidden_rows(sample, empty, _HIDDEN_ROWS)
             hidden_states = [name for name in given if len(given[name]) < len(with_hidden[name])]

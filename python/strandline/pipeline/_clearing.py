@@ -23,6 +23,7 @@ _POLICY_ATTEMPTS = 100
 
 def clear_outputs(writer: MicroBatchWriter, outputs: list[str], saved: PipelineState) -> None:
     """Delete all records in these topics. If a topic policy forbids that, send a tombstone for each key instead."""
+    # Look for other producers' records first, because deleting removes the evidence.
     shared = [topic for topic in outputs if _may_have_foreign_records(writer, topic, saved)]
 
     restricted = []
@@ -75,6 +76,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
         return True
 
     admin = client.admin()
+    # In DeleteRecords, the offset -1 means the high watermark.
     ends = {(topic, partition): -1 for partition in topics.ends(client.topic(topic))}
     try:
         configs = client.topic(topic).configs()

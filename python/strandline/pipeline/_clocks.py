@@ -113,7 +113,11 @@ class PartitionClocks:
         return self._windows.held_bytes > self._spec.memory // 8
 
     def awaits_idle_timeout(self, *, has_moved: bool) -> bool:
-        """Return whether open windows are only waiting for a partition without new rows to become idle."""
+        """Return whether open windows are only waiting for a partition without new rows to become idle.
+
+        With `has_moved`, this also holds if those partitions are already idle, because their clocks may advance
+        further.
+        """
         tracker = self.idle_tracker
         if tracker is None or not self._windows.waiting:
             return False

@@ -66,6 +66,7 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     scanned_count = table.num_columns
     time_sources = [spec.rows[name].time_source] if name in spec.rows else []
     session_sources = spec.session_sources(name)
+    # Extract the nested fields that the options name into temporary top-level columns.
     table = _with_paths(table, [*time_sources, *session_sources, *(columns or {}).values()])
     path_columns = table.column_names[scanned_count:]
 
@@ -82,6 +83,7 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     else:
         table = _with_merge_time(name, spec.rows[name], table, lacks_fields)
 
+    # Apply `columns=`, which selects and renames, and drop the temporary columns.
     sources = {target: target for target in table.column_names if target not in path_columns}
     if columns is not None:
         internal = {target: target for target in sources if target.startswith(INTERNAL_PREFIX)}
@@ -89,6 +91,7 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     if columns is not None or path_columns:
         table = table.select(list(sources.values())).rename_columns(list(sources))
 
+    # Keep the original strings of a time column that was parsed.
     for column, source in sources.items():
         if source in time_texts:
             table = table.append_column(TEXT + column, time_texts[source])
@@ -111,6 +114,7 @@ def _with_event_time(name: str, rows: Rows, table: pa.Table, path_columns: list[
     """Add `TIME` for a windowed pipeline."""
     column = _required_column(name, table, rows.time_source, "to use as its event time", lacks_fields)
     if column is None:
+        # No record has had any fields yet, so there is no time column to read.
         return _TimedRows(table.append_column(TIME, _times(name, table, None, rows.unit)), {})
 
     texts = {}
@@ -123,6 +127,7 @@ def _with_event_time(name: str, rows: Rows, table: pa.Table, path_columns: list[
         )
 
     table = table.append_column(TIME, _times(name, table, column, rows.unit))
+    # `TIME` is rounded to milliseconds, so also keep the original values.
     if rows.unit is not None or column in path_columns:
         table = table.append_column(EXACT, table[column])
     return _TimedRows(table, texts)
@@ -167,13 +172,14 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
     """Warn if a value field is shadowed by a record metadata column, or could be mistaken for `window_end`."""
     selection = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
     sql = spec.sql if selection is None else None
-    used = sql.words if sql is not None else {*(selection or {}).values()} or {*columns}
+    # The names that the query may use: the words of its SQL, or else the selected columns, or else all columns.
+    used_names = sql.words if sql is not None else {*(selection or {}).values()} or {*columns}
     is_windowed = name in spec.rows and spec.window is not None
     uses_record_time = is_windowed and spec.rows[name].time_source == "timestamp"
 
     if is_windowed and spec.sessions is None and sql is not None:
         is_event_time = spec.rows[name].time_source == "window_end"
-        if "window_end" in columns and "window_end" in used and not is_event_time and not sql.reads_windows:
+        if "window_end" in columns and "window_end" in used_names and not is_event_time and not sql.reads_windows:
             message = f"the column window_end of input {name!r} is a field, not the end of its window"
             warnings.warn(f"{message}: omit or rename the field with columns=", stacklevel=1)
 
@@ -183,7 +189,7 @@ def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
         if column == "timestamp" and uses_record_time:
             message = f"the event time of input {name!r} is the record timestamp, not the value field named timestamp"
             warnings.warn(f'{message}: pass time="value.timestamp" to use the field', stacklevel=1)
-        elif column in used and (field not in used or (selection is None and spec.sql is None)):
+        elif column in used_names and (field not in used_names or (selection is None and spec.sql is None)):
             message = f"column {column} of input {name!r} is record metadata, not the value field named {column}"
             warnings.warn(f'{message}: refer to the field as "{field}", or rename it with columns=', stacklevel=1)
 
@@ -201,8 +207,9 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> _KeyedRows:
     keys = table[KEY]
     table_spec = spec.tables[name]
     is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
-    identity = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
+    key_bytes = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
 
+    # A null-typed column has never had a value, so treat it as missing.
     if column in table.column_names and pa.types.is_null(table[column].type):
         table = table.drop_columns(column)
     advice = f'give input {name!r} a key_format such as "int64"'
@@ -211,12 +218,13 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> _KeyedRows:
             raise PipelineError(
                 f"the keys of topic {table_spec.topic} are not text, and its values lack {column!r}: {advice}"
             )
-        return _KeyedRows(table.append_column(column, values), identity)
+        return _KeyedRows(table.append_column(column, values), key_bytes)
 
-    identity = pc.coalesce(identity, as_bytes(table[column])) if identity.null_count else identity
+    # A record without a key is identified by its key field. Conversely, a null field is filled from the record key.
+    key_bytes = pc.coalesce(key_bytes, as_bytes(table[column])) if key_bytes.null_count else key_bytes
     is_missing = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
     if not pc.any(is_missing).as_py():
-        return _KeyedRows(table, identity)
+        return _KeyedRows(table, key_bytes)
 
     keys = pc.if_else(is_missing, keys, None)
     kind = table[column].type
@@ -228,7 +236,7 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> _KeyedRows:
         # With `errors="null"`, convert the keys one at a time, so that only the invalid keys become null.
         values = _each_key_as(keys, kind)
     table = table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values))
-    return _KeyedRows(table, identity)
+    return _KeyedRows(table, key_bytes)
 
 
 def _each_key_as(keys: Any, kind: pa.DataType) -> Any:

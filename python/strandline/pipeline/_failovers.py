@@ -23,6 +23,7 @@ _WRONG_STATE = (
 
 def rewind(client: Connected, reporter: Reporter[Any], state: PipelineState, *, has_state_rows: bool) -> None:
     """Rewind the saved partitions of each input that has failed over since the checkpoint, and log a warning."""
+    # A new or reset checkpoint has no positions. Otherwise, "lanes" holds each input's saved partitions.
     if "windows" not in state:
         return
 

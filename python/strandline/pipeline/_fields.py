@@ -127,7 +127,11 @@ class GrownStruct(NamedTuple):
 
 
 def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> GrownStruct:
-    """Return the `joined` struct, subject to the limits on new fields."""
+    """Return the `joined` struct, subject to the limits on new fields.
+
+    `fixed` is the schema of the first sample, against which new fields are counted. The result includes the reason for
+    each limit that was reached.
+    """
     first_counts = {field.name: len([*paths([field])]) for field in fixed}
 
     def added_count(column: pa.Field) -> int:
@@ -227,6 +231,7 @@ def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
 
 
 def _converted(cells: Any, kind: pa.DataType) -> Any:
+    """Cast an array to a wider type, recursively. Missing struct fields become null."""
     if cells.type == kind:
         return cells
     if cells.null_count == len(cells):

@@ -43,6 +43,7 @@ def upstream_statuses(windows: Windows, upstreams: Mapping[str, Upstream]) -> di
     statuses: dict[PartitionId, UpstreamStatus] = {}
     for name, upstream in upstreams.items():
         buffers = {key: buffer for key, buffer in windows.buffers.items() if key[0] == name}
+        # Keys are `(input name, partition)`. A row beyond the upstream's end offset came from another producer.
         if not upstream.writers or any(
             buffer.last_row_offset >= upstream.end(key[1]) for key, buffer in buffers.items()
         ):
@@ -51,10 +52,12 @@ def upstream_statuses(windows: Windows, upstreams: Mapping[str, Upstream]) -> di
         has_time = upstream.has_time
         quiet = upstream.quiet
         if any(buffer.next_offset < upstream.end(key[1]) for key, buffer in buffers.items()):
+            # The upstream pipeline counts as quiet only once all of its output has been read.
             quiet = None
 
         max_clock = max(buffer.clock for buffer in buffers.values())
         if quiet is not None and (has_time or max_clock > NEVER):
+            # Follow the upstream's wall clock: directly if it shares our event time, and otherwise by its advance.
             max_clock = quiet.wall_time if has_time else max_clock + quiet.wall_time - quiet.watermark
 
         is_quiet = quiet is not None
@@ -127,6 +130,7 @@ class IdleTracker:
         self._polled_seconds += min(gap, self._max_gap)
         self._observed_at = now
 
+        # Where an upstream pipeline supplies the clock, it decides whether the partition is idle, with no timeout.
         upstream_quiet = {key: status.is_quiet for key, status in upstream_status.items() if status.has_time}
         self._update_quiet([key for key in self.windows.buffers if upstream_quiet.get(key, key in drained)])
         self.idle_partitions = [
@@ -166,6 +170,7 @@ class IdleTracker:
             )
 
     def _advance_all_clocks(self, upstream_status: Mapping[PartitionId, UpstreamStatus]) -> None:
+        """Advance the event-time clocks when every partition is idle, so that open windows can close."""
         windows = self.windows
         clocks = sorted({buffer.effective_clock for buffer in self.windows.buffers.values()})
         quiet_since = max(since for _, since in self._quiet_partitions.values())
@@ -174,13 +179,15 @@ class IdleTracker:
 
         if not self.follows_wall_clock:
             # A run with `until` ignores the wall clock, so only the slowest partitions advance, to the next clock.
-            local_target = clocks[:2][-1]
+            local_target = clocks[1] if len(clocks) > 1 else clocks[0]
         elif clocks[-1] == NEVER:
+            # No partition has had a row, so there is no event time to advance from.
             local_target = NEVER
         else:
             local_target = self._silence.highest_clock + round((self._polled_seconds - quiet_since) * 1000)
 
         targets = dict.fromkeys(windows.buffers, local_target)
+        # A partition that an upstream pipeline writes follows that pipeline instead of the local wall clock.
         targets |= {
             key: max(status.max_clock, clocks[-1] if status.may_follow else NEVER)
             for key, status in upstream_status.items()

@@ -51,6 +51,8 @@ class InputEnds:
 
                 buffer = self._windows.buffers[name, partition]
                 if buffer.next_offset < first:
+                    # Records that the pipeline needs were deleted. That is tolerable only if they merely fill a margin,
+                    # the rows that `before=` adds to a window.
                     problem = (
                         f"it needs offset {buffer.next_offset} of {rows.topic}-{partition}, whose log starts at {first}"
                     )
@@ -100,6 +102,7 @@ class InputEnds:
     def at_high_watermarks(self, ends: dict[PartitionId, int]) -> list[PartitionId]:
         """Return the partitions that have been read to their high watermarks. Raise if a log was truncated."""
         buffers = self._windows.buffers
+        # `checked_offset` is how far the pipeline had read before a restart, so the log must reach that far too.
         candidates = [
             key
             for key, buffer in buffers.items()

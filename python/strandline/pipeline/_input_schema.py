@@ -120,6 +120,7 @@ class InputSchema:
         has_same_format = (
             "value" not in self._undetected_parts and _saved_format(saved, "value") == self.options["value_format"]
         )
+        # Saved fields are valid only for the format and date parsing that produced them.
         if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
             saved = {}
         self.fields = _decode_schema(saved.get("fields")) if declared_schema is None else pa.schema(declared_schema)
@@ -179,9 +180,11 @@ class InputSchema:
             else:
                 detected = formats.of_auto(scan, part, self.options["errors"])
             if detected is None:
+                # There is nothing to detect the format from yet.
                 continue
 
             if part == "value" and detected in ("text", "binary"):
+                # A declared schema implies JSON values, even if some of them are malformed.
                 if self._is_declared:
                     detected = "json"
                 else:
@@ -295,6 +298,7 @@ class InputSchema:
         if not fractional:
             return
 
+        # Search the topic for integers that a float64 cannot represent, and leave those fields unchanged.
         for path, cells in self._leaf_values(self.fields, self._scan_topic):
             if path in fractional and _has_inexact_integer(cells):
                 fractional.remove(path)
@@ -387,9 +391,11 @@ class InputSchema:
         metadata_columns = [name for name in table.column_names if name in (*RECORD_COLUMNS, TOMBSTONE)]
         known = self.field_columns()
         scanned = table.schema
+        # Concatenating with empty tables orders the columns, adds the missing ones and unifies their types.
         table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
         self._warn_of_mixed_types(mixed_type_fields(known, scanned, table.schema))
 
+        # A field named like a metadata column is read as `value.NAME`, but is stored under its own name.
         unprefixed = {f"value.{name}": name for name in RECORD_COLUMNS}
         fields = [
             field.with_name(unprefixed.get(field.name, field.name))

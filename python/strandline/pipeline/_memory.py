@@ -154,6 +154,7 @@ class StateStore:
                     times = pa.repeat(integer(NEVER), rows.num_rows)
 
                 if has_keys:
+                    # Encode each row's key columns as a single binary value.
                     keys = identities(
                         self._cast_column(name, rows, column, f"input {input_name!r}") for column in key_columns
                     )
@@ -181,7 +182,13 @@ class StateStore:
         return _CallState(rows, spans)
 
     def _apply_result(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
+        """Store a call's result in a state, and advance the clock that expires its keys.
+
+        `given` holds the state rows that the call received, and `spans` the call's keys with their first and last
+        times.
+        """
         state = self.rows[name]
+        # The keys are null if the inputs lack the state's key columns.
         is_keyed = not spans[KEY].null_count
         changes = [] if result is None or not result.num_rows else [self._result_to_changes(name, result)]
         if changes and is_keyed and call.count:
@@ -208,6 +215,7 @@ class StateStore:
 
         marker = self.spec.tombstones_of(name)
         is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
+        # A result with only deletions needs only the key columns.
         needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
         if missing := [column for column in needed if column not in result.column_names]:
             raise PipelineError(

@@ -75,6 +75,7 @@ def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
     """Mark the field, or its nested fields, if they contain fractional values."""
     kind = field.type
     if (field.metadata or {}).get(b"ARROW:extension:name") == b"arrow.json":
+        # Match a JSON number with a decimal point or a negative exponent.
         has_fraction = pc.any(pc.match_substring_regex(cells, r"^-?\d+(\.|[eE]-)")).as_py()
         return _marked(field, _FRACTIONS) if has_fraction else field
     if not has(kind, pa.types.is_floating) and not has(kind, _has_scale):

@@ -65,11 +65,13 @@ def inputs_from_topics(spec: Spec, client: Connected, start: Any, end: Any) -> I
     # Ignore a checkpoint that cannot be resumed, because the reset that it requires discards the saved schemas.
     with suppress(UnknownTopicOrPartitionError, TopicAuthorizationFailedError, PipelineError):
         saved_inputs = resumable_state(spec, client, {**(FORMAT.last(spec.job, client) or {})}).get("inputs", {})
+        # Keep the schemas but not the topic IDs, so that a recreated topic can still be previewed.
         saved = {name: {**saved_input, "id": None} for name, saved_input in saved_inputs.items()}
 
     readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
     origin, ranges = first_ranges(spec, client, readers, resolve_start(spec, client, start), end)
     first_topic = readers[next(iter(spec.rows))].topic
+    # This is `end` as a timestamp, or `None` if it is not a time.
     end_time = first_topic.scan(end=end, columns=["offset"])._native.state()["times"][1]
 
     rows = {}
@@ -135,6 +137,7 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     internal = {
         PARTITION: pa.repeat(0, row_count),
         OFFSET: row_numbers(row_count),
+        # `NEVER` is the lowest time, so its negation keeps any start position from skipping these rows.
         STAMP: pa.repeat(-NEVER, row_count),
         ERROR: pa.nulls(row_count, pa.string()),
     }
@@ -210,6 +213,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     try:
         results = run(whole)
     except column_errors():
+        # The missing column may be a field that the schema sample did not contain, so search all records for it.
         if not search_all(reader.schema for reader in inputs.readers.values()):
             raise
         empty = {name: inputs.readers[name].empty() for name in spec.rows}

@@ -66,6 +66,8 @@ class ProgressReport:
         reason = wait.reason if wait else None
         closed = windows.closed or NEVER
         now = self._context.now()
+        # A new reason or a newly closed window restarts the stall timer. A wait is an obstacle if it blocks windows
+        # that the rows already received could otherwise close.
         if reason != self._stall.reason or closed != self._stall.closed:
             self._stall = _Stall(reason, closed, since=now)
         elif wait and wait.is_obstacle and self._context.until is None and now >= self._stall.since + STALL_SECONDS:

@@ -126,7 +126,16 @@ def to_table(
     is_json = value_format in (None, "json", "json-schema")
     converted: Any
     single_key = [*keys] if len(keys) == 1 else []
-    converted, json_columns = exported(frame, single_key, None, [*keys], [], is_json, value_format, is_for_query=True)
+    converted, json_columns = exported(
+        frame,
+        whole=single_key,
+        timestamp=None,
+        keys=[*keys],
+        values=[],
+        is_json=is_json,
+        value_format=value_format,
+        is_for_query=True,
+    )
     if polars is not None and isinstance(converted, polars.DataFrame):
         converted = converted.to_arrow(compat_level=polars.CompatLevel.oldest())
     table = as_table(converted)
@@ -273,6 +282,7 @@ class Query:
             ends = pc.add(bounds[1:], integer(spec.overlap)).cast(_instant(grid))
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
 
+        # Try without `window_end` first. If the query fails on a missing column, add it for this and all later calls.
         results = None
         may_use_end = spec.sql is None or "window_end" in spec.sql.words
         if not self._needs_window_end and spec.sessions is None:
@@ -340,9 +350,11 @@ class Query:
         """Keep the types that were guessed for the null-typed `parts` out of the results' registered schemas."""
         typed = {name for table in inputs.values() for name in table.column_names} - {path[1] for path in parts}
         for topic, table in results.items():
+            # Plain JSON has no registered schema.
             if (value_format := self.spec.inferred_format(topic)) == "json":
                 continue
 
+            # Find the result columns whose types are only guesses. SQL can be rerun with other types to identify them.
             if self.spec.sql is None or self.has_side_effects or value_format == "json-schema":
                 names = untyped.default_types(
                     table, parts, "pandas" in self.frame_kinds.values() and value_format == "avro"
@@ -416,6 +428,7 @@ class Query:
         return results
 
     def _results_to_tables(self, results: Any) -> dict[str, pa.Table]:
+        """Validate the query's return value, and convert it to an Arrow table for each output topic."""
         spec = self.spec
         is_exact = spec.sql is not None or not isinstance(results, Mapping)
         if not isinstance(results, Mapping):
@@ -431,7 +444,7 @@ class Query:
             if frame is not None:
                 what = f"the result for {topic}" if topic else "the result"
                 value_format = spec.inferred_format(topic)
-                tables[topic] = to_table(frame, what, spec.keys_of(topic), value_format, spec.sql is not None)
+                tables[topic] = to_table(frame, what, spec.keys_of(topic), value_format, is_exact=spec.sql is not None)
         _check_tombstones(spec, tables, is_exact)
         return tables
 
@@ -445,6 +458,7 @@ class Query:
         return query(*positional, **frames)
 
     def _run_sql(self, query: str | dict[str, str], inputs: dict[str, pa.Table]) -> Any:
+        """Run the SQL statement, or one for each output, in a DuckDB transaction that is always rolled back."""
         duckdb = needs("duckdb", "a SQL pipeline")
         if self._connection is None:
             self._connection = duckdb.connect()
@@ -452,11 +466,11 @@ class Query:
             self._connection.execute(f"SET TimeZone = '{zone or 'UTC'}'")
 
         kinds = self.spec.sql.kinds if self.spec.sql is not None else frozenset()
-        is_guarded = "ATTACH" in kinds and "TRANSACTION" not in kinds
+        forbids_attached_writes = "ATTACH" in kinds and "TRANSACTION" not in kinds
         # Use a transaction, so that objects that the SQL creates, such as macros, do not persist into the next call.
         self._connection.begin()
         try:
-            if is_guarded:
+            if forbids_attached_writes:
                 # A DuckDB transaction can write to only one database, so this write makes writes to attached databases
                 # fail.
                 self._connection.execute(f'CREATE TABLE memory.main."{INTERNAL_PREFIX}" (unused INTEGER)')
@@ -464,7 +478,7 @@ class Query:
                 return {name: self._select(name, statement, inputs) for name, statement in query.items()}
             return self._select(self.spec.output or NO_TOPIC, query, inputs)
         except duckdb.TransactionException as error:
-            if not is_guarded:
+            if not forbids_attached_writes:
                 raise
             message = (
                 f"the SQL of pipeline {self.spec.name!r} writes to an attached database, which would be rolled back"
@@ -512,7 +526,9 @@ class Query:
         statement = self.spec.query[topic] if isinstance(self.spec.query, dict) else self.spec.query
         is_ordered = isinstance(statement, str) and parsed(statement).is_ordered
         if not leading and table.num_rows > 1:
+            # The query may have renamed its time column, so look for it among the temporal columns.
             leading = _renamed_time(table, temporal, call, grid, is_ordered)[:1]
+        # Other temporal columns break ties, unless the query's own ORDER BY already does.
         columns = [*dict.fromkeys(leading if is_ordered else leading + temporal)]
         return table.sort_by(_ascending(columns)) if columns else table
 
@@ -547,18 +563,21 @@ def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) 
 
     `is_exact` means that the set of results is the same in every call, so one of them must contain the column.
     """
-    filled = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
-    markers = {name: marker for name in filled if (marker := spec.tombstones_of(name)) is not None}
-    marked = {name: marker for name, marker in markers.items() if marker in filled[name].column_names}
-    if is_exact and markers and not marked:
-        missing = next(iter(markers.values()))
+    checked_results = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
+    configured_markers = {name: marker for name in checked_results if (marker := spec.tombstones_of(name)) is not None}
+    present_markers = {
+        name: marker for name, marker in configured_markers.items() if marker in checked_results[name].column_names
+    }
+    if is_exact and configured_markers and not present_markers:
+        missing = next(iter(configured_markers.values()))
         raise PipelineError(f"tombstones: no result of pipeline {spec.name!r} has a column {missing!r}")
 
-    for name, column in marked.items():
-        if (cells := filled[name][column]).type != pa.bool_():
+    for name, column in present_markers.items():
+        if (cells := checked_results[name][column]).type != pa.bool_():
             if cells.null_count < len(cells):
                 raise PipelineError(f"tombstones: column {column!r} of the result is {cells.type}: it must be boolean")
-            results[name] = filled[name].drop_columns(column)
+            # An all-null column marks no tombstones, whatever its type.
+            results[name] = checked_results[name].drop_columns(column)
         if not spec.keys_of(name) and name != NO_TOPIC and (name not in spec.states or name == spec.output):
             raise PipelineError(f"tombstones: a tombstone deletes a key, but topic {name} has no key=")
 

@@ -75,6 +75,7 @@ class QueryCalls:
         return written
 
     def _run_piece(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
+        """Run the query on one call's rows, update the states, and return the non-empty results by topic."""
         empty = {name: self._readers[name].empty() for name in self._spec.rows}
         tables = {name: table.update(self.table_ends(name)) for name, table in self._tables.items()}
 
@@ -91,6 +92,7 @@ class QueryCalls:
             if NO_TOPIC in (results := self._state_store.call(call, empty, run_checked)):
                 raise self._spec.needs_output()
         except BaseException as error:
+            # The missing column may be a field that the schema sample did not contain. Search all records, and retry.
             if isinstance(error, column_errors()) and search_all(reader.schema for reader in self._readers.values()):
                 return self._run_piece(call, failure_note)
             error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
@@ -118,6 +120,7 @@ class QueryCalls:
         except errors.KafkaError:
             raise
         except Exception as error:  # only warn: a later record may add the missing column
+            # The missing column may be a field that the schema sample did not contain. Search all records, and retry.
             if isinstance(error, column_errors()) and search_all(reader.schema for reader in self._readers.values()):
                 self._has_tried_query = False
                 self.try_query()

@@ -64,6 +64,7 @@ def floats_differ(left: Any, right: Any) -> bool:
 
 def has_rows(table: pa.Table, wanted: pa.Table, *, counts_duplicates: bool) -> bool:
     """Return whether `table` contains every row of `wanted` in any order, apart from rounding."""
+    # A row's shape is everything except its float values. Shapes must match exactly, and floats approximately.
     candidates = _floats_by_shape(table)
     wanted_rows = _floats_by_shape(wanted)
     tolerance_by_path = _tolerances(wanted.schema, wanted_rows)

@@ -133,6 +133,7 @@ class Runner(BaseRunner[PipelineStatus]):
     def saved_status(self) -> PipelineStatus:
         """Return the lag and the last closed window, according to the checkpoint."""
         state = FORMAT.last(self.job, self.client) or {}
+        # "lanes" holds each input's saved partitions.
         windows: dict[str, Any] = state.get("windows", {"closed": None, "lanes": {}})
 
         lag = 0
@@ -180,4 +181,5 @@ class Runner(BaseRunner[PipelineStatus]):
                     loop.run(arrivals)
         except QueryFailed as failed:
             self.has_query_failed = True
+            # Unwrap the query's own exception, keeping its original cause.
             raise failed.args[0] from failed.args[0].__cause__

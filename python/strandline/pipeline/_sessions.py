@@ -43,6 +43,7 @@ def _assign_sessions(rule: Sessions, keys: Any, times: Any) -> _RowSessions:
     keys = rows["key"].chunk(0).take(order)
     times = times.take(order)
 
+    # In key and time order, a session starts at each new key and after each gap.
     is_after_gap = pc.greater_equal(pc.subtract(times[1:], times[:-1]), rule.gap)
     is_first = pa.concat_arrays([pa.array([True]), pc.or_(pc.not_equal(keys[1:], keys[:-1]), is_after_gap)])
     if rule.longest is not None:
@@ -53,6 +54,7 @@ def _assign_sessions(rule: Sessions, keys: Any, times: Any) -> _RowSessions:
     if rule.longest is not None:
         ends = pc.min_element_wise(uncut, pc.add(starts, rule.longest))
 
+    # Number the sessions, and then undo the sort to get each input row's session.
     session = pc.subtract(pc.cumulative_sum(is_first.cast(pa.int64())), 1).take(pc.sort_indices(order))
     return _RowSessions(starts.take(session), ends.take(session), pc.less(ends, uncut).take(session))
 
@@ -115,13 +117,17 @@ class SessionWindows(Windows):
         return self._buffered_times().highest + self.rule.gap + self.spec.lateness if self.waiting else NEVER
 
     def calls(self) -> Iterator[Call]:
-        """Close the sessions that every frontier has passed, and yield one call with their rows."""
+        """Close the sessions that every frontier has passed, and yield one call with their rows.
+
+        A partition's frontier is its event-time clock minus `lateness`.
+        """
         if self.is_recovering:
             return
         end = self._min_frontier()
         if end <= (NEVER if self.closed is None else self.closed):
             return
 
+        # A cut is where `longest` split a session. Cuts are saved because a restart cannot recompute them.
         call = self._take_closed_sessions(end, saves_cuts=True)
         self.cuts.advance(end)
         self.closed = end
@@ -156,7 +162,10 @@ class SessionWindows(Windows):
         return cuts["end"].take(pc.index_in(keys, cuts[KEY].combine_chunks())).fill_null(NEVER)
 
     def _take_closed_sessions(self, end: int, *, saves_cuts: bool = False) -> Call:
-        """Remove and return the rows of the sessions that end at or before `end`."""
+        """Remove and return the rows of the sessions that end at or before `end`.
+
+        With `saves_cuts`, also record where the `longest` limit split a session, which a restart cannot recompute.
+        """
         oldest_time = self._buffered_times().lowest
         shortest_session = min(self.rule.gap, self.rule.longest or self.rule.gap)
         if oldest_time + shortest_session > end:

@@ -44,6 +44,7 @@ def grid_of(window: object, zone: object) -> Grid | None:
             raise ValueError(message) from None
 
     if isinstance(window, str) and (match := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
+        # Calendar windows vary in length, so the grid's size is only approximate. A year is 12 months.
         months = int(match[1]) * (1 if match[2] else 12)
         return Grid(months * 31 * DAY, months, name)
 
@@ -60,6 +61,7 @@ def windows_of_arguments(window: object, every: object, zone: object) -> dict[st
         if every is not None or zone is not None:
             message = "window is sessions(...), which cannot be combined with every or zone"
             raise ValueError(message)
+        # A session can end at any time, so its grid has a size of 1 ms.
         return {"grid": Grid(1), "sessions": window}
 
     grid = grid_of(window, zone)
@@ -72,6 +74,7 @@ def windows_of_arguments(window: object, every: object, zone: object) -> dict[st
     if not 0 < (interval := millis("every", every, is_exact=True)) <= grid.size:
         message = f"every is {every!r}: it must be at least 1 ms, and at most the window of {window!r}"
         raise ValueError(message)
+    # Hopping windows start on a grid of `every`, and extend beyond the next start by `overlap`.
     return {"grid": Grid(interval), "overlap": grid.size - interval}
 
 
@@ -83,6 +86,7 @@ def scan_options(**options: Any) -> dict[str, Any]:
         raise ValueError(message)
 
     options = plain.resolve_options(options)
+    # To reject a record, the pipeline has the scan report its error in a column.
     checked = {**options, "errors": "column" if errors == "reject" else errors}
     for name in ("key_format", "value_format"):
         checked[name] = options[name] and canonical(options[name])

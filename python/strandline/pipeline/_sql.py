@@ -43,6 +43,7 @@ def parsed(text: str) -> Sql:
 
     is_ordered = any(modifier["type"] == "ORDER_MODIFIER" for modifier in last.get("modifiers", ()))
     kinds = [kind for kind, _ in statements]
+    # The columns that the SQL reads are known only for a single SELECT without a pivot.
     is_plain = kinds == ["SELECT"] and words.isdisjoint({"pivot", "unpivot", "pivot_wider", "pivot_longer"})
     return Sql(words, frozenset(kinds), reads_windows, is_ordered, syntax.columns(last) if is_plain and last else None)
 
@@ -61,6 +62,7 @@ def _reads_windows(duckdb: Any, connection: Any, statements: list[str]) -> bool:
             reads_windows |= any(name[-1].lower() == "windows" for name in names)
 
         if not pairs.isdisjoint({("table", "windows"), ("view", "windows")}):
+            # This statement creates `windows`, so later statements read the query's own table.
             break
     return reads_windows
 

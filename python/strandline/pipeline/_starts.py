@@ -63,6 +63,8 @@ def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dic
 
     If the query has never been called, the settings may change, and only the start position is kept.
     """
+    # A new or reset checkpoint has at most a start position. `origin` keeps that position until the first query call,
+    # and is `None` afterwards.
     if "windows" not in state:
         return {"origin": {key: state[key] for key in ("start", "starts", "ahead") if key in state}}
     if "origin" not in state:
@@ -76,6 +78,7 @@ def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dic
     if state["origin"] is not None:
         for name, rows in spec.rows.items():
             if not lineage_of_topic(client, rows.topic).continues(state["inputs"][name]["id"]):
+                # The input topic was replaced before the query ever ran, so start from scratch.
                 return {}
     if state.get("times") == spec.times():
         return state
@@ -118,6 +121,7 @@ def _changed_setting(spec: Spec, state: dict[str, Any]) -> str | None:
 def _labeled_settings(settings: dict[str, Any], times: dict[str, str]) -> dict[str, Any]:
     """Return a result of `Spec.settings`, keyed by the labels that error messages use."""
     has_window = settings["window"] is not None
+    # Each input's entry has its topic at index 0, its two margins at 2 and 3, and its partitions at 4.
     inputs = dict(sorted(settings["inputs"].items()))
     return {
         "zone": settings.get("zone"),
@@ -156,6 +160,7 @@ def first_ranges(
         }
         return FirstRanges(Start(begin=begin), ranges)
 
+    # "start" is a time, and "starts" holds offsets by topic and partition.
     if "start" in saved:
         start = Start(since=saved["start"] if saved["start"] > 0 else NEVER)
         ranges = {name: readers[name].bounds(_to_datetime(saved["start"]), end) for name in spec.rows}

@@ -94,7 +94,10 @@ def _parse_numbers(texts: Any, unit: str) -> Any:
 
 
 def millis_of(times: Any, unit: str | None = None) -> Any:
-    """Convert timestamps, dates, strings or numbers in `unit` to epoch milliseconds, rounding down."""
+    """Convert timestamps, dates, strings or numbers in `unit` to epoch milliseconds, rounding down.
+
+    Times outside the supported range become null.
+    """
     if is_text(times.type):
         times = parse_times(times, unit)
     elif unit in ("us", "ns") and pa.types.is_integer(times.type):
@@ -111,6 +114,7 @@ def millis_of(times: Any, unit: str | None = None) -> Any:
             times = pc.floor_temporal(times.cast(pa.timestamp(times.type.unit)), unit="millisecond")
         times = times.cast(pa.timestamp("ms"), safe=False).cast(pa.int64())
 
+    # Fast path: integers that are all in range need no further conversion.
     if times.type == pa.int64():
         bounds = pc.min_max(times).as_py()
         if bounds["min"] is None or (bounds["min"] >= _FIRST and bounds["max"] <= _LAST):

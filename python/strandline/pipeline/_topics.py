@@ -81,6 +81,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
             )
             warnings.warn(f"{message}, so the next run may count rows twice: {advice}", stacklevel=3)
 
+    # Find downstream pipelines by their state topics. Each one commits its offsets to a group with its name.
     for state_topic in client.topics():
         if not state_topic.endswith(STATE_SUFFIX) or state_topic == spec.state_topic:
             continue

@@ -50,6 +50,7 @@ class TextCasts(NamedTuple):
 
 def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | None]) -> TextCasts | None:
     """Find a minimal set of fields that the query needs as strings. Return `None` if every attempt fails."""
+    # A path starts with its input and column. Try casting all fields, and then one column's fields at a time.
     columns: dict[Path, list[Path]] = {}
     for path in parts:
         columns.setdefault(path[:2], []).append(path)

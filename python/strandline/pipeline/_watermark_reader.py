@@ -42,13 +42,16 @@ class WatermarkReader:
             self._is_denied = True
             self._log_denial()
 
+        # The watermark topic is missing or unreadable, so forget what was read from it.
         self.upstream = Upstream(self.upstream.column, self.topic.name if self._is_denied else None)
         self.exists = False
         self.next_offset = 0
         return True
 
     def _read_new_records(self) -> bool:
+        """Read new committed watermark records, and return whether that reached the end of the log."""
         written = self.topic.scan(columns=["offset"], isolation_level="read_uncommitted")
+        # Start over if the topic has been recreated.
         if (current_id := topic_id(written)) != self._topic_id:
             self.upstream = Upstream(self.upstream.column)
             self._topic_id = current_id

@@ -81,6 +81,7 @@ class WatermarkRecord:
         columns = dict(zip(result.column_names, result.columns, strict=True)) | named
 
         for name, cells in columns.items():
+            # `others` lists the time columns that have ever left their call's range. They never qualify again.
             if name in self.others or cells.null_count == len(cells):
                 continue
             if not is_time(cells.type) and not (name in units and is_text(cells.type)):
@@ -164,6 +165,7 @@ class Upstream:
 
         mark = WatermarkRecord(**record)
         history = self._marks_by_writer.get(name, [])
+        # A different `began` offset means that the writer has started over, so its earlier watermarks are void.
         if history and history[-1].began != mark.began:
             history = []
         elif history and history[-1].ends == mark.ends:
