@@ -188,6 +188,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     run.has_failed = False
     spec = _options.spec(item)
     cluster = None if _options.is_own(item) else run.running(spec)
+    # `forget` tears down the cached cluster fixture, and the fixtures that depend on it.
     if cluster is not run.shared() or cluster is None:
         run.forget()
 
@@ -207,11 +208,13 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> It
         return
 
     uses_cluster = (_CLUSTER_FIXTURES | run.long_lived_fixtures).intersection(fixturedef.argnames)
+    # Track wider-scoped fixtures that use a cluster, so that per-test cleanup spares their clients.
     if uses_cluster and fixturedef.argname not in _CLUSTER_FIXTURES:
         run.long_lived_fixtures.add(fixturedef.argname)
         request.addfinalizer(lambda: run.long_lived_fixtures.discard(fixturedef.argname))
 
     if not run.clusters.are_up():
+        # A broker was already down, so this fixture is not responsible for restarting it.
         yield
         return
 
@@ -270,6 +273,7 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
     with ExitStack() as closing:
         yield closing
         run = _RUNS.get(pytestconfig)
+        # A cached fixture without a spec is a cluster dedicated to this test, so tear it down.
         if run and run.cached_fixture and run.cached_fixture.spec is None:
             run.forget()
         if run and should_heal:
@@ -289,7 +293,8 @@ def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iter
     def finish() -> None:
         untyped_request._fixturedef.finish(untyped_request)
 
-    _kafka_run.cached_fixture = _CachedFixture(None, finish)
+    # Without a spec, the fixture is torn down after this test. That covers a dedicated cluster and a failed setup.
+    _kafka_run.cached_fixture = _CachedFixture(spec=None, tear_down=finish)
 
     test = _TESTS[request.config]
     spec = _options.spec(test)

@@ -36,6 +36,7 @@ class Listening:
     def __init__(self, config: pytest.Config, address: str) -> None:
         """Start the broker, unless a parent process has done so."""
         self.spec = ClusterSpec().but(_options.pairs(config, "strandline_config"))
+        # `strandline serve` sets `_SERVED`, and a parent pytest process sets `_STARTED`.
         served = os.environ.get(_SERVED, "")
         is_served = bool(served) and _port(served) == _port(address)
         self.owns_cluster = not is_served and os.environ.get(_STARTED) != address

@@ -37,6 +37,7 @@ def requested(node: pytest.Item) -> dict[str, Any]:
                 pytrace=False,
             )
 
+        # Nearer markers come first, so existing values take precedence.
         for name in ("config", "topic_config"):
             values[name] = {**arguments.get(name, {}), **values[name]}
         for name in _SINGLE:

@@ -123,6 +123,7 @@ class Group:
         return self._lag(for_display=False)
 
     def _lag(self, *, for_display: bool) -> dict[TopicPartition, Lag]:
+        """Return the lag of each partition, for a consumer group or a share group. `for_display` allows estimates."""
         known = set(self._admin.list_topics(internal=True))
         self._admin._preconnect_all()
         try:
@@ -130,6 +131,7 @@ class Group:
         except GroupIdNotFoundError:
             # Some brokers return this error for a share group.
             return self._lag_of(self.jobs())
+        # A share group has no committed offsets, so this may be one.
         if not committed:
             with suppress(GroupIdNotFoundError, UnsupportedVersionError):
                 return self._lag_of(self.jobs())
@@ -220,6 +222,7 @@ class Group:
         lag: dict[TopicPartition, Lag],
         jobs: dict[TopicPartition, QueueMessageCounts] | None,
     ) -> str:
+        """Describe the group in one line. `jobs` holds a share group's message counts, and is otherwise `None`."""
         total_lag = sum(partition_lag.records for partition_lag in lag.values())
         members = _counted(len(described.members), "member")
         partitions = _counted(len(lag), "partition")
@@ -231,6 +234,7 @@ class Group:
 
         message += f"{_counted(total_lag, 'job')} to do"
         if any(None in counts for counts in jobs.values()):
+            # The broker did not report the detailed counts.
             return message
 
         waiting = sum(counts.waiting or 0 for counts in jobs.values())

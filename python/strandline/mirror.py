@@ -139,6 +139,7 @@ class _Runner(BaseRunner[MirrorStatus]):
         return status
 
     def attempt(self) -> None:
+        """Report the native mirror's progress until it ends, and release it however the attempt exits."""
         try:
             while True:
                 counts, is_last = self._native.progress()

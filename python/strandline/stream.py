@@ -251,6 +251,7 @@ def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
         try:
             found = _next(waiting, None)
         except ClosedError:
+            # `closed[0]` means that the user closed the stream. Any other closure, such as the client's, is an error.
             still_open = [stream for stream in waiting if not stream._native.closed[0]]
             if still_open == waiting:
                 raise
@@ -259,6 +260,7 @@ def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
             if found is None:
                 waiting = [stream for stream in waiting if not stream._native.is_at_end]
             else:
+                # Move this stream to the back, so that the others are read first next time.
                 waiting.append(waiting.pop(waiting.index(found[0])))
                 yield found
 

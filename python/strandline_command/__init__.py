@@ -27,6 +27,7 @@ def main() -> int:
         from strandline.__main__ import main as in_python
 
         return in_python()
+    # Load the extension module directly, without importing the `strandline` package.
     package = find("strandline")
     found = find("strandline._strandline", package.submodule_search_locations) if package else None
     if found is None or found.loader is None:

@@ -114,6 +114,7 @@ def is_orderly_call() -> bool:
         # The caller is an `atexit` hook or `sys.excepthook`.
         return has_program_returned()
 
+    # Search the stack for a signal handler. Python runs them only in the main thread.
     frame = sys._getframe() if is_main else None
     while frame is not None and not _is_signal_handler(frame):
         frame = frame.f_back

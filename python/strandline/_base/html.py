@@ -205,6 +205,7 @@ def _decoded(message: Message) -> _DecodedParts:
     headers = {key for key, _ in message.headers}
     parts: tuple[tuple[Literal["key", "value"], bytes | None], ...] = (("key", message.key), ("value", message.value))
     for part, data in parts:
+        # A schema ID is either in a header, or in a prefix that starts with a zero byte.
         if data is not None and (data[:1] == b"\0" or f"__{part}_schema_id" in headers):
             try:
                 text = repr(in_time(partial(message.decode, part)))

@@ -99,6 +99,7 @@ class Publisher:
         self._series_by_client = {}
 
     def _run(self) -> None:
+        """Publish all clients' metrics periodically, until no client is left. A series of failures is logged once."""
         is_failing = False
         while True:
             time.sleep(INTERVAL)
@@ -124,11 +125,13 @@ class Publisher:
         return self._process_lock
 
     def _publish(self, client: Client) -> None:
+        """Write a client's metrics to the multiprocess files, and reset the gauges of series that have disappeared."""
         totals = self._published_totals.setdefault(client, {})
         current = set()
         for sample in samples_of(client):
             metric = sample.metric
             if metric.is_counter:
+                # The client reports totals, but a Prometheus counter accepts only increments.
                 self._counter(sample).inc(sample.value - totals.get(metric, 0.0))
                 totals[metric] = sample.value
             # The maximum across processes would be NaN if one of them wrote NaN.

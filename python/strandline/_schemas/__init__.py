@@ -97,6 +97,7 @@ def for_scan(schema: object) -> object:
 
 def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Declaration:
     """Render a schema in the given format. With no format, a model or Arrow schema is declared as plain JSON."""
+    # The tuple holds the schema text, format, Protobuf message name, imported files, defaults and model.
     if isinstance(schema, ProtobufSchema):
         return str(schema), form, schema.message, [], None, None
     if isinstance(schema, str):

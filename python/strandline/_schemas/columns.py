@@ -33,6 +33,7 @@ def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
 
 
 def _field_metadata(kind: Kind) -> dict[str, str] | None:
+    """Return the Arrow field metadata that tells a scan about a field's choices, aliases and default."""
     metadata = {}
     if kind.choices and kind.type_name in ("string", "int64"):
         metadata["strandline.choices"] = json.dumps([str(choice) for choice in kind.choices])

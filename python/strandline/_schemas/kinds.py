@@ -99,6 +99,7 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
     if arguments and origin in (dict, abc.Mapping):
         return Kind("map_", parts=(inner(arguments[0]), inner(arguments[1])))
     if hasattr(hint, "__supertype__"):
+        # This is a `typing.NewType`.
         return inner(hint.__supertype__)
     if hint is Decimal:
         return _of_decimal(notes)
@@ -249,13 +250,14 @@ def of_arrow(data_type: Any, title: str) -> Kind:
     if pa.types.is_fixed_size_binary(data_type) and not pa.types.is_decimal(data_type):
         return Kind("binary", length=data_type.byte_width)
 
-    word = str(data_type).removeprefix("large_").partition("[")[0].removesuffix("_view")
-    if word in ("timestamp", "time32", "time64", "duration"):
+    # Reduce the type to its base name: `large_string` to `string`, and `timestamp[us]` to `timestamp`.
+    type_name = str(data_type).removeprefix("large_").partition("[")[0].removesuffix("_view")
+    if type_name in ("timestamp", "time32", "time64", "duration"):
         unit = "ms" if data_type.unit == "s" else data_type.unit
-        return Kind(word, (unit, data_type.tz) if word == "timestamp" else (unit,))
-    word = _ARROW_WORDS.get(word, word)
-    if pa.types.is_integer(data_type) or word in ("bool_", "float32", "float64", "date32", "string", "binary"):
-        return Kind(word)
+        return Kind(type_name, (unit, data_type.tz) if type_name == "timestamp" else (unit,))
+    type_name = _ARROW_WORDS.get(type_name, type_name)
+    if pa.types.is_integer(data_type) or type_name in ("bool_", "float32", "float64", "date32", "string", "binary"):
+        return Kind(type_name)
     raise TypeError(f"the type {data_type} in {title} is not supported in a declared schema: use a different type")
 
 

@@ -137,6 +137,7 @@ def avro(kind: Kind, defined: set[DefinedStruct], field: str = "") -> Any:
 
 
 def _record(kind: Kind, defined: set[DefinedStruct]) -> Any:
+    """Return the Avro record for a struct, or only its name if it is already defined."""
     name, is_new = _name(kind, defined, "Avro")
     if not is_new:
         return name
@@ -268,6 +269,7 @@ def json_schema(root: Kind) -> dict[str, Any]:
 
 
 def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
+    """Convert a type to JSON Schema. With `has_notes`, add the `strandline.*` annotations."""
     if kind.type_name == "union":
         branches = [_described(part, has_notes) for part in kind.parts]
         if kind.is_nullable:
@@ -315,6 +317,7 @@ def _map_schema(kind: Kind, has_notes: bool) -> dict[str, Any]:
 
 
 def _scalar_schema(kind: Kind) -> dict[str, Any]:
+    """Return the JSON Schema of a scalar type. The `_EXACT` keyword records a type that JSON Schema lacks."""
     if kind.type_name in _JSON_SCALARS:
         return dict(_JSON_SCALARS[kind.type_name])
     if kind.type_name == "decimal128":
@@ -327,6 +330,7 @@ def _scalar_schema(kind: Kind) -> dict[str, Any]:
         return {"type": "integer", "minimum": minimum, "maximum": minimum + value_count - 1}
 
     schema = {"type": "string"}
+    # Of the remaining types, only temporal ones have arguments, such as a unit.
     if kind.arguments:
         # Scans do not support millisecond durations.
         schema[_EXACT] = _time(kind).replace("duration-millis", "duration-micros")

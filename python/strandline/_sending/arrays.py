@@ -39,6 +39,7 @@ def as_table(
     numpy = imported("numpy")
     if numpy is None or not isinstance(data, numpy.ndarray):
         return None
+    # The NumPy kinds are boolean, signed, unsigned, float and complex.
     if data.dtype.kind not in "biufc" or data.ndim == 0:
         raise TypeError(
             f"data is an array of {data.dtype} with shape {data.shape}: expected rows of numbers; "
@@ -52,11 +53,13 @@ def as_table(
 
     pa = needs("pyarrow", "send_table of an array")
     has_byte_rows = data.ndim == 2 and data.dtype == "uint8"
+    # Rows of bytes are sent as they are, even with this format.
     if value_format == "json" and not has_byte_rows:
         return pa.table({"value": pa.array(_json_texts(list(data), "value", allow_nan), pa.large_string())})
     if numpy.ma.is_masked(data):
         raise ValueError("data has masked values, which raw bytes cannot represent: send data.filled(value)")
 
+    # Use the array's own memory as the values buffer of a binary column, with one fixed-size value per row.
     rows = numpy.array(data, order="C") if copies else numpy.ascontiguousarray(data)
     row_size = rows.itemsize * math.prod(rows.shape[1:])
     offsets = numpy.arange(len(rows) + 1, dtype="int64") * row_size

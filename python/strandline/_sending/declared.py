@@ -77,7 +77,8 @@ def split(
     declared schema, return `None` if the rows must go through schema inference.
     """
     value_columns, is_whole_value = value
-    excluded = {*others[0]} - {*others[1]}
+    dropped_columns, retained_columns = others
+    excluded = {*dropped_columns} - {*retained_columns}
 
     if not is_declared and not (rows and all(type(row) is dict for row in rows)):
         return None
@@ -92,7 +93,7 @@ def split(
             return None
         raise ValueError(f"there is no column {missing[0]!r}: the first row has {', '.join(map(str, cells[0]))}")
 
-    if is_whole_value and value_columns[0] not in others[1]:
+    if is_whole_value and value_columns[0] not in retained_columns:
         values = [row.get(value_columns[0]) for row in cells]
     elif value_columns:
         values = [_with(row, value_columns) for row in cells]

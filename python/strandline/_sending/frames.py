@@ -92,6 +92,7 @@ class _Columns:
         return column
 
     def _convert_cells(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
+        """Convert a column of Python objects to Arrow, according to its role in the record and the value format."""
         import pyarrow as pa
 
         if name == self.headers:
@@ -102,18 +103,24 @@ class _Columns:
         if of_pandas and self.is_json and self.is_field(name):
             cells = with_text_names(cells)
 
-        is_typed = not self.is_field(name) or self.is_for_query
-        if is_typed and self.is_field(name) and self.value_format == "avro" and groups_of(cells) == {Decimal, int}:
+        # A column that is not a value field, or that a query reads, needs one Arrow type for all of its cells.
+        needs_single_type = not self.is_field(name) or self.is_for_query
+        if (
+            needs_single_type
+            and self.is_field(name)
+            and self.value_format == "avro"
+            and groups_of(cells) == {Decimal, int}
+        ):
             # In pandas, the sum of no decimals is the integer 0.
             self.cell_notes[name] = _MAY_BE_TEXT
             return Typed(is_json=False, nan_is_null=of_pandas).column(cells)
-        if is_typed and self.is_field(name) and self.value_format is not None:
+        if needs_single_type and self.is_field(name) and self.value_format is not None:
             # A struct would merge the keys of different dicts, so each dict would be written with the others' keys.
             has_same_fields = has_one_type(cells, merges_numbers=True, merges_names=False)
-            is_typed = has_same_fields or not has_one_type(cells, merges_numbers=True)
-            is_typed = is_typed and (self.is_json or not _has_mixed_precision(cells))
+            needs_single_type = has_same_fields or not has_one_type(cells, merges_numbers=True)
+            needs_single_type = needs_single_type and (self.is_json or not _has_mixed_precision(cells))
 
-        if is_typed:
+        if needs_single_type:
             # pyarrow ignores NumPy masks.
             cells = [cell.tolist() if type(cell).__name__ == "MaskedArray" else cell for cell in cells]
             if (column := self._as_one_array(cells, name, of_pandas)) is not None:
@@ -278,6 +285,7 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
         name = key if isinstance(key, str) else written(key).strip('"')
         if name in arrays:
             raise ValueError(f"two fields are named {name!r} as text: rename one of them")
+        # With a schema, a missing field differs from a null one.
         absent = Absent() if not columns.is_json and columns.is_field(name) else None
         try:
             arrays[name] = columns.of_objects([row.get(key, absent) for row in rows], name, of_pandas=False)
@@ -327,13 +335,15 @@ def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_
     groups = groups_of(cells)
     # pyarrow converts datetimes that follow a date to dates, and integers among floats to floats, which changes key
     # bytes.
-    has_fractions = is_key and not of_pandas and groups == {int, float} and all(cell == cell for cell in cells)
-    if (dt.date not in groups or len(groups) == 1) and not has_fractions:
+    mixes_key_numbers = is_key and not of_pandas and groups == {int, float} and all(cell == cell for cell in cells)
+    mixes_dates = dt.date in groups and len(groups) > 1
+    if not mixes_dates and not mixes_key_numbers:
         with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
             nan_is_null = of_pandas or is_timestamp or not groups <= {int, float}
             return pa.array(cells, from_pandas=True) if is_key else single(cells, nan_is_null)
 
     if groups == {int}:
+        # The integers overflowed int64, but may still fit in uint64.
         with suppress(pa.ArrowException, OverflowError):
             return pa.array(cells, pa.uint64(), from_pandas=True)
         raise ValueError(f"column {name!r} has integers that do not fit in 64 bits: convert them to text")
@@ -360,6 +370,7 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
 
 
 def _convert_frame(data: object, columns: _Columns) -> object:
+    """Check a DataFrame's key columns, and convert the DataFrame if its own Arrow export is unsuitable."""
     pandas = imported("pandas")
     polars = imported("polars")
     keys = columns.keys
@@ -396,6 +407,7 @@ def _convert_frame(data: object, columns: _Columns) -> object:
 
 
 def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table:
+    """Convert a pandas DataFrame and its index. "Special" columns, which pyarrow mishandles, are converted apart."""
     import pyarrow as pa
 
     names = [str(name) for name in frame.columns]
@@ -463,6 +475,7 @@ def _is_special(dtype: Any) -> bool:
 
 
 def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Array:
+    """Convert a pandas column, including the dtypes that pyarrow converts incorrectly or not at all."""
     import pandas as pd
     import pyarrow as pa
 
@@ -489,6 +502,7 @@ def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Arra
             f"column {name!r} has complex numbers, which JSON does not support: send their real and imaginary parts"
         )
     if dtype.kind == "f":
+        # This float type has no Arrow equivalent, so it is accepted only if float64 represents every value.
         double = series.astype("float64")
         if not ((double == series) | missing).all():
             raise ValueError(f"column {name!r} is {dtype}, and has a number that float64 would round: convert it first")
@@ -562,6 +576,7 @@ def _special_columns(schema: polars.Schema) -> list[str]:
 
 
 def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
+    """Convert the "special" polars columns, which cannot be sent as they are, to typed arrays or JSON strings."""
     import polars as pl
 
     special = _special_columns(frame.schema)

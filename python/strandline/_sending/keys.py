@@ -31,6 +31,7 @@ def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> 
             return
         if given == sent:
             continue
+        # Convert the key by itself, to tell whether the other rows caused the change.
         converted_alone = single([cell], nan_is_null=True).to_pylist()
         if [sent] != _json_texts(converted_alone, "value", allow_nan=False):
             problem = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"

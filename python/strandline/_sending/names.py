@@ -20,6 +20,7 @@ def with_text_names(cells: list[Any]) -> list[Any]:
             return {texts.get(name, name): decoded(part) for name, part in cell.items()}
         return [*map(decoded, cell)] if isinstance(cell, list | tuple) else cell
 
+    # Collect the keys of all nested dicts, one nesting level at a time.
     names: set[object] = set()
     parts = cells
     container_types = (dict, list, tuple)

@@ -70,6 +70,7 @@ def _group(cell: Any) -> object:
     if name in MISSING:
         return _NONE
     if isinstance(cell, dt.datetime | dt.timedelta):
+        # Times share an Arrow type only if they agree in kind, in having a time zone, and in having nanoseconds.
         return isinstance(cell, dt.datetime), getattr(cell, "tzinfo", None) is None, _has_nanos(cell)
     if name in ("datetime64", "timedelta64", "float32", "float16", "bool", "bool_") and hasattr(cell, "dtype"):
         if cell.dtype.kind == "b":
@@ -244,13 +245,14 @@ class Typed:
     is_nested: bool = False
 
     def column(self, cells: Sequence[Any], may_be_text: bool = False) -> pyarrow.Array:
-        """Convert cells of mixed types.
+        """Convert cells of mixed types, to a union array unless one Arrow type suffices.
 
         With `may_be_text`, a field with no other suitable type receives them as JSON.
         """
         import pyarrow as pa
 
         groups = groups_of(cells)
+        # Arrow decimals cannot represent NaN or infinity.
         if Decimal in groups and any(map(_is_special_decimal, cells)):
             nan = None if groups == {Decimal} and not self.is_nested else math.nan
             cleaned = [(nan if cell.is_nan() else float(cell)) if _is_special_decimal(cell) else cell for cell in cells]
@@ -259,6 +261,7 @@ class Typed:
         has_floats = bool(groups & NUMBERS - {int})
         sets_nan_apart = has_floats and self.is_nested and not self.is_json
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
+        # Fast path for cells of one simple type. Only NaN differs from itself.
         if is_simple and not (sets_nan_apart and any(map(operator.ne, cells, cells))):
             try:
                 return self._single_type_array(
@@ -272,6 +275,7 @@ class Typed:
         special = {name: rows.pop(kind) for name, kind in special_kinds if kind in rows}
         may_be_text |= object in rows
 
+        # Small and large integers share one array only if all of them are unsigned NumPy integers.
         if "uint64" in rows:
             integers = [*rows["uint64"], *rows.get(int, ())]
             if all(type(cells[row]).__name__.startswith("uint") for row in integers):
@@ -330,6 +334,7 @@ class Typed:
         return children
 
     def _array_of_kind(self, kind: object, cells: list[Any]) -> pyarrow.Array:
+        """Convert cells that are all of one kind, or `None`. A struct's kind is the tuple `(dict, *field_names)`."""
         import pyarrow as pa
 
         if kind is object:
@@ -352,6 +357,7 @@ class Typed:
         if kind not in (list, dict):
             return self._single_type_array(cells, self.nan_is_null)
 
+        # The remaining kinds are lists, and dicts that become maps. Both need offsets into their flattened items.
         present = [cell for cell in cells if cell is not None]
         ends = [0]
         for cell in cells:
@@ -388,6 +394,7 @@ class Typed:
             if not is_sparse or len(rows) == count:
                 yield self.column([None if cell is None else cell[name] for cell in dicts])
                 continue
+            # These int32 indexes start as zero, which selects the `Absent` cell.
             indexes = memoryview(bytearray(4 * len(dicts))).cast("i")
             for index, row in enumerate(rows, 1):
                 indexes[row] = index

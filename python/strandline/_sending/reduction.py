@@ -87,6 +87,10 @@ def is_list(value: object) -> bool:
 
 
 def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
+    """Reduce a NumPy array or scalar to a tag and a payload, like `plain`.
+
+    The dtype kind "f" is a float, "m" a timedelta and "M" a datetime.
+    """
     kind = value.dtype.kind
     is_narrow_float = kind == "f" and value.itemsize < 8 and not is_key
 
@@ -103,6 +107,7 @@ def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
     if kind in "mM" and (is_key or value.dtype != "M8[D]"):
         micros = value.astype(f"{kind}8[us]")
         nanos = value.astype(f"{kind}8[ns]")
+        # Python's own types suffice for NaT, and for any value without nanoseconds.
         if micros.item() is None or micros == value:
             return "value", micros.item()
         return ("time", str(nanos)) if kind == "M" else ("nanoseconds", nanos.item())

@@ -126,6 +126,8 @@ def spelling_of(key: Sequence[str], types: Mapping[str, Sequence[int]]) -> list[
         if name not in types:
             return None
 
+        # Types that encode a value identically share an entry: all integers, both text types, and numerics of one
+        # scale.
         type_oid, modifier = types[name]
         if type_oid in INTEGERS:
             spelling.append([BIGINT])

@@ -173,6 +173,7 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
         if type_oid == types.NUMERIC:
             return _decimals(texts, arrow_type)
         if type_oid in (types.DATE, *types.TIMESTAMPS) and pc.any(pc.ends_with(texts, " BC")).as_py():
+            # Arrow cannot parse BC dates, so keep them as text, with the era moved next to the date.
             return pc.replace_substring_regex(texts, r"^(\S+)(.*) BC$", r"\1 (BC)\2")
         return texts.cast(arrow_type)
     except (ValueError, OverflowError) as error:

@@ -67,12 +67,15 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
     aliases: list[_Alias] = []
 
     for index, (term, scope) in enumerate(terms):
+        # A term is a name (a tuple of words) or a symbol, with "'" for a string literal. `before` lists the nearest
+        # first.
         before = [neighbor for neighbor, _ in terms[max(0, index - 2) : index]][::-1]
         after = [neighbor for neighbor, _ in terms[index + 1 : index + 5] if neighbor != ("not",)]
         match term, before, after:
             case ("as",), [source, *outer], [(alias,), *_]:
                 is_column = isinstance(source, tuple) and outer != ["::"] and source != ("end",)
                 aliases.append(_Alias(alias, (*source,) if is_column else None, scope))
+            # A type name or an operand of a cast is not compared as text.
             case _, ["::", *_], _:
                 pass
             case _, _, ["::", *_]:
@@ -112,6 +115,7 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
         scope = tuple(position for position in open_parentheses if position is not None)
         word = token.text.lower()
         match [term for term, _ in terms[-3:]]:
+            # Extend a dotted name.
             case [*_, tuple() as name, "."] if token.is_word:
                 terms[-2:] = [((*name, word), scope)]
             case [("min" | "max",), "(", tuple() as name] if word == ")":
@@ -122,6 +126,7 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
             case _ if token.is_word:
                 terms.append(((word,), scope))
             case _:
+                # A parameter counts as a string literal if any parameter is text.
                 terms.append(("'" if has_text_params and word in ("?", "$") else word, scope))
 
         if word == "(" and not token.is_word:

@@ -27,6 +27,7 @@ def first_missing(client: Connected, inputs: Iterable[Name], *, are_tables: bool
 
 
 def _obstacle_for(client: Connected, name: Name, *, is_table: bool) -> Obstacle | None:
+    """Return why a job waits for a table whose view or capture does not provide it, or `None` for other names."""
     if len(name) < 2 or not topics.is_topic_name(name[0]):
         return None
 
@@ -45,6 +46,7 @@ def _obstacle_for(client: Connected, name: Name, *, is_table: bool) -> Obstacle 
 
 
 def _missing_from_capture(client: Connected, name: Name) -> Obstacle | None:
+    """Return why a job waits for `CAPTURE.TABLE`, if that capture exists but does not include the table."""
     from strandline._sql import capture_tables
 
     capture = name[0]

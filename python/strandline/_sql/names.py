@@ -78,6 +78,7 @@ def resolve(
 
     of_jobs = find(client, unresolved, known)
     for name in unresolved:
+        # Names that were only guessed from tokens may not be tables, so DuckDB reports those itself.
         if read.is_exact and name not in of_jobs:
             _check_exists(duckdb, connection, client, name, known)
 

@@ -84,6 +84,7 @@ class Pushdown:
 
     def _comparisons(self, select: Node, table: Node, scan: NativeScan) -> Iterator[bounds.Comparison]:
         """Yield the bounds that a SELECT's WHERE clause places on the table's columns."""
+        # A column must be qualified with the table's name, unless this is the only table in the FROM clause.
         prefixes = [[(table["alias"] or table["table_name"]).lower()]]
         if select["from_table"] is table:
             prefixes.append([])
@@ -114,7 +115,7 @@ class Pushdown:
             if operator in (">", ">=", "=="):
                 yield column, ">=", min(constants)
             if operator in ("<", "<=", "=="):
-                yield column, "<=", max(constants) + is_time
+                yield column, "<=", max(constants) + (1 if is_time else 0)
 
     def _needed_rows(self, select: Node) -> int | None:
         """Return how many table rows a SELECT without a WHERE clause needs, or `None` if it may need all of them."""

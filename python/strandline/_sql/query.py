@@ -87,6 +87,7 @@ def sql(
 
         pushdown = Pushdown(duckdb, connection, read, params, limit)
         narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
+        # First try with only the columns and offsets that the query needs.
         if read.columns is not None or narrowed != scans:
             with suppress(duckdb.BinderException):
                 needed = {name: Scan(scan) for name, scan in narrowed.items()}
@@ -236,6 +237,7 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None, referenced: Co
     needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
     scan, table = reading.held_for_queries(needed)
     # Reading all records may have revealed more fields.
+    # A tracked scan is one whose reads determine what a `with` block commits.
     if (new_names := query_columns.prefixes(scan, referenced)) and not scan.is_tracked:
         query_columns.warn_of_shadowed_fields(scan, referenced)
         scan = scan.renamed(new_names)

@@ -122,13 +122,13 @@ def tables(node: Any, defined: frozenset[str]) -> Iterator[Name]:
 def _names(duckdb: Any, query: str) -> Iterator[Name]:
     """Yield each name that follows a token that can introduce a table, except tables that the statements create."""
     names: list[Name] = []
-    is_joined = False
+    follows_dot = False
     for token in tokens(duckdb, query):
-        if is_joined:
+        if follows_dot:
             names[-1] += (token.text,)
         elif token.text != ".":
             names.append((token.text,))
-        is_joined = token.text == "." and bool(names)
+        follows_dot = token.text == "." and bool(names)
 
     pairs = [(previous[-1].lower(), name) for previous, name in pairwise(names)]
     created = {name[-1].lower() for previous, name in pairs if previous in ("table", "view", "exists")}

@@ -174,9 +174,11 @@ class TableVersion:
         for batch in map(pa.record_batch, reader):
             count += batch.num_rows
             tombstones.update(pc.drop_null(batch["key"].filter(batch["deleted"])).to_pylist())
+        # Gaps mean that compaction may have removed tombstones. Without a key, changes cannot be applied row by row.
         if reader.has_gaps or (count and not self.key):
             return None
 
+        # A key that was deleted and then written again is an upsert.
         if tombstones:
             for batch in latest.shaped(topic, upserts, columns=["key"]).to_batches():
                 tombstones.difference_update(batch["key"].to_pylist())

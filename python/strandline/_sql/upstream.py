@@ -43,6 +43,7 @@ def upstream_of(client: Connected, topic: str, pause: Callable[[float], object])
     """
     capture = topic.partition(".")[0]
     states = client.topic(state_topic_of(capture))
+    # A capture's topics are named `CAPTURE.SCHEMA.TABLE`, so a name without a dot is not one of them.
     if capture == topic:
         return None
 

@@ -227,6 +227,10 @@ class Follower:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _check_forever(self, reader: Reader, load: _Check) -> NoReturn:
+        """Periodically look up the topic's end offsets, and record when the reader reaches them.
+
+        Each lookup is a *check*. Once the reader has reached a check, the mapping is current as of that check's start.
+        """
         pending = deque([load])
         # Staleness is unknown after a partial load, so the next check is due immediately.
         checked_at = -math.inf if load.is_partial else load.began_at
@@ -240,6 +244,7 @@ class Follower:
                 check = await self._try_check(reader, self._last_check_number)
                 if check is not None:
                     if len(pending) >= _MAX_PENDING_CHECKS:
+                        # Replace the newest check, so that a slow reader still reaches the older ones.
                         pending.pop()
                     pending.append(check)
 
@@ -270,6 +275,7 @@ class Follower:
             # The consumer's end offsets stop at the first open transaction, and the admin client's do not.
             ends = await reader.consumer.latest_offsets(reader.partitions) if number == _LOAD else high_watermarks
         except errors.KafkaError as error:
+            # Errors are fatal during the initial load, and if the topic itself has been deleted.
             is_deleted = count is None and isinstance(error, errors.UnknownTopicOrPartitionError)
             if is_deleted or not error.retriable or not self._is_loaded:
                 raise

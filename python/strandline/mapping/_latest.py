@@ -66,6 +66,10 @@ class LatestRecords:
                     self._merge_into_heads(key, record)
 
     def _merge_into_heads(self, key: Hashable, record: Record) -> None:
+        """Apply a tombstone, or a record whose key is deleted or occurs in several partitions.
+
+        A *head* is a key's last record in one partition. The newest head is the key's current record.
+        """
         known = self.current.get(key)
         earlier = self._heads.get(key, () if known is None else (known,))
         heads = (record, *(head for head in earlier if head.partition != record.partition))
@@ -73,6 +77,7 @@ class LatestRecords:
 
         self._heads[key] = heads
         if latest.value is None:
+            # Keep the tombstone's head, so that an older record from another partition cannot revive the key.
             self.current.pop(key, None)
             self._deletions.append((key, heads))
             self.deletion_count += 1
@@ -80,6 +85,7 @@ class LatestRecords:
 
         self.current[key] = latest
         if len(heads) == 1:
+            # A key's only head is its current record, so it need not be stored twice.
             del self._heads[key]
 
     def forget_deletions(self, count: int) -> None:

@@ -51,6 +51,7 @@ class ActiveSpan:
         end_span(self._span)
 
     def _close(self, *, is_block: bool) -> None:
+        """Remove this span from the open spans, and restore the context that was current before it, if appropriate."""
         spans = open_spans()
         if not self._release_token():
             # The context is current in another thread or task, where it can only be changed in place.
@@ -64,6 +65,7 @@ class ActiveSpan:
 
         is_newest = position == len(spans)
         if not is_newest:
+            # Spans can end out of order. The next span must restore this span's predecessor instead of this span.
             spans[position]._previous = self._previous
         if is_block or (is_newest and not self._has_outlived_enclosing_span()):
             context.attach(self._previous)

@@ -52,6 +52,8 @@ def traced_methods() -> list[TracedMethod]:
 
 
 def _send(spans: Spans, original: Method) -> Method:
+    """Wrap `Producer.send`, so that each record gets a span that ends with its delivery."""
+
     @wraps(original)
     def send(
         self: Producer | AsyncProducer,
@@ -119,8 +121,11 @@ def _send_table(spans: Spans, original: Method) -> Method:
 
 
 def _receive(spans: Spans, original: Method) -> Method:
+    """Wrap a method that returns messages, so that it records a span for received messages or an error."""
+
     @wraps(original)
     def receive(self: _Receiver, *arguments: object, **options: object) -> Any:
+        # A traced loop that is calling this consumer records its own span.
         if CALLED_CONSUMER.get() == id(self) or IS_UNTRACED.get():
             return original(self, *arguments, **options)
 

@@ -103,6 +103,8 @@ class Spans:
             ambient = context.get_current()
             extracted = _extract(pairs, ambient)
             supplied = _creation_context(extracted, ambient)
+            # Inject this span into the headers, unless the caller supplied a trace context there. In that case, link to
+            # it.
             if supplied is None:
                 span = self._start("send", SpanKind.PRODUCER, client, record, context=extracted)
                 pairs = _with_context(pairs, trace.set_span_in_context(span, extracted))
@@ -165,6 +167,7 @@ class Spans:
             details = attributes.of_message(message)
             span = self._start("process", SpanKind.CONSUMER, client, details, context=parent, links=links)
             return ActiveSpan(span, parent)
+        # `guarded` has logged and suppressed a tracing error.
         return None
 
     def start_batch(self, client: ClientIdentity | None, messages: Sequence[Message]) -> ActiveSpan | None:

@@ -48,6 +48,7 @@ def replaced(data: pa.Table, test: Callable[[pa.DataType], bool], change: Callab
 def _replaced_array(
     array: pa.Array, test: Callable[[pa.DataType], bool], change: Callable[[pa.Array], pa.Array]
 ) -> pa.Array:
+    """Apply `change` to each nested array whose type passes `test`, and rebuild the arrays around it."""
     data_type = array.type
     if test(data_type):
         return change(array)

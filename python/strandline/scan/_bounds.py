@@ -93,6 +93,7 @@ _POLARS = {"Gt": ">", "GtEq": ">=", "Lt": "<", "LtEq": "<=", "Eq": "=="}
 
 
 def _of_tree(tree: Any) -> Iterator[Comparison]:
+    """Yield the column-to-constant comparisons that a serialized polars predicate requires to hold."""
     match tree:
         case {"BinaryExpr": {"left": left, "op": "And" | "LogicalAnd", "right": right}}:
             yield from _of_tree(left)

@@ -58,6 +58,7 @@ def commit_received(scan: NativeScan, *, has_forked: bool) -> None:
     if scan.is_unread:
         _report_unread(scan)
 
+    # Commit everything if no row is outstanding, and otherwise up to the last row that `to_batches` yielded.
     if not _has_rows(scan, scan.unreceived(has_forked)):
         scan.commit(scan.positions)
     elif (last_row := scan.last_yielded) is not None:

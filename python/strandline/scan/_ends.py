@@ -28,6 +28,7 @@ def counted(rows: SupportsIndex) -> int:
 def last(scan: NativeScan, rows: int) -> NativeScan:
     """Return a scan of the last `rows` rows, merging the tails of the partitions by timestamp."""
     ranges = scan.tails(min(rows, sys.maxsize)).ranges
+    # With at most one non-empty partition, there is nothing to merge.
     if sum(start < end for _, start, end in ranges) < 2:
         return scan.within(ranges)
 
@@ -39,6 +40,7 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
     for partition, time, offset in zip(table["partition"].to_pylist(), times, table["offset"].to_pylist(), strict=True):
         remaining.setdefault(partition, []).append((time, offset))
 
+    # Repeatedly take the newest of the partitions' last records, moving that partition's start back.
     starts = {}
     for _ in range(min(rows, table.num_rows)):
         _, newest_partition = max((records[-1][0], partition) for partition, records in remaining.items() if records)

@@ -29,9 +29,9 @@ def to_numpy(scan: NativeScan, dtype: Any, shape: int | Sequence[int] | None) ->
         )
 
     row_shape = [-1] if shape is None else [operator.index(size) for size in np.atleast_1d(shape)]
-    is_open = -1 in row_shape
-    known_size = dtype.itemsize * math.prod(size for size in row_shape if size != -1)
-    if min(row_shape, default=0) < -1 or row_shape.count(-1) > 1 or (is_open and not known_size):
+    has_unknown_dimension = -1 in row_shape
+    known_bytes = dtype.itemsize * math.prod(size for size in row_shape if size != -1)
+    if min(row_shape, default=0) < -1 or row_shape.count(-1) > 1 or (has_unknown_dimension and not known_bytes):
         raise ValueError(f"shape is {shape}: expected the sizes of one record's dimensions, with at most one -1")
 
     if _has_registered_schema(scan):
@@ -41,9 +41,9 @@ def to_numpy(scan: NativeScan, dtype: Any, shape: int | Sequence[int] | None) ->
             "reinterpret the bytes"
         )
 
-    rows = scan.stacked(known_size, None if is_open else known_size)
-    if is_open:
-        row_shape[row_shape.index(-1)] = rows.shape[1] // known_size
+    rows = scan.stacked(known_bytes, None if has_unknown_dimension else known_bytes)
+    if has_unknown_dimension:
+        row_shape[row_shape.index(-1)] = rows.shape[1] // known_bytes
     return rows.reshape(-1).view(dtype).reshape(len(rows), *row_shape)
 
 

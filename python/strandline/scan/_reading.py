@@ -36,12 +36,17 @@ class ScanBatches(NamedTuple):
 
 
 def whole(scan: NativeScan, views: bool, progress: Progress) -> ScanBatches:
-    """Read all batches, widening the schema if necessary."""
+    """Read all batches, widening the schema if necessary.
+
+    Column types are inferred from a sample. `outgrown` means that a later record did not fit them.
+    """
     reader = scan.widening_batches(views)
     held = list(reported(reader, progress, scan.topic))
     if not reader.outgrown:
         return ScanBatches(scan, held)
 
+    # Try the cheapest remedy first: convert the batches already read, then reread with the wider types, and finally
+    # infer the types from all records.
     wider, widened = scan.widen(reader, held)
     if wider is not None and widened is not None:
         return ScanBatches(wider, widened)
@@ -84,7 +89,10 @@ class QueryInput(NamedTuple):
 
 
 def held_for_queries(scan: NativeScan) -> QueryInput:
-    """Like `for_queries`, but also return the rows if verifying the schema read them and they are small enough."""
+    """Like `for_queries`, but also return the rows if verifying the schema read them and they are small enough.
+
+    A scan is tracked if reading it determines what a `with` block commits, so its rows are wrapped to report reads.
+    """
     if not scan.columns and scan.is_tracked:
         from strandline.scan._tracked_table import TrackedCount
 
@@ -99,6 +107,7 @@ def held_for_queries(scan: NativeScan) -> QueryInput:
     held = _hold_if_small(reader)
 
     if reader.outgrown:
+        # A record did not fit the types that were inferred from a sample.
         if held is None:
             return QueryInput(scan.widened(), None)
         wider, held = scan.widen(reader, held)

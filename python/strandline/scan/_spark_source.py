@@ -37,6 +37,7 @@ class _Request:
     """The validated options of a Spark read."""
 
     def __init__(self, options: Mapping[str, str]) -> None:
+        """Normalize Spark's options and their aliases, and reject unknown or unsafe ones."""
         self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): value for name, value in options.items()}
         for alias in {"subscribe", "path"} & self.options.keys():
             self.options["topic"] = self.options.pop(alias)

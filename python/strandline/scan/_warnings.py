@@ -40,6 +40,7 @@ def warn_incomplete_ranges(scan: NativeScan) -> None:
     state = scan.state()
     start_time, end_time = state["times"]
     steps = []
+    # A `latest()` scan selects individual offsets within its ranges.
     if state["selection"] is not None:
         if sum(map(len, state["selection"].values())) < offsets:
             steps.append("save topic.scan().positions instead, and pass it as end to the same latest() call")

@@ -188,6 +188,7 @@ class Clusters:
         return seeded.fork()
 
     def _start_seeded(self, spec: ClusterSpec, name: str | None) -> Cluster:
+        """Start a cluster with the spec's seed data. Processes that share a directory run a named seed only once."""
         assert spec.seed is not None
         if name is None and inspect.isfunction(spec.seed):
             name = f"{spec.seed.__module__}.{spec.seed.__qualname__}"

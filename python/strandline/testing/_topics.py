@@ -246,6 +246,7 @@ class KafkaTopic(str):
         return {name.partition: count for name, count in counts.items() if count}
 
     def _messages(self, count: int | None, isolation_level: str | None, wait: Wait) -> list[Message]:
+        """Return all records of the topic, after waiting for at least `count`. Fail the test on a timeout."""
         __tracebackhide__ = True
         min_count = operator.index(count or 0)
         if min_count < 0:
