@@ -304,7 +304,7 @@ impl ActiveController {
         {
             let mut sessions = self.sessions.lock();
             sessions.reset(timeouts, now);
-            // The previous active controller's session is shortened by the time for which it has already been silent.
+            // The previous active controller has already been silent for a while, so its session expires sooner.
             if let Some((id, silent)) = predecessor {
                 sessions.silent_for(id, silent);
             }

@@ -29,11 +29,12 @@ impl Broker {
 
 /// Removes a member from a group of any type, by sending the request with which the member itself would leave.
 async fn remove(groups: &GroupCoordinator, id: &str, member_id: &str) -> Result<(), ErrorCode> {
-    let kind = |shard: &GroupCoordinatorShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
+    let is_share_or_streams =
+        |shard: &GroupCoordinatorShard| (shard.share_group(id).is_some(), shard.streams_group(id).is_some());
     let group_id = id.to_owned();
     let member_id = member_id.to_owned();
 
-    match groups.read(id, kind).await? {
+    match groups.read(id, is_share_or_streams).await? {
         (true, _) => {
             let leave = ShareHeartbeat { group_id, member_id, epoch: LEAVE_GROUP_EPOCH, ..Default::default() };
             let reply = groups.send_request(id, |shard, token, now| {

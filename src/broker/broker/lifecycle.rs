@@ -295,7 +295,8 @@ impl BrokerLifecycle {
             broker_id: id,
             broker_epoch: epoch,
             current_metadata_offset: self.metadata.published_offset(),
-            // A broker cannot lead with outdated metadata, a stalled disk, or a full disk that keeps it behind.
+            // Ask to be fenced if the image lacks this registration, the disk has stalled, or the disk is full and this
+            // broker's metadata has fallen behind.
             want_fence: !has_own_registration || self.is_disk_hung() || self.reports_full() && self.is_behind(),
             is_full: self.reports_full(),
             want_shut_down,
@@ -392,11 +393,12 @@ impl BrokerLifecycle {
         }
 
         let contact = self.metadata.controller.contact();
+        // A heartbeat to itself does not prove that this node is still the active controller.
         if is_local && !self.node.lease.may_renew_itself(contact.age, self.node.socket_clock.monotonic()) {
             return;
         }
 
-        if !self.knows_its_partitions(response, sent_at) {
+        if !self.has_applied_leader_changes(response, sent_at) {
             return;
         }
 
@@ -410,7 +412,7 @@ impl BrokerLifecycle {
 
     /// Returns whether this broker has applied every leader change from the time when it had no lease. A broker can be
     /// fenced and unfenced before it learns which partitions it lost.
-    fn knows_its_partitions(&self, response: &BrokerHeartbeatResponse, sent_at: Duration) -> bool {
+    fn has_applied_leader_changes(&self, response: &BrokerHeartbeatResponse, sent_at: Duration) -> bool {
         let now = self.node.socket_clock.monotonic();
         let outdated_at = sent_at + self.session_timeout();
         let mut awaited = self.awaited_offset.lock();
@@ -493,7 +495,8 @@ impl BrokerLifecycle {
     fn is_disk_hung(&self) -> bool {
         let now = self.node.socket_clock.monotonic();
         let write = self.metadata.controller.awaited_write();
-        let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
+        let has_other_brokers =
+            self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
 
         let mut awaited = self.awaited_write.lock();
         // Writes are numbered, so seeing the same number again means that the write is still pending.
@@ -505,15 +508,15 @@ impl BrokerLifecycle {
         let is_late = |since: Duration| now.saturating_sub(since) >= STALL_THRESHOLD;
         let is_metadata_stalled =
             awaited.is_some_and(|write| is_late(write.first_seen_at)) && !self.metadata.is_active_controller();
-        let hangs = is_metadata_stalled || (has_others && disk::has_hung_write(&self.node, &self.replicas));
+        let is_hung = is_metadata_stalled || (has_other_brokers && disk::has_hung_write(&self.node, &self.replicas));
 
-        let has_changed = self.node.is_disk_hung.send_if_modified(|hung| std::mem::replace(hung, hangs) != hangs);
-        if has_changed && hangs {
+        let has_changed = self.node.is_disk_hung.send_if_modified(|hung| std::mem::replace(hung, is_hung) != is_hung);
+        if has_changed && is_hung {
             let seconds = STALL_THRESHOLD.as_secs();
             tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");
         }
         self.update_client_release();
-        hangs
+        is_hung
     }
 
     /// Returns the log ends of this broker's leaderless partitions.

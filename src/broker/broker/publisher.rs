@@ -114,16 +114,16 @@ impl MetadataPublisher {
         mut applied: mpsc::UnboundedReceiver<MetadataUpdate>,
         mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     ) {
-        let mut known = AppliedTopicMetadata::new();
+        let mut applied_topics = AppliedTopicMetadata::new();
         let mut has_reconciled = false;
-        self.publish_all(&mut known).await;
+        self.publish_all(&mut applied_topics).await;
 
         loop {
             tokio::select! {
                 biased;
                 () = self.node.shutdown.begun() => return,
                 update = applied.recv() => match update {
-                    Some(update) => self.publish(update, &mut known).await,
+                    Some(update) => self.publish(update, &mut applied_topics).await,
                     None => return,
                 },
                 // Changes made before this request are in `applied`, which this biased select drains first.
@@ -170,9 +170,9 @@ impl MetadataPublisher {
     }
 
     /// Applies one metadata update to this broker's replicas, coordinators and configs.
-    async fn publish(&self, update: MetadataUpdate, known: &mut AppliedTopicMetadata) {
+    async fn publish(&self, update: MetadataUpdate, applied_topics: &mut AppliedTopicMetadata) {
         let (offset, delta) = match update {
-            MetadataUpdate::Snapshot => return self.publish_all(known).await,
+            MetadataUpdate::Snapshot => return self.publish_all(applied_topics).await,
             MetadataUpdate::Records { offset, records } => {
                 self.metadata.count_elections(&records);
                 (offset, MetadataDelta::from_records(&records))
@@ -183,12 +183,12 @@ impl MetadataPublisher {
             self.note_full_disks();
         }
 
-        // Changes apply only to open partitions, so a partition that is being opened would miss this one.
+        // A partition that is being opened may have read the metadata before this update, and must not miss it.
         self.partitions.until_opened().await;
         if !delta.removed_topics.is_empty() {
-            self.topics_removed(delta.removed_topics, known).await;
+            self.topics_removed(delta.removed_topics, applied_topics).await;
         }
-        self.metadata.read(|image| delta.topics.iter().for_each(|id| record_topic(image, *id, known)));
+        self.metadata.read(|image| delta.topics.iter().for_each(|id| record_topic(image, *id, applied_topics)));
 
         if !delta.configs.is_empty() && !delta.partitions.is_empty() {
             self.configure_mirror_topics().await;
@@ -216,23 +216,27 @@ impl MetadataPublisher {
     }
 
     /// Applies the entire image, at startup and after a snapshot has replaced the image.
-    async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
+    async fn publish_all(&self, applied_topics: &mut AppliedTopicMetadata) {
         let image_offset = self.metadata.controller.last_applied();
         self.note_full_disks();
-        // Changes apply only to open partitions, so a partition that is being opened would miss them.
+        // A partition that is being opened may have read an older image, and must not miss this one.
         self.partitions.until_opened().await;
         let open_topic_ids: Vec<Uuid> =
             self.partitions.replicas.all_open().iter().map(|partition| partition.topic_id()).collect();
         let (removed_ids, partitions) = self.metadata.read(|image| {
-            let removed_ids =
-                known.keys().chain(&open_topic_ids).filter(|id| image.topic_by_id(**id).is_none()).copied().collect();
-            image.topics().for_each(|topic| record_topic(image, topic.id, known));
+            let removed_ids = applied_topics
+                .keys()
+                .chain(&open_topic_ids)
+                .filter(|id| image.topic_by_id(**id).is_none())
+                .copied()
+                .collect();
+            image.topics().for_each(|topic| record_topic(image, topic.id, applied_topics));
             let indexes = |topic: &TopicImage| 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
             let all = image.topics().flat_map(|topic| indexes(topic).map(|index| (topic.id, index)));
             (removed_ids, all.collect())
         });
 
-        self.topics_removed(removed_ids, known).await;
+        self.topics_removed(removed_ids, applied_topics).await;
         self.configure_mirror_topics().await;
         self.publish_partitions(partitions).await;
 
@@ -286,13 +290,13 @@ impl MetadataPublisher {
                     let is_follower = partition.leader >= 0 && partition.leader != self.node.id;
                     // The controller needs the log end offset for an election.
                     needs_heartbeat |= partition.needs_recovery();
-                    let is_candidate = partition.needs_recovery() && replicas.has(&id());
+                    let is_election_candidate = partition.needs_recovery() && replicas.has(&id());
 
                     let is_open = replicas.get(&topic.name, index).is_some();
                     if partition.leader == self.node.id && !is_open {
                         replicas.record_election(id(), partition.leader_epoch);
                     }
-                    is_follower || is_candidate || is_open
+                    is_follower || is_election_candidate || is_open
                 } else {
                     // The replica was reassigned, but may still be on this disk.
                     has_joined && replicas.has(&id())

@@ -237,7 +237,7 @@ impl RequestFaults {
     }
 
     /// Undoes the count for a request that could not be rejected.
-    pub(super) fn give_back(&self, id: u64) {
+    pub(super) fn undo_count(&self, id: u64) {
         self.update_faults(|faults| {
             if let Some(fault) = faults.iter_mut().find(|fault| fault.id == id) {
                 fault.left = fault.left.map(|left| left + 1);
@@ -347,7 +347,7 @@ mod tests {
         let mut waiting = Box::pin(faults.until_used(1));
         assert!((&mut waiting).now_or_never().is_none());
         let (id, _) = faults.take_request_error(ApiKey::Produce, "").unwrap();
-        faults.give_back(id);
+        faults.undo_count(id);
         assert!((&mut waiting).now_or_never().is_none());
         faults.take_request_error(ApiKey::Produce, "");
         assert!(waiting.await);

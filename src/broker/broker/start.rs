@@ -140,7 +140,7 @@ impl Broker {
         Box::pin(async move {
             let config = StartupConfig::validate(&options).map_err(BrokerStartError::Unsupported)?;
             let Some(url) = bucket::url(&options.properties) else {
-                return Broker::open_in(options, config, None).await;
+                return Broker::open_claimed(options, config, None).await;
             };
 
             let (cancel, _cancel_on_drop) = Shutdown::scoped();
@@ -149,9 +149,9 @@ impl Broker {
             let bucket = blocking(move || takeover::claim(&url, &claim_options, cancel)).await?;
 
             let options = BrokerOptions { file_system: bucket.clone(), sync_metadata: true, ..options };
-            let broker = Broker::open_in(options, config, Some(bucket.clone())).await.map_err(|error| {
+            let broker = Broker::open_claimed(options, config, Some(bucket.clone())).await.map_err(|error| {
                 bucket.kill();
-                // A failure of the store is the more likely root cause, so it takes precedence.
+                // If the store has failed too, its error is reported instead.
                 bucket.failure().map_or(error, BrokerStartError::Bucket)
             })?;
 
@@ -162,7 +162,7 @@ impl Broker {
     }
 
     /// The rest of [`Broker::open`], once any data directory in an object store has been claimed.
-    fn open_in(
+    fn open_claimed(
         options: BrokerOptions,
         config: StartupConfig,
         bucket: Option<Arc<ObjectStoreFs>>,
@@ -332,6 +332,7 @@ impl Broker {
             let segments = OptionFuture::from(segments.map(|segments| segments.drain(&self.partitions)));
 
             let draining = async {
+                // The second result is `Some` if tiered storage is enabled.
                 if let (_, Some(())) = futures_util::future::join(tables, segments).await {
                     // The first retention check runs before the broker knows which segments are uploaded.
                     let replicas = self.partitions.replicas.clone();
@@ -353,6 +354,8 @@ impl Broker {
         })
     }
 
+    /// Stops the tasks, and closes the metadata log, the partition logs and the object store. With `hand_over`, a
+    /// controlled shutdown first moves this broker's leaderships.
     fn close(&self, hand_over: bool) -> BoxFuture<'_, Result<(), BrokerStartError>> {
         Box::pin(async move {
             // Only the last broker drains. Otherwise, the next leaders write the pending output.
@@ -568,16 +571,16 @@ async fn open_replicas(
     let opening = blocking(move || {
         disk_space.measure();
         let mut replicas = ReplicaManager::with_metrics(dir, clock, socket_clock, metrics)?;
-        // Both steps matter only in a multi-node cluster. The second postpones work that needs current
-        // metadata until the broker has joined.
+        // With other nodes, a log with a lost tail can be refetched, and the first metadata images may be outdated.
         if !is_single_node {
             replicas.find_short_logs();
+            // Until the image is current, a directory is opened in the background only if its topic ID matches.
             replicas.begin_deferring();
         }
         Ok(replicas)
     });
     let replicas = Arc::new(opening.await?);
-    replicas.follow_rounds();
+    replicas.register_upload_hook();
 
     let metadata = metadata.clone();
     replicas.set_clock_check(move || {

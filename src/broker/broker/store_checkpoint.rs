@@ -143,7 +143,8 @@ impl ObjectStoreCheckpoint {
         if let Some(known) = known {
             self.compare(directory, known, number)?;
         }
-        // An empty directory may mean that this is the wrong store, so also check the most recently changed one.
+        // The store may be the wrong one if this directory is empty or nothing has confirmed it yet. Any older copy
+        // lacks the latest change, so check the most recently changed directory too.
         if number.is_none() || !self.is_confirmed.load(Ordering::Relaxed) {
             self.confirm_except(Some(directory)).await?;
         }
@@ -168,16 +169,19 @@ impl ObjectStoreCheckpoint {
         Box::pin(async move {
             let latest = self.metadata.read(|image| {
                 let seen = self.tracker.lock();
-                let existing = seen.directories.iter().filter(|(_, known)| image.topic_by_id(known.topic_id).is_some());
+                let existing =
+                    seen.directories.iter().filter(|(_, known_dir)| image.topic_by_id(known_dir.topic_id).is_some());
                 existing
-                    .max_by_key(|(_, known)| known.seen_at_change)
-                    .map(|(directory, known)| (directory.clone(), known.file_number))
+                    .max_by_key(|(_, known_dir)| known_dir.seen_at_change)
+                    .map(|(directory, known_dir)| (directory.clone(), known_dir.file_number))
             });
 
-            if let Some((directory, known)) = latest.filter(|(directory, _)| Some(directory.as_str()) != compared) {
+            if let Some((directory, known_number)) =
+                latest.filter(|(directory, _)| Some(directory.as_str()) != compared)
+            {
                 let objects = self.files.list(&directory).await?;
                 let newest = objects.iter().filter_map(|object| parse_file_number(object)).max();
-                self.compare(&directory, known, newest)?;
+                self.compare(&directory, known_number, newest)?;
             }
 
             self.is_confirmed.store(true, Ordering::Relaxed);
@@ -211,7 +215,7 @@ impl ObjectStoreCheckpoint {
             seen.directories.retain(|_, known| image.topic_by_id(known.topic_id).is_some());
             (seen.change_count, seen.directories.clone().into_iter().collect::<Vec<_>>())
         });
-        // The most recently changed directory goes last, so that it is still known after a restart.
+        // The file does not store change counts, so the order of its lines shows which directory changed last.
         directories.sort_unstable_by_key(|(_, known)| known.seen_at_change);
         let line = |(directory, known): &(String, LatestRemoteFileVersion)| {
             format!("{} {} {directory}\n", known.topic_id, known.file_number)

@@ -57,6 +57,7 @@ fn check_stored_state(options: &BrokerOptions, preview: &Arc<ObjectStoreFs>) -> 
         tiered::check_topics(&image, preview.as_ref(), preview.root()).map_err(BrokerStartError::Unsupported)?;
     }
 
+    // `nodes::between` returns the security settings for connections to controllers, and then to brokers.
     let check_certificates = |values: &ConfigValues| nodes::check(&nodes::between(values)?.1);
     // Either the static configs or the stored dynamic configs may provide valid certificates.
     let checked = check_certificates(properties).or_else(|_| check_certificates(&values));

@@ -169,10 +169,10 @@ impl ReplicaManager {
 
             let high_watermark = partition.high_watermark().min(self.removable_end(&partition));
             match partition.with_log(|log| log.compaction(now, high_watermark)) {
-                Ok(Some(due))
-                    if dirtiest.as_ref().is_none_or(|(_, current)| current.dirty_ratio() < due.dirty_ratio()) =>
+                Ok(Some(job))
+                    if dirtiest.as_ref().is_none_or(|(_, current)| current.dirty_ratio() < job.dirty_ratio()) =>
                 {
-                    dirtiest = Some((partition, due));
+                    dirtiest = Some((partition, job));
                 }
                 Ok(_) => {}
                 Err(error) => {
@@ -188,7 +188,7 @@ impl ReplicaManager {
         dirtiest
     }
 
-    /// Compacts one log and checkpoints its progress. The log is locked only while rewritten segments are swapped in.
+    /// Compacts one log and checkpoints its progress. The log is not locked while its segments are rewritten.
     fn compact(
         &self,
         partition: &Partition,
@@ -233,7 +233,7 @@ impl ReplicaManager {
 
     /// Opens the compacted logs that are not open and may have something to compact.
     fn open_compacted(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
-        let closed: Vec<TopicPartition> = {
+        let candidates: Vec<TopicPartition> = {
             let unopened = self.cleaner.unopened.lock();
             self.unopened_partitions
                 .lock()
@@ -244,7 +244,7 @@ impl ReplicaManager {
         };
 
         // The list is sorted, so the partitions of a topic are adjacent.
-        for topic in closed.chunk_by(|a, b| a.topic == b.topic) {
+        for topic in candidates.chunk_by(|a, b| a.topic == b.topic) {
             let Some(topic_spec) = spec(&topic[0]).filter(|spec| spec.config.compact) else { continue };
             for id in topic {
                 if let Some(state) = self.reason_to_stay_unopened(id, &topic_spec.config) {

@@ -217,7 +217,13 @@ impl FetcherState {
     }
 
     /// Sends a change to the task that fetches the partition from `leader`. Starts the task if there is none.
-    fn send(&mut self, leader: NodeId, id: &TopicPartition, change: FetcherCommand, lost: &Arc<UnreachableLeaders>) {
+    fn send(
+        &mut self,
+        leader: NodeId,
+        id: &TopicPartition,
+        change: FetcherCommand,
+        unreachable_leaders: &Arc<UnreachableLeaders>,
+    ) {
         let Some(config) = &self.config else { return };
         let index = fetcher_index(id, config.fetcher_count);
         let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
@@ -227,7 +233,7 @@ impl FetcherState {
                 leader_client: config.leader_connector.link(leader),
                 config: config.clone(),
                 fetcher: fetcher.clone(),
-                unreachable_leaders: lost.clone(),
+                unreachable_leaders: unreachable_leaders.clone(),
                 plan: FollowerFetchPlan::new(config.limits),
                 partitions: HashMap::new(),
                 unused_since: None,
@@ -288,21 +294,23 @@ impl FetcherTask {
 
             let quota = &self.config.throttles.follower;
             let clock = &self.config.clock;
+            // Throttled partitions that lag are not fetched while the follower replication quota is exceeded.
             self.plan.hold_back(|| quota.free_at(clock.monotonic()).is_some());
 
             // With lagging partitions, a second request would fetch the same records again, because the first response
             // is not applied yet.
-            let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
+            let can_pipeline =
+                in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.has_lagging_partitions);
             // `has_more` also clears expired backoffs, which would otherwise make every wait below return immediately.
             if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
                 let broker_epoch = (self.config.broker_epoch)();
                 match self.plan.request(self.config.local_id, broker_epoch, now) {
                     Some((sequence, request)) => {
-                        let catches_up = self.plan.catches_up();
+                        let has_lagging_partitions = self.plan.has_lagging_partitions();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
                         in_flight.push_back(InFlightFetch {
                             sequence,
-                            catches_up,
+                            has_lagging_partitions,
                             future: link.fetch(request),
                             result: None,
                         });
@@ -455,9 +463,10 @@ impl FetcherTask {
                 let key = (topic.topic_id, data.partition_index);
                 let position = self.plan.requested_position(key, sequence);
                 if let (Some(requested), Some(partition)) = (position, self.partitions.get(&key).cloned()) {
-                    let is_behind = data.log_start_offset > requested.log_start_offset;
+                    let leader_has_later_start = data.log_start_offset > requested.log_start_offset;
                     self.handle_partition_data(key, &partition, requested, data).await;
-                    has_new_log_start |= is_behind && partition.log_start_offset() > requested.log_start_offset;
+                    has_new_log_start |=
+                        leader_has_later_start && partition.log_start_offset() > requested.log_start_offset;
                 }
             }
         }
@@ -572,7 +581,7 @@ impl FetcherTask {
 
     /// Restarts the log after the tiered records, in a separate task so that other partitions are not delayed.
     fn spawn_remote_log_restart(&mut self, key: PartitionKey, partition: &Arc<Partition>, requested: FetchPosition) {
-        let Some(old_records) = self.config.remote_log_source.clone() else { return };
+        let Some(remote_log_source) = self.config.remote_log_source.clone() else { return };
         if !self.restarting_partitions.insert(key) {
             return;
         }
@@ -586,7 +595,7 @@ impl FetcherTask {
         let work = async move {
             let restart = async {
                 let leader = LeaderOffsetClient { leader_client: &*link, local_id: config.local_id };
-                let pending_upload_offset = if old_records.skips_tiered_records {
+                let pending_upload_offset = if remote_log_source.skips_tiered_records {
                     leader.list_offset(&partition, requested.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok()
                 } else {
                     None
@@ -596,7 +605,7 @@ impl FetcherTask {
                     None => leader.list_offset(&partition, requested.leader_epoch, EARLIEST_LOCAL).await?,
                 };
 
-                let start = (old_records.resolve_log_start)(&partition, start_offset).await?;
+                let start = (remote_log_source.resolve_log_start)(&partition, start_offset).await?;
 
                 let replica = partition.clone();
                 let now = config.clock.now();

@@ -15,6 +15,7 @@ pub(super) fn are_logs_lost(
     was_clean: bool,
 ) -> bool {
     let mut lost = missing.iter();
+    // No checkpointed partition is missing, but the log dir may be new if it is empty and not marked as clean.
     let Some((partition, high_watermark)) = lost.next() else { return partition_dirs.is_empty() && !was_clean };
     tracing::error!(
         %partition,

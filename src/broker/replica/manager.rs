@@ -199,8 +199,8 @@ impl ReplicaManager {
         let mut unknown: BTreeSet<TopicPartition> = self.lost_logs.lock().keys().cloned().collect();
         unknown.retain(|partition| !is_known(partition, None));
 
-        let closed: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
-        for partition in closed {
+        let unopened: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
+        for partition in unopened {
             let topic_id = self.dir.topic_id(&partition)?;
             // A partition that was opened concurrently is not a stray.
             if !is_known(&partition, topic_id) && self.unopened_partitions.lock().remove(&partition) {
@@ -302,7 +302,7 @@ impl ReplicaManager {
             return Ok(false);
         }
 
-        // The log is deleted through its open partition.
+        // An unopened partition is opened first, because deleting a log requires an open `Log`.
         let partition = self.open_claimed(spec, None)?;
         let delay = partition.with_log(|log| log.config().file_delete_delay_ms);
         let deleted = self.evict(&partition, |log| self.dir.delete_log(log))?;

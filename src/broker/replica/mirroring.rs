@@ -75,11 +75,11 @@ impl Partition {
             return Err(PartitionAppendError::Stopping { end: if is_final { end } else { -1 } });
         }
         if end != expected_end {
-            // A mirrored batch stores its leader epoch on the source cluster in the base sequence field.
             let max_bytes = 1;
             let min_one_batch = true;
             let last_batch =
                 self.reader.read(end - 1, max_bytes, end, min_one_batch).map(|read| read.records).unwrap_or_default();
+            // A mirrored batch carries its leader epoch from the source cluster in the base sequence field.
             let source_epoch = batches(&last_batch).flatten().next().map_or(-1, |batch| batch.base_sequence());
             return Err(PartitionAppendError::OtherEnd { end, source_epoch });
         }
@@ -95,6 +95,7 @@ impl Partition {
         }
 
         log.release_replicated_txns(leadership.high_watermark());
+        // The source's log starts beyond this log's end, so restart there. Mirrored offsets must be below `MAX / 2`.
         if (end + 1..Offset::MAX / 2).contains(&log_start) {
             log.restart_after_remote_log(&TieredLogStart::empty(log_start), now)
                 .map_err(strandline_log::AppendError::from)?;

@@ -66,8 +66,9 @@ impl ReplicaManager {
         debug_assert!(!spec.isr.contains(&spec.local_id), "the cluster does not rely on this replica");
         let _claim = self.openings.claim(&spec.id);
 
-        // The checkpointed high watermark may still be 0 after a crash.
-        let high_watermark = partition.high_watermark().max((partition.size() > 0).into());
+        // The checkpointed high watermark may still be 0 after a crash, so a non-empty log counts as at least 1.
+        let has_records = partition.size() > 0;
+        let high_watermark = partition.high_watermark().max(has_records.into());
         let old = QuarantinedLog::new(&self.dir, partition, QUARANTINE_REASON, high_watermark);
         self.evict(partition, |log| self.dir.move_log(log, old.path.clone()))?;
         self.outdated_logs.0.lock().push(old);

@@ -56,7 +56,7 @@ impl ReplicaManager {
     }
 
     /// Registers a hook that advances the high watermarks after each upload round.
-    pub fn follow_rounds(self: &Arc<Self>) {
+    pub fn register_upload_hook(self: &Arc<Self>) {
         let Some(remote) = self.remote() else { return };
         let manager = Arc::downgrade(self);
         remote.before_each_round(Box::new(move || {

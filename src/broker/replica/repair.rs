@@ -173,13 +173,13 @@ impl ReplicaManager {
 
         match action {
             ReplicaRepairAction::Replace(epoch) => {
-                // The replica's report promised not to fetch beyond `max_fetch_epoch`. So it cannot have rejoined the
-                // ISR in a later epoch, and its log can be discarded safely.
-                let has_kept_promise = partition.max_fetch_epoch.lock().is_some_and(|max| max < epoch);
+                // A log may be discarded only if no earlier fetch can still add the replica to the ISR. That holds in
+                // any leader epoch after `max_fetch_epoch`, where the replica stopped fetching.
+                let never_fetched_in_epoch = partition.max_fetch_epoch.lock().is_some_and(|max| max < epoch);
                 let is_current =
                     |spec: &PartitionSpec| spec.topic_id == partition.topic_id() && spec.leader_epoch == epoch;
                 match current().filter(is_current) {
-                    Some(spec) if has_kept_promise && !spec.isr.contains(&spec.local_id) => {
+                    Some(spec) if never_fetched_in_epoch && !spec.isr.contains(&spec.local_id) => {
                         self.replace(partition, &spec)
                     }
                     // The decision is stale. The next heartbeat will get a new one.

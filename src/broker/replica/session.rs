@@ -211,7 +211,7 @@ impl FollowerFetchPlan {
     }
 
     /// Returns whether any lagging partition is in the session, and thus in the last request.
-    pub(super) fn catches_up(&self) -> bool {
+    pub(super) fn has_lagging_partitions(&self) -> bool {
         let is_in_session = |key| self.followed.get(key).is_some_and(|followed| followed.in_session);
         self.lagging.iter().any(is_in_session)
     }
@@ -247,6 +247,7 @@ impl FollowerFetchPlan {
         }
 
         for key in self.throttled.iter().copied().collect::<Vec<_>>() {
+            // A partition whose lag is not known yet counts as lagging.
             let lags = self.followed.get(&key).is_some_and(|followed| followed.lag.is_none_or(|lag| lag > 0));
             self.set_held(key, is_exceeded && lags);
         }
@@ -375,7 +376,7 @@ impl FollowerFetchPlan {
         self.request_sequence += 1;
         let request = FetchRequest {
             replica_state: ReplicaState { replica_id: local, replica_epoch: broker_epoch },
-            // The first request does not long-poll, because no other request can be sent until it is answered.
+            // A request that opens a session does not long-poll, because nothing can be pipelined behind it.
             max_wait_ms: if self.is_session_negotiated { self.limits.max_wait_ms } else { 0 },
             min_bytes: self.limits.min_bytes,
             max_bytes: self.limits.max_bytes,

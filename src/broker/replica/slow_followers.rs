@@ -82,6 +82,7 @@ impl ReplicaManager {
     /// followers of any partition lack acknowledged records. Producers that do not wait for replication can outrun
     /// healthy followers, and a new leader would discard their records.
     pub fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> Option<TopicPartition> {
+        // End the expired probations. Broker epoch -1 means that the epoch is unknown.
         self.shared_state.slow_followers.release(|node| self.shared_state.is_eligible(node, -1), now);
 
         let mut lagging_partition = None;

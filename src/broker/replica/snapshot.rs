@@ -60,8 +60,8 @@ impl ReplicaManager {
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
 
             let busy = match lock_all(&led, attempts >= MAX_ATTEMPTS) {
-                Ok(inners) => {
-                    let snapshot = ReplicaManagerSnapshot::capture(&led, &inners, &others);
+                Ok(guards) => {
+                    let snapshot = ReplicaManagerSnapshot::capture(&led, &guards, &others);
                     return (snapshot, locked());
                 }
                 Err(busy) => busy.clone(),
@@ -78,11 +78,11 @@ impl ReplicaManager {
 impl ReplicaManagerSnapshot {
     fn capture(
         led: &[&Arc<Partition>],
-        inners: &[MutexGuard<'_, PartitionInner>],
+        guards: &[MutexGuard<'_, PartitionInner>],
         others: &[&Arc<Partition>],
     ) -> ReplicaManagerSnapshot {
         let mut snapshot = ReplicaManagerSnapshot::default();
-        for (partition, inner) in led.iter().zip(inners) {
+        for (partition, inner) in led.iter().zip(guards) {
             match inner.role {
                 ReplicaRole::Leading(_) => snapshot.leader_partitions.push(LeaderPartitionSnapshot {
                     id: partition.id().clone(),

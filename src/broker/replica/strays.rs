@@ -59,8 +59,8 @@ impl ReplicaManager {
     /// # Errors
     /// File system errors.
     pub fn ignore_copies(&self, is_copy: impl Fn(&TopicPartition, Uuid) -> bool) -> Result<(), StorageError> {
-        let closed: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
-        for id in &closed {
+        let unopened: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
+        for id in &unopened {
             if self.dir.topic_id(id)?.is_some_and(|topic_id| is_copy(id, topic_id))
                 && self.unopened_partitions.lock().remove(id)
             {
@@ -91,10 +91,10 @@ impl ReplicaManager {
     /// # Errors
     /// File system errors.
     pub fn remove_deleted(&self, is_deleted: impl Fn(&TopicPartition, Uuid) -> bool) -> Result<(), StorageError> {
-        let closed: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
+        let unopened: Vec<TopicPartition> = self.unopened_partitions.lock().iter().cloned().collect();
         let mut removed = BTreeSet::new();
 
-        for id in &closed {
+        for id in &unopened {
             let _claim = self.openings.claim(id);
             if self.dir.topic_id(id)?.is_some_and(|topic_id| is_deleted(id, topic_id))
                 && !self.has_two_topic_ids(id)?

@@ -25,7 +25,7 @@ const MAX_WRITE_BYTES: usize = 32 << 20;
 /// The approximate memory overhead of a waiting write, in addition to its frame.
 const WRITE_OVERHEAD: usize = 4 << 10;
 
-fn shares_round(overlap: RequestConcurrencyClass) -> bool {
+fn is_write_class(overlap: RequestConcurrencyClass) -> bool {
     matches!(overlap, RequestConcurrencyClass::Produce | RequestConcurrencyClass::Group)
 }
 
@@ -102,14 +102,14 @@ impl ObjectStoreRequestPipeline {
     /// Returns whether a request may run concurrently with all running requests.
     fn allows(&self, next: RequestConcurrencyClass) -> bool {
         let allows =
-            |running: RequestConcurrencyClass| running.allows(next) || shares_round(running) && shares_round(next);
+            |running: RequestConcurrencyClass| running.allows(next) || is_write_class(running) && is_write_class(next);
         self.running_by_class.iter().all(|(overlap, count)| *count == 0 || allows(*overlap))
     }
 
     /// Polls one request with its own waker, and updates the counts of running requests and held bytes.
     fn poll_entry(&mut self, index: usize) {
         let Some(entry) = self.entries.get_mut(index) else { return };
-        let InFlightRequest::Working(work) = &mut entry.slot else { return };
+        let InFlightRequest::Running(work) = &mut entry.slot else { return };
         let class = work.concurrency_class;
 
         // Bypass tokio's task budget. A request that exhausted it would not queue for the lock, and a later request
@@ -120,7 +120,7 @@ impl ObjectStoreRequestPipeline {
             *self.running_by_class.entry(class).or_default() -= 1;
         }
         self.held_bytes
-            .update(&mut entry.held_bytes, InFlightRequestBytes::for_request(&entry.slot, shares_round(class)));
+            .update(&mut entry.held_bytes, InFlightRequestBytes::for_request(&entry.slot, is_write_class(class)));
     }
 }
 
@@ -156,20 +156,22 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
         let sequence = self.first_sequence + self.entries.len() as u64;
         // Writes share an upload round to the object store, so they are limited by total size instead of count.
         let is_write = match &slot {
-            InFlightRequest::Working(work) if work.has_begun => {
+            InFlightRequest::Running(work) if work.has_begun => {
                 *self.running_by_class.entry(work.concurrency_class).or_default() += 1;
                 // Schedule a poll, which registers the request's own waker.
                 self.wakeups.lock().requests.insert(sequence);
-                shares_round(work.concurrency_class)
+                is_write_class(work.concurrency_class)
             }
-            InFlightRequest::Working(work) => {
+            InFlightRequest::Running(work) => {
                 self.deferred_count += 1;
                 // A commit that is about to start must not stop the connection from reading.
-                self.deferred_count == 1 && shares_round(work.concurrency_class) && self.allows(work.concurrency_class)
+                self.deferred_count == 1
+                    && is_write_class(work.concurrency_class)
+                    && self.allows(work.concurrency_class)
             }
             // If writes are waiting, this completed request must be a write, because nothing else could have started.
             InFlightRequest::Done(_) => {
-                self.running_by_class.iter().any(|(class, count)| *count > 0 && shares_round(*class))
+                self.running_by_class.iter().any(|(class, count)| *count > 0 && is_write_class(*class))
             }
         };
 
@@ -194,7 +196,7 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
         while self.deferred_count > 0 {
             let index = self.entries.len() - self.deferred_count;
             match &self.entries[index].slot {
-                InFlightRequest::Working(work) if self.allows(work.concurrency_class) => {
+                InFlightRequest::Running(work) if self.allows(work.concurrency_class) => {
                     *self.running_by_class.entry(work.concurrency_class).or_default() += 1
                 }
                 _ => break,
@@ -210,7 +212,7 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
         self.held_bytes.update(&mut entry.held_bytes, InFlightRequestBytes::default());
         match entry.slot {
             InFlightRequest::Done(reply) => Some(reply),
-            InFlightRequest::Working(_) => None,
+            InFlightRequest::Running(_) => None,
         }
     }
 
@@ -251,7 +253,7 @@ mod tests {
                 polls.lock().push(number);
                 pin!(&mut receiver).poll(context).map(|_| ResponseAction::Close(number.to_string()))
             });
-            self.pipeline.push(InFlightRequest::Working(RunningRequest::new(Box::pin(reply), bytes, overlap, false)));
+            self.pipeline.push(InFlightRequest::Running(RunningRequest::new(Box::pin(reply), bytes, overlap, false)));
             self.advance();
         }
 

@@ -240,7 +240,8 @@ async fn process_requests<P: RequestPipeline>(
                 let class = P::classify(*listener, &frame);
                 if !pipeline.may_begin(class) {
                     let reply = broker.handle_deferred(connection, frame, last_request_at);
-                    pipeline.push(InFlightRequest::Working(RunningRequest::new(reply, request_bytes, class, false)));
+                    let is_first = false;
+                    pipeline.push(InFlightRequest::Running(RunningRequest::new(reply, request_bytes, class, is_first)));
                     continue;
                 }
 
@@ -261,7 +262,7 @@ async fn process_requests<P: RequestPipeline>(
                         throttle = throttle_time.map(|duration| clock.sleep(duration));
                     }
                     Poll::Ready(reply) => pipeline.push(InFlightRequest::Done(reply)),
-                    Poll::Pending => pipeline.push(InFlightRequest::Working(request)),
+                    Poll::Pending => pipeline.push(InFlightRequest::Running(request)),
                 }
             }
             // No further request is readable, so close the burst instead of waiting for one.
@@ -511,7 +512,7 @@ mod tests {
             end.send(()).unwrap();
             ResponseAction::Nothing
         });
-        let working = |reply, overlap| InFlightRequest::Working(RunningRequest::new(reply, 0, overlap, false));
+        let working = |reply, overlap| InFlightRequest::Running(RunningRequest::new(reply, 0, overlap, false));
         let mut pipeline = VecDeque::from([working(work, RequestConcurrencyClass::None)]);
         let mut stream: BoxStream = Box::new(server);
         let reply = ResponseAction::Send(Frame::sized(Bytes::from(vec![0; 100])));
@@ -533,7 +534,7 @@ mod tests {
         let writer = ResponseWriter { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         let frame = |byte: u8, len| Frame::sized(Bytes::from(vec![byte; len]));
         let done = |byte, len| InFlightRequest::Done(ResponseAction::Send(frame(byte, len)));
-        let waiting = InFlightRequest::Working(RunningRequest::new(
+        let waiting = InFlightRequest::Running(RunningRequest::new(
             Box::pin(std::future::pending()),
             0,
             RequestConcurrencyClass::Produce,
@@ -563,7 +564,7 @@ mod tests {
                 let _ = begun.send(());
                 ResponseAction::Nothing
             });
-            let working = |reply, overlap| InFlightRequest::Working(RunningRequest::new(reply, 0, overlap, false));
+            let working = |reply, overlap| InFlightRequest::Running(RunningRequest::new(reply, 0, overlap, false));
             let mut pipeline = VecDeque::from([working(waits, first), working(next_work, next)]);
             poll_fn(|context| {
                 pipeline.advance(context);

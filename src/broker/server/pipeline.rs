@@ -68,7 +68,7 @@ impl RequestConcurrencyClass {
 
 /// A pipeline entry: a running or deferred request, or a reply queued behind earlier ones.
 pub(super) enum InFlightRequest {
-    Working(RunningRequest),
+    Running(RunningRequest),
     Done(ResponseAction),
 }
 
@@ -121,7 +121,7 @@ impl InFlightRequest {
     #[inline]
     pub(super) fn buffered_bytes(&self) -> usize {
         match self {
-            InFlightRequest::Working(work) => work.request_bytes,
+            InFlightRequest::Running(work) => work.request_bytes,
             InFlightRequest::Done(
                 ResponseAction::Send(frame) | ResponseAction::Last(frame, _) | ResponseAction::Mute(Some(frame), _),
             ) => frame.len(),
@@ -183,7 +183,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
         let mut other_bytes = 0;
         for slot in self {
             match slot {
-                InFlightRequest::Working(request) if request.concurrency_class == RequestConcurrencyClass::Produce => {
+                InFlightRequest::Running(request) if request.concurrency_class == RequestConcurrencyClass::Produce => {
                     produce_bytes += request.request_bytes;
                 }
                 other => other_bytes += other.buffered_bytes(),
@@ -201,7 +201,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
         self.iter().any(|slot| {
             matches!(
                 slot,
-                InFlightRequest::Working(RunningRequest {
+                InFlightRequest::Running(RunningRequest {
                     concurrency_class: RequestConcurrencyClass::Produce,
                     has_begun: true,
                     ..
@@ -218,13 +218,13 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
     fn advance(&mut self, context: &mut Context<'_>) {
         for index in 0..self.len() {
             let may_poll = match &self[index] {
-                InFlightRequest::Working(work) => {
+                InFlightRequest::Running(work) => {
                     work.has_begun || may_begin(self.iter().take(index), work.concurrency_class)
                 }
                 InFlightRequest::Done(_) => false,
             };
 
-            if let InFlightRequest::Working(work) = &mut self[index]
+            if let InFlightRequest::Running(work) = &mut self[index]
                 && may_poll
                 && let Poll::Ready(reply) = work.poll(context)
             {
@@ -237,7 +237,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
     fn pop_reply(&mut self) -> Option<ResponseAction> {
         match self.pop_front_if(|slot| matches!(slot, InFlightRequest::Done(_)))? {
             InFlightRequest::Done(reply) => Some(reply),
-            InFlightRequest::Working(_) => None,
+            InFlightRequest::Running(_) => None,
         }
     }
 
@@ -259,7 +259,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
 /// Returns whether every unfinished request in `earlier` allows `next` to begin.
 fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a InFlightRequest>, next: RequestConcurrencyClass) -> bool {
     earlier.all(|slot| match slot {
-        InFlightRequest::Working(work) => work.concurrency_class.allows(next),
+        InFlightRequest::Running(work) => work.concurrency_class.allows(next),
         InFlightRequest::Done(_) => true,
     })
 }
@@ -274,7 +274,7 @@ mod tests {
         while pipeline.may_read() {
             let reply = Box::pin(std::future::pending());
             let request = RunningRequest::new(reply, 1 << 20, RequestConcurrencyClass::Produce, false);
-            pipeline.push(InFlightRequest::Working(request));
+            pipeline.push(InFlightRequest::Running(request));
         }
         assert_eq!(pipeline.len(), 5);
     }
@@ -290,7 +290,7 @@ mod tests {
                     let reply: ResponseActionFuture =
                         Box::pin(std::future::ready(ResponseAction::Close(number.to_string())));
                     let request = RunningRequest::new(reply, request_bytes, RequestConcurrencyClass::Fetch, false);
-                    pipeline.push(InFlightRequest::Working(request));
+                    pipeline.push(InFlightRequest::Running(request));
                 }
                 assert!(!pipeline.may_read());
 

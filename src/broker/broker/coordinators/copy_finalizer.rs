@@ -139,9 +139,9 @@ impl PointInTimeRestore {
             .map_err(|error| SnapshotRecoveryError::Load { partition: partition.clone(), problem: error.to_string() })
     }
 
-    /// Scans a `__consumer_offsets` log for each group's highest commits, and for its last commits after `cut`, the
-    /// offset at which the restore truncates this log.
-    fn read_offsets(&mut self, reader: &LogReader, cut: Offset) -> Result<(), CoordinatorLoadError> {
+    /// Scans a `__consumer_offsets` log for each group's highest commits, and for its last commits after
+    /// `truncation_offset`, where a point-in-time restore truncates this log.
+    fn read_offsets(&mut self, reader: &LogReader, truncation_offset: Offset) -> Result<(), CoordinatorLoadError> {
         let mut batches = reader.batches(reader.log_start_offset()..Offset::MAX);
         while let Some(batch) = batches.next_batch().map_err(FetchError::from)? {
             let body = batch.body(MAX_BATCH)?;
@@ -161,7 +161,7 @@ impl PointInTimeRestore {
                     let key = (group_id, TopicPartition::new(topic, partition));
                     let highest = self.highest_commits.entry(key.clone()).or_default();
                     *highest = value.as_ref().map_or(*highest, |committed| committed.offset.max(*highest));
-                    if batch.next_offset() > cut {
+                    if batch.next_offset() > truncation_offset {
                         // A transactional commit is unusable, because the restore removes the transaction's records
                         // too.
                         let committed = if batch.is_transactional() { None } else { value };
@@ -223,8 +223,8 @@ pub fn finalize(
         recovery.end_orphaned_transactions(partition, copy.as_of)?;
     }
 
-    recovery.limit_offsets(copy, values)?;
-    recovery.limit_share_states(copy, values)?;
+    recovery.clamp_group_offsets(copy, values)?;
+    recovery.clamp_share_states(copy, values)?;
 
     // Share group calls are left unanswered: the coordinator repeats them when a broker loads it.
     recovery.finalize_all::<GroupCoordinatorShard>(&OFFSETS, values, |_, _| Ok(None))?;
@@ -435,6 +435,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
 
             // The producer's first marker after the restore time in this partition, as (is a commit, epoch).
             let outcome = as_of.and_then(|as_of| as_of.txn_outcomes.get(&(partition.clone(), id)));
+            // The time and epoch of the producer's last commit marker in any partition.
             let last_commit = as_of.and_then(|as_of| as_of.committed_txns.get(&id));
             let committed = match (outcome, last_commit) {
                 // The producer's last commit belongs to this transaction if the marker bumped the producer epoch

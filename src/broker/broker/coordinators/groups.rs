@@ -27,10 +27,10 @@ pub(crate) struct GroupCoordinator {
     controller_channel: Arc<ControllerChannel>,
     pub(super) runtime: Arc<CoordinatorRuntime<GroupCoordinatorShard>>,
     /// Looks up partition offsets and share states for share groups.
-    pub(crate) share_calls: Arc<ShareGroupRpcDispatcher>,
+    pub(crate) share_rpcs: Arc<ShareGroupRpcDispatcher>,
     pub(super) recent_lookups: RecentFindCoordinatorRequests,
     /// Creates the internal topics of streams applications.
-    pub(crate) program_topics: Arc<StreamsTopicCreator>,
+    pub(crate) streams_topic_creator: Arc<StreamsTopicCreator>,
 }
 
 impl GroupCoordinator {
@@ -49,9 +49,9 @@ impl GroupCoordinator {
             metadata: partitions.metadata.clone(),
             controller_channel: to_controller.clone(),
             runtime: CoordinatorRuntime::new(&OFFSETS, partitions.clone(), calls.clone()),
-            share_calls: calls,
+            share_rpcs: calls,
             recent_lookups: RecentFindCoordinatorRequests::default(),
-            program_topics: Arc::new(StreamsTopicCreator::new(to_controller)),
+            streams_topic_creator: Arc::new(StreamsTopicCreator::new(to_controller)),
         }
     }
 

@@ -143,7 +143,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// A partition cannot be read.
     pub(super) async fn shards_in_use(&self) -> Result<Vec<Arc<CoordinatorShard<C>>>, ErrorCode> {
         let mut shards = Vec::new();
-        for index in self.in_use(self.partitions()).await {
+        for index in self.filter_used_partitions(self.partitions()).await {
             match self.shard(index).await {
                 Ok(shard) => shards.push(shard),
                 Err(ErrorCode::NOT_COORDINATOR) => {}
@@ -172,11 +172,11 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         }
 
         // Mark the clock busy, so that a test that advances it waits until the shards have set their timers.
-        let turn = self.partitions.node.clock.busy();
+        let clock_guard = self.partitions.node.clock.busy();
         let runtime = self.clone();
         self.partitions.node.shutdown.spawn(async move {
-            let _turn = turn;
-            for index in runtime.in_use(elected).await {
+            let _clock_guard = clock_guard;
+            for index in runtime.filter_used_partitions(elected).await {
                 tokio::select! {
                     // A failure is logged, and the next request tries again.
                     _ = runtime.shard(index) => {}
@@ -220,7 +220,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     }
 
     /// Filters `partitions` down to the ones that are loaded or contain records.
-    async fn in_use(&self, partitions: Vec<i32>) -> Vec<i32> {
+    async fn filter_used_partitions(&self, partitions: Vec<i32>) -> Vec<i32> {
         let (loaded, others): (Vec<i32>, Vec<i32>) = partitions.into_iter().partition(|index| self.is_loaded(*index));
 
         let replicas = self.partitions.replicas.clone();

@@ -181,7 +181,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         work: impl FnOnce(&mut CoordinatorShardState<C>, Timestamp) -> CoordinatorResultOf<C>,
     ) {
         // Mark the clock busy before sending any reply, because the receiver of a reply may advance the clock.
-        let turn = self.clock.busy();
+        let clock_guard = self.clock.busy();
         let mut state = self.state.lock();
         let previous_deadline = state.machine.next_deadline();
 
@@ -216,7 +216,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
 
         // The timer task releases the guard once it waits for the new deadline.
         if state.machine.next_deadline() != previous_deadline {
-            state.clock_guard = Some(turn);
+            state.clock_guard = Some(clock_guard);
             self.deadline.notify_one();
         }
     }

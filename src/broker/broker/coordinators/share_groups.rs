@@ -43,11 +43,11 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
     async fn call(caller: Arc<ShareGroupRpcDispatcher>, call: ShareCoordinatorRpc) -> ShareCoordinatorRpcResult {
         match call {
             ShareCoordinatorRpc::Create { group_id, epoch, partitions } => {
-                let creations = partitions.into_iter().map(|((topic_id, partition), beginning)| {
+                let creations = partitions.into_iter().map(|((topic_id, partition), start)| {
                     let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
                     let caller = &caller;
                     async move {
-                        let create = || caller.create(&key, epoch, beginning);
+                        let create = || caller.create(&key, epoch, start);
                         if let Err(code) = caller.persister.with_retries(ATTEMPTS, create).await {
                             tracing::warn!(
                                 %code, group = key.group_id, partition,

@@ -175,8 +175,8 @@ impl TransactionCoordinator {
             return verified.and_then(|verified| verified).unwrap_or_else(for_all_partitions);
         }
 
-        let joined = self.send_request(&id, |shard, token, now| shard.join(token, &request, now)).await;
-        for_all_partitions(joined.map_or_else(|code| code, |AddTxnPartitionsReply(code)| code))
+        let added = self.send_request(&id, |shard, token, now| shard.join(token, &request, now)).await;
+        for_all_partitions(added.map_or_else(|code| code, |AddTxnPartitionsReply(code)| code))
     }
 
     /// Returns the partition of `__transaction_state` for a transactional id.

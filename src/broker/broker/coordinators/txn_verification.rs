@@ -81,7 +81,7 @@ impl TransactionCoordinator {
     /// Verifies or adds the partitions of a produce request. When adding, retries briefly while the previous
     /// transaction's markers are in flight, because the client would have to resend a rejected request with all its
     /// records.
-    pub(crate) async fn guard_batches(
+    pub(crate) async fn verify_batches(
         &self,
         transactional_id: &str,
         mode: TxnVerificationMode,
@@ -91,11 +91,11 @@ impl TransactionCoordinator {
         let mut backoff = INITIAL_BACKOFF;
 
         loop {
-            let mut guards = self.guard_once(transactional_id, mode, &batches).await;
-            let is_busy = guards.values().any(|guard| *guard == Err(ErrorCode::CONCURRENT_TRANSACTIONS));
+            let mut guards = self.verify_once(transactional_id, mode, &batches).await;
+            let is_previous_txn_ending = guards.values().any(|guard| *guard == Err(ErrorCode::CONCURRENT_TRANSACTIONS));
             let may_wait = mode == TxnVerificationMode::Added
                 && self.metadata.node.socket_clock.monotonic() < started_at + BUSY_TIMEOUT;
-            if is_busy && may_wait {
+            if is_previous_txn_ending && may_wait {
                 self.metadata.node.socket_clock.sleep(backoff).await;
                 backoff = MAX_BACKOFF.min(2 * backoff);
                 continue;
@@ -109,7 +109,7 @@ impl TransactionCoordinator {
     }
 
     /// Verifies or adds the `__consumer_offsets` partition that a transaction commits offsets to.
-    pub(crate) async fn guard_offsets(
+    pub(crate) async fn verify_offset_commit(
         &self,
         transactional_id: &str,
         mode: TxnVerificationMode,
@@ -118,7 +118,7 @@ impl TransactionCoordinator {
     ) -> TxnVerificationResult {
         let raises_epoch = mode == TxnVerificationMode::Added;
         let batch = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
-        let guards = self.guard_once(transactional_id, mode, &[(partition, batch)]).await;
+        let guards = self.verify_once(transactional_id, mode, &[(partition, batch)]).await;
         guards.into_values().next().unwrap_or(Ok(TxnVerificationGuard::Open)).map_err(|code| match code {
             // Clients retry this error without looking up the coordinator again.
             ErrorCode::NETWORK_EXCEPTION => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
@@ -128,7 +128,7 @@ impl TransactionCoordinator {
 
     /// Makes one attempt to verify or add the partitions. Returns each partition's guard, which the append must
     /// present.
-    async fn guard_once(
+    async fn verify_once(
         &self,
         transactional_id: &str,
         mode: TxnVerificationMode,

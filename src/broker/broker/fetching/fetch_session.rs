@@ -163,6 +163,7 @@ impl FetchSession {
     /// Like [`FetchSession::upsert`], for many partitions. A large update builds an index instead of searching the list
     /// for each partition.
     fn upsert_all(&mut self, targets: Vec<PartitionFetchTarget>) {
+        // Building the index is not worthwhile for a few partitions, and a new session has nothing to search.
         if targets.len() < 8 || self.read_order.is_empty() {
             let is_new_session = self.read_order.is_empty();
             for target in targets {
@@ -295,7 +296,7 @@ impl FetchSessions {
 
     /// Returns whether the client has already sent its next request, which supersedes this request. If not, `waiter` is
     /// woken when the next request arrives.
-    pub(crate) fn is_overtaken(&self, fetch_context: &FetchContext, waiter: &Arc<PartitionWaiter>) -> bool {
+    pub(crate) fn is_superseded(&self, fetch_context: &FetchContext, waiter: &Arc<PartitionWaiter>) -> bool {
         if fetch_context.session_id == 0 {
             return false;
         }
@@ -324,14 +325,16 @@ impl FetchSessions {
             // be sent again.
             return replies
                 .iter()
-                .map(|(sent, has_records)| !fetch_context.is_incremental || *has_records || sent.is_none())
+                .map(|(offsets, has_records)| !fetch_context.is_incremental || *has_records || offsets.is_none())
                 .collect();
         }
 
         let mut included = Vec::with_capacity(replies.len());
-        for (entry, (sent, has_records)) in session.read_order.iter_mut().zip(replies) {
-            included.push(!fetch_context.is_incremental || *has_records || sent.is_none() || entry.last_sent != *sent);
-            entry.last_sent = *sent;
+        for (entry, (offsets, has_records)) in session.read_order.iter_mut().zip(replies) {
+            included.push(
+                !fetch_context.is_incremental || *has_records || offsets.is_none() || entry.last_sent != *offsets,
+            );
+            entry.last_sent = *offsets;
         }
 
         // Move entries with records to the end, in their order, so that the size limit cannot starve other partitions.
@@ -472,13 +475,13 @@ mod tests {
         let sessions = FetchSessions::new(10);
         let full = sessions.next_context(0, 0, vec![target(0, 0)], &[], NOW).unwrap();
         let waiter = PartitionWaiter::new();
-        assert!(!sessions.is_overtaken(&full, &waiter));
+        assert!(!sessions.is_superseded(&full, &waiter));
         let next = sessions.next_context(full.session_id, 1, vec![target(1, 0)], &[], NOW).unwrap();
-        assert!(waiter.woken().now_or_never().is_some() && sessions.is_overtaken(&full, &waiter));
+        assert!(waiter.woken().now_or_never().is_some() && sessions.is_superseded(&full, &waiter));
         // The new request does not assume that the client received the old response.
         assert_eq!(sessions.reply(&full, &[(sent(5), false)]), [true]);
         assert_eq!(sessions.reply(&next, &[(sent(5), false), (sent(0), false)]), [true, true]);
-        assert!(!sessions.is_overtaken(&next, &waiter));
+        assert!(!sessions.is_superseded(&next, &waiter));
     }
 
     #[test]

@@ -180,7 +180,7 @@ fn is_same_partition(a: &Result<Arc<Partition>, ErrorCode>, b: &Result<Arc<Parti
 
 impl FollowerFetchContext {
     /// Returns whether the follower has already sent its next request, which supersedes this request.
-    pub(crate) fn is_overtaken(&self) -> bool {
+    pub(crate) fn is_superseded(&self) -> bool {
         self.session.lock().epoch != self.next_epoch
     }
 
@@ -216,8 +216,8 @@ impl FollowerFetchContext {
         for slot in examined {
             let Some(entry) = session.entries[slot].as_mut() else { continue };
             let priority = match replies.get(&entry.key) {
-                Some((sent, priority)) => {
-                    entry.target.last_sent = sent.or(entry.target.last_sent);
+                Some((offsets, priority)) => {
+                    entry.target.last_sent = offsets.or(entry.target.last_sent);
                     *priority
                 }
                 None => PartitionFetchPriority::Due,
@@ -444,7 +444,7 @@ mod tests {
         let partitions = partitions();
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
         let second = sessions.next_context(first.session_id, 1, named(&partitions[1..], 0), &[], NOW).unwrap();
-        assert!(first.is_overtaken() && !second.is_overtaken());
+        assert!(first.is_superseded() && !second.is_superseded());
         assert_eq!(examine_partitions(&first, PartitionFetchPriority::Idle), []);
         assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
     }

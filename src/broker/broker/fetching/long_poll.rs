@@ -38,7 +38,7 @@ pub(crate) trait DelayedFetch {
     /// Waits until a partition changes, or until a later request of the same session arrives.
     async fn changed(&self);
     /// Returns whether a later request of the same session has arrived. The partitions then belong to that request.
-    fn is_overtaken(&self) -> bool;
+    fn is_superseded(&self) -> bool;
 }
 
 /// Waits until `fetch` has found `min_bytes`, for at most `max_wait_ms`.
@@ -61,7 +61,7 @@ pub(crate) async fn wait(
     let mut deadline = node.socket_clock.monotonic() + max_wait;
     let mut is_wait_short = max_wait <= OFFSET_UPDATE_WAIT;
 
-    while !is_enough(fetch.found()) && !fetch.is_overtaken() {
+    while !is_enough(fetch.found()) && !fetch.is_superseded() {
         // A new high watermark or log start offset must be reported soon, but records may still arrive to share the
         // response.
         if fetch.found().has_update() && !is_wait_short {
@@ -76,7 +76,7 @@ pub(crate) async fn wait(
         }
 
         // A later request of the same session has arrived, and the partitions belong to that request.
-        if fetch.is_overtaken() {
+        if fetch.is_superseded() {
             return;
         }
         fetch.reread_partitions();

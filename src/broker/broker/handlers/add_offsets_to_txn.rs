@@ -26,7 +26,7 @@ pub(super) async fn handle(
     let code = match context.component::<GroupCoordinator>().partition_of(&request.group_id).await {
         Err(code) => code,
         Ok(partition) => {
-            let join = AddTxnPartitionsRequest {
+            let add_request = AddTxnPartitionsRequest {
                 transactional_id: request.transactional_id.to_string(),
                 producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
                 partitions: BTreeSet::from([TopicPartition::new(OFFSETS.name, partition)]),
@@ -34,8 +34,8 @@ pub(super) async fn handle(
                 version: 0,
             };
             let verify_only = false;
-            let joined = transactions.add_partitions(join, verify_only).await;
-            joined.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |(_, code)| *code)
+            let results = transactions.add_partitions(add_request, verify_only).await;
+            results.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |(_, code)| *code)
         }
     };
 

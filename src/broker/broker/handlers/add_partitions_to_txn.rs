@@ -77,6 +77,7 @@ fn authorization_errors(
         }
     };
 
+    // An authorized topic gets OPERATION_NOT_ATTEMPTED, because nothing is added if any topic is denied.
     let codes: Vec<ErrorCode> = transaction.topics.iter().map(|topic| code(&topic.name)).collect();
     if codes.iter().all(|code| *code == ErrorCode::OPERATION_NOT_ATTEMPTED) {
         return None;
@@ -104,7 +105,7 @@ async fn add_partitions(
     let partitions = topics.flat_map(|topic| {
         topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.as_str(), *partition))
     });
-    let join = AddTxnPartitionsRequest {
+    let add_request = AddTxnPartitionsRequest {
         transactional_id: transaction.transactional_id.to_string(),
         producer: ProducerIdAndEpoch { id: transaction.producer_id, epoch: transaction.producer_epoch },
         partitions: partitions.collect(),
@@ -113,7 +114,8 @@ async fn add_partitions(
     };
 
     let mut results: Vec<AddPartitionsToTxnTopicResult> = Vec::new();
-    for (TopicPartition { topic, partition }, code) in transactions.add_partitions(join, transaction.verify_only).await
+    for (TopicPartition { topic, partition }, code) in
+        transactions.add_partitions(add_request, transaction.verify_only).await
     {
         let needs_legacy_code = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
         let result = AddPartitionsToTxnPartitionResult {

@@ -54,9 +54,11 @@ pub(super) async fn handle(
                 let alteration = to_alter_isr((leader_id, broker_epoch), topic_id, &partition, with_epochs);
                 let planned =
                     check_recovery(&partition, &alteration).and_then(|()| plan::alter_isr(image, &alteration));
-                match planned.and_then(|granted| slow_brokers.check_isr(image, &alteration).map(|()| granted)) {
-                    Ok(granted) => {
-                        records.extend(granted);
+                match planned
+                    .and_then(|change_records| slow_brokers.check_isr(image, &alteration).map(|()| change_records))
+                {
+                    Ok(change_records) => {
+                        records.extend(change_records);
                         codes.push(ErrorCode::NONE);
                     }
                     Err(refusal) => {

@@ -70,6 +70,7 @@ pub(super) async fn handle(
         for (partition_index, outcome) in pending {
             let outcome = match outcome {
                 DeleteRecordsOutcome::Known(outcome) => outcome,
+                // The new log start offset could not be persisted, so this returns the error in `stored`.
                 DeleteRecordsOutcome::Waits(_, start) if stored.is_err() => stored.map(|()| start),
                 // Wait until every live replica has the new log start offset. The waiter is registered before the
                 // check, so that no change is missed.

@@ -47,7 +47,8 @@ pub(super) async fn handle(
         }
     }
 
-    // If the data directory is in an object store, wait until the store reflects the deletion.
+    // If the data directory is in an object store, wait until the store has the renamed partition directories, because
+    // readers without a broker rely on those names.
     if let Some(bucket) = &metadata.node.bucket {
         metadata.wait_until_published().await;
         // The metadata is stored, so the topics are deleted even if this fails.

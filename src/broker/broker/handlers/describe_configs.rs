@@ -150,9 +150,11 @@ fn unknown_configs(
         return Vec::new();
     }
 
+    // An empty resource name requests only the cluster-wide dynamic defaults.
     let is_shown = |source| !resource.resource_name.is_empty() || source == ConfigSource::DynamicDefaultBroker;
     let values = metadata.node.values();
-    let foreign = values.unknown_configs().filter(|(name, source)| is_requested(resource, name) && is_shown(*source));
+    let plugin_configs =
+        values.unknown_configs().filter(|(name, source)| is_requested(resource, name) && is_shown(*source));
     // These configs belong to plug-ins and may contain secrets, so their values are withheld.
     let result = |(name, source): (&str, ConfigSource)| DescribeConfigsResourceResult {
         name: Str::from(name),
@@ -161,7 +163,7 @@ fn unknown_configs(
         is_sensitive: true,
         ..Default::default()
     };
-    foreign.map(result).collect()
+    plugin_configs.map(result).collect()
 }
 
 /// Replaces a broker config's value with the cluster-wide dynamic default. Returns `None` if there is no such default.

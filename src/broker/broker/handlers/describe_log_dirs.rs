@@ -43,6 +43,7 @@ pub(super) async fn handle(
             // A partition that this broker does not host is skipped, as in Apache Kafka.
             let Ok(partition) = partitions.find(&name, index).await else { continue };
 
+            // Only a leader reports the size of its remote records. -1 means that the lookup failed or timed out.
             let remote_size = match partitions.remote_segments.as_ref().zip(deadline) {
                 Some((remote_segments, deadline)) if partition.is_leader() => {
                     remote_segments.remote_size(&partition, deadline).await.unwrap_or(-1)

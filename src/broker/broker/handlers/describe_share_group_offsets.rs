@@ -97,6 +97,7 @@ async fn describe(
         async move {
             let is_allowed = context.may(Operation::Describe, AuthorizerResource::topic(&topic_name));
             let topic_id = if is_allowed { id.unwrap_or_default() } else { Uuid::ZERO };
+            // The topic's partitions for which the group has share state. The others have no start offset.
             let with_state = states.initialized.get(&topic_id).map(|(_, partitions)| partitions);
 
             let partitions = partitions.into_iter().map(|partition| async move {
@@ -188,8 +189,8 @@ async fn progress(
 ) -> Result<(i64, i32, i64), ErrorCode> {
     let max_attempts = 5;
     let summary = states.with_retries(max_attempts, || states.summary(key)).await?;
-    let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;
-    let log_start = groups.share_calls.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
+    let end = groups.share_rpcs.offset_at(key.topic_id, key.partition, LATEST).await;
+    let log_start = groups.share_rpcs.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
 
     let lag = match end {
         // Deleted records are not marked done, but can never be delivered, so they do not count as lag.

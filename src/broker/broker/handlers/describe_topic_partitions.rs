@@ -29,14 +29,14 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: DescribeTopicPartitionsRequest,
 ) -> ApiHandlerOutcome<DescribeTopicPartitionsResponse> {
-    let is_for_all = request.topics.is_empty();
-    let mut names: Vec<Str> = if is_for_all {
+    let lists_all_topics = request.topics.is_empty();
+    let mut names: Vec<Str> = if lists_all_topics {
         metadata.read(|image| image.topics().map(|topic| Str::from(topic.name.as_str())).collect())
     } else {
         request.topics.into_iter().map(|topic| topic.name).collect()
     };
     // A listing omits unauthorized topics, whereas a topic that the request names gets an error below.
-    if is_for_all {
+    if lists_all_topics {
         names.retain(|name| context.may(Operation::Describe, AuthorizerResource::topic(name)));
     }
     // The pagination cursor relies on this order.
@@ -59,7 +59,7 @@ pub(super) async fn handle(
             break;
         }
 
-        if !is_for_all && !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
+        if !lists_all_topics && !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
             topics.push(topic_error(name, ErrorCode::TOPIC_AUTHORIZATION_FAILED));
             continue;
         }

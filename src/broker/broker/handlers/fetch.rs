@@ -72,10 +72,10 @@ use crate::tiered::RemoteFetch;
 /// The sender of the fetch.
 #[derive(Clone, Copy)]
 enum FetchRequester {
-    /// A consumer. `nearby` is whether it may read from a follower.
-    Consumer { nearby: bool },
-    /// A follower. `noted` is whether its position has already been recorded for this request.
-    Replica { node: NodeId, broker_epoch: i64, noted: bool },
+    /// A consumer.
+    Consumer { may_read_from_follower: bool },
+    /// A follower. `is_position_recorded` is whether its position has already been recorded for this request.
+    Replica { node: NodeId, broker_epoch: i64, is_position_recorded: bool },
 }
 
 pub(super) async fn handle(
@@ -94,7 +94,7 @@ pub(super) async fn handle(
 
     let sessions: &FetchSessions = context.component();
     let config = context.connection.fetch_config.get(&partitions.node.values());
-    let by_id = context.version >= 13;
+    let uses_topic_ids = context.version >= 13;
     let (node, broker_epoch) = match context.version {
         15.. => (request.replica_state.replica_id, request.replica_state.replica_epoch),
         _ => (request.replica_id, -1),
@@ -104,24 +104,24 @@ pub(super) async fn handle(
     if is_follower {
         context.mark_as_follower();
     }
-    let is_denied = is_follower && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
+    let is_follower_denied = is_follower && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
     // A follower's fetches show that it still accepts this broker as its leader.
-    if is_follower && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
+    if is_follower && !is_follower_denied && metadata.read(|image| image.broker(node).is_some()) {
         request.max_wait_ms = request.max_wait_ms.min(config.max_follower_wait_ms);
         stale_leader::note_follower(&partitions.node, node, config.follower_presence(request.max_wait_ms));
     }
 
-    if by_id
+    if uses_topic_ids
         && is_follower
-        && !is_denied
+        && !is_follower_denied
         && let Some(outcome) =
             fetch_replica::handle(partitions, context, &request, config, node, broker_epoch, read_lock.as_mut()).await
     {
         return outcome;
     }
 
-    let targets = fetch_targets(&request, by_id);
-    let forgotten = forgotten_partitions(&request, by_id);
+    let targets = fetch_targets(&request, uses_topic_ids);
+    let forgotten = forgotten_partitions(&request, uses_topic_ids);
     let next = sessions.next_context(request.session_id, request.session_epoch, targets, &forgotten, clock.monotonic());
     let fetch_context = match next {
         Ok(fetch_context) => fetch_context,
@@ -129,14 +129,15 @@ pub(super) async fn handle(
     };
 
     let read_committed = request.isolation_level == 1;
-    let found = find_readable(partitions, context, &fetch_context.targets, node, is_denied, read_committed).await;
+    let found =
+        find_readable(partitions, context, &fetch_context.targets, node, is_follower_denied, read_committed).await;
 
     read_lock.as_mut().await;
     let quota = if is_follower { None } else { context.limit(CONSUMER_BYTE_RATE) };
     let requester = match node {
-        0.. => FetchRequester::Replica { node, broker_epoch, noted: false },
+        0.. => FetchRequester::Replica { node, broker_epoch, is_position_recorded: false },
         // Since version 11, a consumer may fetch from a follower (KIP-392).
-        _ => FetchRequester::Consumer { nearby: context.version >= 11 },
+        _ => FetchRequester::Consumer { may_read_from_follower: context.version >= 11 },
     };
     // Cap the response at the quota's burst size.
     let burst = quota.as_ref().map_or(usize::MAX, ClientQuotaLimit::burst);
@@ -156,26 +157,26 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(charge_and_respond(context, fetch, quota))
 }
 
-/// Finds the partition of each target, and fails those that the sender may not read. `node` is negative for a consumer,
-/// and `is_denied` is whether a follower lacks ClusterAction.
+/// Finds the partition of each target, and fails those that the sender may not read. `replica_id` is negative for a
+/// consumer, and `is_denied` is whether a follower lacks ClusterAction.
 async fn find_readable(
     partitions: &LocalPartitions,
     context: &RequestContext,
     targets: &[PartitionFetchTarget],
-    node: NodeId,
+    replica_id: NodeId,
     is_denied: bool,
     read_committed: bool,
 ) -> Vec<Result<Arc<Partition>, ErrorCode>> {
     let mut found = find_all(partitions, targets).await;
     if !context.allows_all() {
         for (target, found) in targets.iter().zip(&mut found) {
-            if is_denied || (node < 0 && !may_read(&partitions.metadata, context, &target.topic)) {
+            if is_denied || (replica_id < 0 && !may_read(&partitions.metadata, context, &target.topic)) {
                 *found = Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
             }
         }
     }
     // Without a lease from the controller, this broker may have been replaced as the leader.
-    if node < 0 && !partitions.node.has_lease() {
+    if replica_id < 0 && !partitions.node.has_lease() {
         reject_stale_reads(context, targets, &mut found, read_committed);
     }
     found
@@ -189,6 +190,7 @@ async fn wait_for_records(
     fetch: &mut ConsumerFetch<'_>,
 ) {
     if !fetch.fetch_context.targets.is_empty() {
+        // The response is sent early if a FindCoordinator request is queued behind this fetch on the same connection.
         // With a larger `min_bytes`, an early response could contain less data than the consumer asked to wait for.
         let may_yield = request.min_bytes <= 1;
         let long_poll =
@@ -376,8 +378,8 @@ impl DelayedFetch for ConsumerFetch<'_> {
         self.waiter.woken().await;
     }
 
-    fn is_overtaken(&self) -> bool {
-        self.read_params.sessions.is_overtaken(self.fetch_context, &self.waiter)
+    fn is_superseded(&self) -> bool {
+        self.read_params.sessions.is_superseded(self.fetch_context, &self.waiter)
     }
 }
 
@@ -430,8 +432,8 @@ impl FetchReadParams<'_> {
     /// Marks the follower's position as recorded. The position is recorded once per request, with the request's arrival
     /// time.
     fn mark_position_recorded(&mut self) {
-        if let FetchRequester::Replica { noted, .. } = &mut self.requester {
-            *noted = true;
+        if let FetchRequester::Replica { is_position_recorded, .. } = &mut self.requester {
+            *is_position_recorded = true;
         }
     }
 
@@ -488,7 +490,7 @@ impl FetchReadParams<'_> {
         };
 
         let preferred_replica = match (self.requester, self.client_rack) {
-            (FetchRequester::Consumer { nearby: true }, Some(rack)) => {
+            (FetchRequester::Consumer { may_read_from_follower: true }, Some(rack)) => {
                 self.partitions.nearest_replica(partition, rack, target.fetch_offset)
             }
             _ => None,
@@ -501,10 +503,12 @@ impl FetchReadParams<'_> {
         };
 
         let fetched = match self.requester {
-            FetchRequester::Consumer { nearby: false } => partition.fetch(params),
-            FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(params),
+            FetchRequester::Consumer { may_read_from_follower: false } => partition.fetch(params),
+            FetchRequester::Consumer { may_read_from_follower: true } => partition.fetch_nearby(params),
             // The first read of this request has already recorded the follower's position.
-            FetchRequester::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, params),
+            FetchRequester::Replica { node, is_position_recorded: true, .. } => {
+                partition.fetch_again_as_replica(node, params)
+            }
             FetchRequester::Replica { node, broker_epoch, .. } => {
                 let replica =
                     FetchRequestReplicaState { node, broker_epoch, log_start_offset: target.log_start_offset };

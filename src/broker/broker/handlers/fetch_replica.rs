@@ -30,7 +30,7 @@ use crate::fetching::throttling::FetchThrottle;
 use crate::partitions::LocalPartitions;
 
 /// Handles a follower's fetch that has a session or can open one. Returns `None` if the request must be handled without
-/// a follower session. Reading starts only after `turn` completes.
+/// a follower session. Reading starts only once `read_lock` is acquired.
 pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
@@ -38,7 +38,7 @@ pub(super) async fn handle(
     config: FetchConfig,
     node: NodeId,
     broker_epoch: i64,
-    turn: impl Future<Output = ()>,
+    read_lock: impl Future<Output = ()>,
 ) -> Option<ApiHandlerOutcome<FetchResponse>> {
     let sessions: &FollowerFetchSessions = context.component();
     let session_id = request.session_id;
@@ -69,7 +69,7 @@ pub(super) async fn handle(
         }
     };
 
-    turn.await;
+    read_lock.await;
     let mut read_params = FollowerReadParams {
         partitions,
         fetch_context: &fetch_context,
@@ -160,14 +160,14 @@ struct FollowerReadParams<'a> {
 impl FollowerReadParams<'_> {
     fn examine_partitions(&mut self) {
         let mut found = FollowerReadResults::default();
-        let noted = &mut self.recorded_positions;
+        let recorded_positions = &mut self.recorded_positions;
         let replica =
             FetchRequestReplicaState { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
         let requested_at = self.now;
         let now = self.partitions.node.clock.monotonic();
 
         self.fetch_context.examine_partitions(|entry| {
-            examine_partition(entry, replica, requested_at, now, self.max_bytes, noted, &mut found)
+            examine_partition(entry, replica, requested_at, now, self.max_bytes, recorded_positions, &mut found)
         });
         self.results = found;
     }
@@ -192,46 +192,46 @@ impl DelayedFetch for FollowerReadParams<'_> {
         self.fetch_context.changed_partitions.woken().await;
     }
 
-    fn is_overtaken(&self) -> bool {
-        let is_overtaken = self.fetch_context.is_overtaken();
-        if is_overtaken {
+    fn is_superseded(&self) -> bool {
+        let is_superseded = self.fetch_context.is_superseded();
+        if is_superseded {
             // The wake-up may have been meant for the next request.
             self.fetch_context.changed_partitions.wake();
         }
-        is_overtaken
+        is_superseded
     }
 }
 
-/// Reads one partition of a follower's session into `found`, and decides whether the next request must read it again.
+/// Reads one partition of a follower's session into `results`, and decides whether the next request must reread it.
 /// Only a request's first read of a partition records the follower's position.
 fn examine_partition(
     entry: &FollowerSessionPartition,
     replica: FetchRequestReplicaState,
     requested_at: Duration,
     now: Duration,
-    limit: usize,
+    max_response_bytes: usize,
     recorded_positions: &mut HashSet<PartitionKey, RandomState>,
-    found: &mut FollowerReadResults,
+    results: &mut FollowerReadResults,
 ) {
     entry.begin();
     let target = &entry.target;
     let partition = match &entry.partition {
         Ok(partition) => partition,
         Err(code) => {
-            found.is_due = true;
-            found.examined.insert(entry.key, (None, PartitionFetchPriority::Due));
+            results.is_due = true;
+            results.examined.insert(entry.key, (None, PartitionFetchPriority::Due));
             let data = PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) };
-            return found.replies.push((target.clone(), data));
+            return results.replies.push((target.clone(), data));
         }
     };
 
-    let remaining_bytes = limit.saturating_sub(found.bytes);
+    let remaining_bytes = max_response_bytes.saturating_sub(results.bytes);
     let read_params = PartitionReadParams {
         offset: target.fetch_offset,
         current_leader_epoch: target.current_leader_epoch,
         last_fetched_epoch: target.last_fetched_epoch,
         max_bytes: (target.max_bytes.max(0) as usize).min(remaining_bytes),
-        min_one: found.bytes == 0,
+        min_one: results.bytes == 0,
         read_committed: false,
     };
 
@@ -246,20 +246,20 @@ fn examine_partition(
     let is_in_sync = fetched.as_ref().is_ok_and(|fetched| fetched.is_in_sync);
     let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
     let mut data = partition_data(target, fetched);
-    let is_withheld = found.throttling.withhold_if_over_quota(partition, replica.node, &mut data, now);
+    let is_withheld = results.throttling.withhold_if_over_quota(partition, replica.node, &mut data, now);
     let bytes = data.records.as_ref().map_or(0, |records| records.len());
     let has_failed = data.error_code != ErrorCode::NONE || data.diverging_epoch.end_offset >= 0;
-    let sent_now = response_offsets(data.high_watermark, data.log_start_offset);
+    let current_offsets = response_offsets(data.high_watermark, data.log_start_offset);
 
-    found.bytes += bytes;
+    results.bytes += bytes;
     if bytes > 0
         && let Some(traffic) = partition.traffic()
     {
-        found.traffic.push((traffic.clone(), bytes));
+        results.traffic.push((traffic.clone(), bytes));
     }
-    found.is_due |= has_failed || (has_more && !is_withheld);
+    results.is_due |= has_failed || (has_more && !is_withheld);
     // A new high watermark alone is no reason to respond to a throttled follower.
-    found.has_updates |= !has_failed && !is_withheld && target.is_behind(sent_now);
+    results.has_updates |= !has_failed && !is_withheld && target.is_behind(current_offsets);
 
     // Examine a partition again if its records were sent, in case the response is lost, or if its records did not fit.
     let priority = match bytes {
@@ -269,9 +269,9 @@ fn examine_partition(
         0 => PartitionFetchPriority::Idle,
         _ => PartitionFetchPriority::DueLast,
     };
-    found.examined.insert(entry.key, ((!has_failed).then_some(sent_now), priority));
-    if has_failed || bytes > 0 || target.last_sent != Some(sent_now) {
-        found.replies.push((target.clone(), data));
+    results.examined.insert(entry.key, ((!has_failed).then_some(current_offsets), priority));
+    if has_failed || bytes > 0 || target.last_sent != Some(current_offsets) {
+        results.replies.push((target.clone(), data));
     }
 }
 
@@ -279,17 +279,17 @@ fn respond(
     partitions: &LocalPartitions,
     context: &RequestContext,
     fetch_context: &FollowerFetchContext,
-    found: FollowerReadResults,
+    results: FollowerReadResults,
 ) -> FetchResponse {
-    fetch_context.record_response(&found.examined);
-    found.throttling.charge_quota(partitions);
-    for (traffic, bytes) in &found.traffic {
+    fetch_context.record_response(&results.examined);
+    results.throttling.charge_quota(partitions);
+    for (traffic, bytes) in &results.traffic {
         traffic.add(TopicCounterKind::ReplicationOut, *bytes as u64);
     }
 
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let mut node_endpoints = Vec::new();
-    for (target, mut data) in found.replies {
+    for (target, mut data) in results.replies {
         let FetchTopicKey::Id(topic_id) = target.topic else { continue };
         if context.version >= 16 {
             add_leader_hint(&partitions.metadata, context, &target, &mut data, &mut node_endpoints);

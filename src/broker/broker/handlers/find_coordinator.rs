@@ -23,18 +23,18 @@ use crate::coordinators::topics::{CoordinatorAddress, InternalTopic, OFFSETS, SH
 use crate::peers::controller_channel::ControllerChannel;
 
 pub(super) async fn handle(
-    to_controller: &ControllerChannel,
+    controller_channel: &ControllerChannel,
     context: &RequestContext,
     request: FindCoordinatorRequest,
 ) -> ApiHandlerOutcome<FindCoordinatorResponse> {
     let keys = if context.version >= 4 { request.coordinator_keys } else { vec![request.key] };
     let keys: Vec<_> = keys.into_iter().map(|key| (authorize(context, request.key_type, &key).err(), key)).collect();
-    let is_denied = keys.iter().all(|(refusal, _)| refusal.is_some());
+    let are_all_denied = keys.iter().all(|(refusal, _)| refusal.is_some());
 
     let topic = match InternalTopic::with_key_type(request.key_type) {
         // An unauthorized client must not cause the internal topic to be created.
-        Some(topic) if is_denied => Ok(topic),
-        Some(topic) => to_controller.ensure_internal_topic(topic).await.map(|()| topic).map_err(with_message),
+        Some(topic) if are_all_denied => Ok(topic),
+        Some(topic) => controller_channel.ensure_internal_topic(topic).await.map(|()| topic).map_err(with_message),
         None => {
             let message = format!("there are no coordinators for key type {}", request.key_type);
             Err((ErrorCode::INVALID_REQUEST, Str::from(message)))
@@ -58,7 +58,7 @@ pub(super) async fn handle(
         // If this broker may have been replaced as the coordinator, it names another replica instead.
         let find = |topic| match stale_leader::redirect_coordinator(context, topic, &key) {
             Some(successor) => Ok(successor),
-            None => to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(with_message),
+            None => controller_channel.metadata.coordinator_of(topic, &key, context.listener()).map_err(with_message),
         };
         match topic.clone().and_then(find) {
             Ok(CoordinatorAddress { node_id, host, port }) => {

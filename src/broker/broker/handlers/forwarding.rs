@@ -23,6 +23,7 @@ pub(super) async fn answer_on_controller(
 ) -> ResponseAction {
     let deletion = PendingDeletion::of(&broker.metadata, &frame);
 
+    // Handling the request locally counts as an attempt only on the active controller.
     let mut attempts = u32::from(broker.metadata.is_active_controller());
     if let Some(reply) = answer_as_controller(broker, connection, frame.clone()).await {
         return reply;

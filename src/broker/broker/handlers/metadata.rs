@@ -71,14 +71,14 @@ const MAX_FENCING_WAIT: Duration = Duration::from_millis(600);
 const NEW_TOPIC_HIDDEN_FOR: Duration = Duration::from_millis(200);
 
 pub(super) async fn handle(
-    to_controller: &ControllerChannel,
+    controller_channel: &ControllerChannel,
     context: &RequestContext,
     request: MetadataRequest,
 ) -> ApiHandlerOutcome<MetadataResponse> {
     let partitions: &LocalPartitions = context.component();
-    let disk_hangs = *partitions.node.is_disk_hung.borrow();
+    let is_disk_hung = *partitions.node.is_disk_hung.borrow();
     // With a stalled disk, this broker cannot apply new metadata. Closing makes the client ask another broker.
-    if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
+    if is_disk_hung && !names_known_topics(&partitions.metadata, &request) {
         return ApiHandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
 
@@ -95,7 +95,7 @@ pub(super) async fn handle(
                     continue;
                 }
                 let may_create = request.allow_auto_topic_creation || context.version < 4;
-                described.push(describe_or_create_topic(to_controller, topic, may_create, context).await);
+                described.push(describe_or_create_topic(controller_channel, topic, may_create, context).await);
             }
             described
         }
@@ -105,7 +105,7 @@ pub(super) async fn handle(
 
     // The other brokers list this one until it is fenced. If responses disagree, librdkafka repeatedly removes and adds
     // the broker, which can stall a consumer permanently.
-    let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();
+    let omits_itself = is_disk_hung && partitions.node.lease.is_fencing_confirmed();
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
         let listed = image
@@ -197,12 +197,12 @@ fn all(metadata: &ClusterMetadata, context: &RequestContext) -> Vec<MetadataResp
 }
 
 async fn describe_or_create_topic(
-    to_controller: &ControllerChannel,
+    controller_channel: &ControllerChannel,
     requested: MetadataRequestTopic,
     may_create: bool,
     context: &RequestContext,
 ) -> MetadataResponseTopic {
-    let metadata = &to_controller.metadata;
+    let metadata = &controller_channel.metadata;
     // If a request identifies a topic by id, the Java client sends an empty name, and others send null.
     let by_name = requested.topic_id == Uuid::ZERO;
     let name = match &requested.name {
@@ -214,9 +214,9 @@ async fn describe_or_create_topic(
     if !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
-    let now = || to_controller.node.socket_clock.monotonic();
-    // A topic that was just created automatically may be hidden briefly: see below.
-    if may_create && to_controller.hidden_topics.lock().get(&name).is_some_and(|until| now() < *until) {
+    let now = || controller_channel.node.socket_clock.monotonic();
+    // With `auto.create.topics.wait=false`, a topic that was just created is briefly reported as unknown.
+    if may_create && controller_channel.hidden_topics.lock().get(&name).is_some_and(|until| now() < *until) {
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
 
@@ -237,13 +237,13 @@ async fn describe_or_create_topic(
     }
 
     if let Some(internal) = InternalTopic::find_by_name(&name) {
-        if to_controller.ensure_internal_topic(internal).await.is_err() {
+        if controller_channel.ensure_internal_topic(internal).await.is_err() {
             return refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE);
         }
         return find(metadata, &name, context).unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE));
     }
 
-    match to_controller.create_topic(CreateTopic::auto_created(&name, &to_controller.node.values())).await {
+    match controller_channel.create_topic(CreateTopic::auto_created(&name, &controller_channel.node.values())).await {
         // Another client may have created the topic concurrently, which is fine.
         Ok(()) => {}
         Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
@@ -251,8 +251,8 @@ async fn describe_or_create_topic(
     }
 
     // Emulate Apache Kafka, which creates the topic asynchronously and reports it as unknown in the meantime.
-    if !to_controller.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
-        let mut hidden_topics = to_controller.hidden_topics.lock();
+    if !controller_channel.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
+        let mut hidden_topics = controller_channel.hidden_topics.lock();
         let now = now();
         hidden_topics.retain(|_, until| now < *until);
         hidden_topics.insert(name, now + NEW_TOPIC_HIDDEN_FOR);
@@ -298,8 +298,8 @@ fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Opt
 fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext) -> MetadataResponseTopic {
     let node: &LocalNode = context.component();
     // A broker with a stalled disk reports itself as offline.
-    let omitted = node.is_disk_hung.borrow().then_some(node.id);
-    let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != omitted);
+    let hung_broker_id = node.is_disk_hung.borrow().then_some(node.id);
+    let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != hung_broker_id);
     let is_live = |id: NodeId| live(id).is_some();
 
     let leader_error = |leader: NodeId| match live(leader) {

@@ -155,7 +155,7 @@ fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Re
     if is_forwarded_frame(&frame) {
         let broker = broker.clone();
         let connection = connection.clone();
-        return Box::pin(async move { own_configs::answer_own_first(&broker, &connection, frame).await });
+        return Box::pin(async move { own_configs::apply_local_configs_first(&broker, &connection, frame).await });
     }
     handle_locally(broker, connection, frame)
 }

@@ -31,7 +31,7 @@ struct SplitAlterConfigsRequest {
 }
 
 /// Handles a controller request, first processing any config changes that apply to this node.
-pub(super) async fn answer_own_first(
+pub(super) async fn apply_local_configs_first(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
     frame: Bytes,
@@ -40,10 +40,14 @@ pub(super) async fn answer_own_first(
         return answer_on_controller(broker, connection, frame).await;
     };
 
+    // Each local part is processed here first. A change that must be persisted is then forwarded to the controller.
     let mut replies = Vec::with_capacity(local_frames.len() + 1);
     for part in local_frames {
         replies.push(match handle_locally(broker, connection, part.clone()).await {
-            ResponseAction::NotController => forward(broker, connection, part, &mut 0).await,
+            ResponseAction::NotController => {
+                let mut attempts = 0;
+                forward(broker, connection, part, &mut attempts).await
+            }
             reply => reply,
         });
     }

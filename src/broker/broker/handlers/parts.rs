@@ -25,9 +25,10 @@ pub(super) fn merged(header: &RequestHeader, part: ResponseAction, rest: Respons
             ResponseAction::Send(frame) => ResponseAction::Mute(Some(frame), time),
             other => other,
         },
-        (ResponseAction::Mute(Some(part), one), ResponseAction::Mute(Some(rest), other)) => {
+        // `Mute` is a response that also throttles the client. The longer throttle time applies.
+        (ResponseAction::Mute(Some(part), part_time), ResponseAction::Mute(Some(rest), rest_time)) => {
             match merge(header, part, rest) {
-                ResponseAction::Send(frame) => ResponseAction::Mute(Some(frame), one.max(other)),
+                ResponseAction::Send(frame) => ResponseAction::Mute(Some(frame), part_time.max(rest_time)),
                 other => other,
             }
         }

@@ -156,7 +156,7 @@ async fn append_request(
 ) -> (Vec<TopicProduceResponse>, Vec<PendingProduceResponse>) {
     // Requests that arrive together form a burst, which shares one write per partition.
     let burst = context.connection.join_burst(|| coalescible_batches(context, &request)).await;
-    let mut refused_batches = context.connection.append_lock.lock().await;
+    let mut rejected_batches = context.connection.append_lock.lock().await;
 
     // Verify under the lock, so that later requests cannot overtake this one while it waits for the coordinator.
     let verification = match &request.transactional_id {
@@ -174,7 +174,7 @@ async fn append_request(
         request_error,
         txn_verifications: verification.as_ref().and_then(|result| result.as_ref().ok()),
         burst: burst.as_deref(),
-        rejected_batches: &mut refused_batches,
+        rejected_batches: &mut rejected_batches,
     };
 
     let mut responses = Vec::with_capacity(request.topic_data.len());
@@ -343,7 +343,7 @@ async fn verify_transaction(
         }
     }
 
-    Ok(context.component::<TransactionCoordinator>().guard_batches(transactional_id, mode, first_batches).await)
+    Ok(context.component::<TransactionCoordinator>().verify_batches(transactional_id, mode, first_batches).await)
 }
 
 async fn find_partition(

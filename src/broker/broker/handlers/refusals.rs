@@ -50,7 +50,7 @@ pub(super) fn fault_response(
         Some(reply) => Some(Box::pin(std::future::ready(reply))),
         None => {
             // No error response could be built, so this request does not use up the fault.
-            broker.request_faults().give_back(id);
+            broker.request_faults().undo_count(id);
             None
         }
     }

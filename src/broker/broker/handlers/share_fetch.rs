@@ -76,12 +76,12 @@ pub(super) async fn handle(
 
     let quota = context.limit(CONSUMER_BYTE_RATE);
     // Charging zero bytes tests whether the client is already over its quota. If so, it acquires no records.
-    let pause = quota.as_ref().and_then(|quota| context.allow_bytes(quota, 0).err());
+    let throttle_time = quota.as_ref().and_then(|quota| context.allow_bytes(quota, 0).err());
     let fetch = ShareFetch {
         group_id: &group_id,
         member: session.member.clone(),
         epoch,
-        partitions: if request.is_renew_ack || pause.is_some() { &[] } else { &session.partitions },
+        partitions: if request.is_renew_ack || throttle_time.is_some() { &[] } else { &session.partitions },
         acquire_limit: acquire_limit(&request),
         min_bytes: usize::try_from(request.min_bytes).unwrap_or(0),
         max_bytes: usize::try_from(request.max_bytes.min(shares.partitions.fetch_max_bytes())).unwrap_or(0),
@@ -90,6 +90,8 @@ pub(super) async fn handle(
 
     let readable = |partition: &(Uuid, i32)| shared::may_read(shares, context, partition.0);
     let (allowed, denied): (Vec<_>, Vec<_>) = fetch.partitions.iter().copied().partition(readable);
+    // Acquiring records changes the share state, so this is rejected like a write if this broker may have been
+    // replaced.
     let is_stale = |(topic, index): &(Uuid, i32)| {
         stale_leader::rejects_write(context, TopicRef::Id(*topic), *index, stale_leader::NextLookup::SameConnection)
     };
@@ -112,8 +114,8 @@ pub(super) async fn handle(
 
     // This ends the session only if `epoch` marks the member's final request.
     shares.close(&group_id, &member_id, epoch);
-    if let Some(pause) = pause {
-        context.mute(pause);
+    if let Some(throttle_time) = throttle_time {
+        context.mute(throttle_time);
     }
 
     let acquired = deliveries.iter().filter_map(|delivery| delivery.result.as_ref().ok());

@@ -176,9 +176,11 @@ pub(super) fn redirect_leader(context: &RequestContext, id: (Uuid, i32), partiti
     let now = node.socket_clock.monotonic();
     let reason = node.lease.loss_reason(partition, now)?;
     let successors = node.lease.successors(partition);
-    let referrals = node.leader_redirects.lock();
+    let redirects = node.leader_redirects.lock();
+    // An earlier rejection may have recorded the redirect under the client's connection or under its name.
     let clients = [client_key_by_connection(context), client_key_by_name(context)];
-    let target = clients.into_iter().find_map(|client| referrals.target(client, id, &successors, now));
+    let target = clients.into_iter().find_map(|client| redirects.target(client, id, &successors, now));
+    // A fenced broker redirects every client, even one for which it has recorded no redirect.
     if target.is_none() && reason == LeaderLeaseLossReason::Fenced {
         return successors.first().copied();
     }

@@ -103,8 +103,8 @@ fn error_response(HeartbeatError { code, reason }: HeartbeatError) -> StreamsGro
 }
 
 /// Checks that a topology's topic names are valid, and that the client may describe the topics.
-fn check_names(program: &Topology, context: &RequestContext) -> Option<HeartbeatError> {
-    let names = topology::topics(program);
+fn check_names(requested_topology: &Topology, context: &RequestContext) -> Option<HeartbeatError> {
+    let names = topology::topics(requested_topology);
     let invalid = |reason: String| Some(HeartbeatError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason));
 
     let internal: Vec<&str> = names.iter().copied().filter(|name| topic_name::is_internal(name)).collect();
@@ -201,7 +201,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
         // The backoff has a lower bound, because the heartbeat interval is short while the group waits for its topics.
         let backoff =
             Duration::from_millis(u64::try_from(reply.interval_ms).unwrap_or(0)).max(Duration::from_secs(5)) * 2;
-        let failures = groups.program_topics.create(topics.collect(), backoff);
+        let failures = groups.streams_topic_creator.create(topics.collect(), backoff);
         let failures: Vec<String> = failures.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
         if failures.is_empty() {
             return;

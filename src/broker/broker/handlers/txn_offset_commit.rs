@@ -95,7 +95,7 @@ async fn commit(
 
     let guard = context
         .component::<TransactionCoordinator>()
-        .guard_offsets(&request.transactional_id, mode, partition, producer)
+        .verify_offset_commit(&request.transactional_id, mode, partition, producer)
         .await?;
 
     let group_id = request.group_id.to_string();

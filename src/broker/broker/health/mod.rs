@@ -122,6 +122,7 @@ impl HealthMonitor {
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
 
         let is_disk_hung = *node.is_disk_hung.borrow() || disk::has_hung_write(node, replicas);
+        // In the report, -1 stands for an unknown value.
         let space = if is_disk_hung { None } else { disk_space.last_measured() };
 
         let CertificateHealthState { server_certificates, rejection_reasons, .. } = self.certificates.lock().clone();
@@ -254,13 +255,14 @@ impl HealthMonitor {
     pub(crate) async fn watch(self: Arc<Self>) {
         let node = &self.partitions.node;
         let mut logged: BTreeSet<Str> = BTreeSet::new();
-        let mut ticks_since_listing = 0;
+        let mut ticks_since_dir_scan = 0;
 
         while node.next_tick().await.is_some() {
+            // Scanning the data directory for stray directories reads the disk, so it does not run on every tick.
             let has_strays = !self.strays.lock().is_empty();
             let listing_interval = if has_strays { CHECKS_PER_LISTING_WITH_STRAYS } else { CHECKS_PER_LISTING };
-            ticks_since_listing = (ticks_since_listing + 1) % listing_interval;
-            if ticks_since_listing == 0 {
+            ticks_since_dir_scan = (ticks_since_dir_scan + 1) % listing_interval;
+            if ticks_since_dir_scan == 0 {
                 self.count_strays().await;
             }
 

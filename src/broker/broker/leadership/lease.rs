@@ -129,14 +129,15 @@ impl LeaderLease {
         }
 
         let successors = self.successors(partition);
-        // Only a heartbeat response ends a handover. If there is none, the followers show who leads, as in any outage.
+        // An unexpired lease that is not valid is suspended for a slow broker's handover. Only a heartbeat response
+        // ends a handover. If there is none, the followers show who leads, as in any outage.
         if self.is_unexpired(now) {
             return (!successors.is_empty()).then_some(LeaderLeaseLossReason::Fenced);
         }
 
         let followers = self.followers.lock();
-        let is_present = |period: &FollowerLeaseGrant| period.is_confirmed && now < period.expires_at;
-        let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(is_present));
+        let is_still_fetching = |grant: &FollowerLeaseGrant| grant.is_confirmed && now < grant.expires_at;
+        let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(is_still_fetching));
         (partition.leader == self.local_id && !successors.is_empty() && !is_followed)
             .then_some(LeaderLeaseLossReason::Isolated)
     }

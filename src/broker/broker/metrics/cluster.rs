@@ -45,7 +45,9 @@ impl ClusterMetadata {
                 && change.leader >= 0
             {
                 counters.elections.add(1);
-                counters.unclean_elections.add(u64::from(change.leader_recovery_state == 1));
+                // Recovery state 1 (RECOVERING) marks a leader that was elected from outside the ISR.
+                let is_unclean = change.leader_recovery_state == 1;
+                counters.unclean_elections.add(u64::from(is_unclean));
             }
         }
     }

@@ -106,9 +106,9 @@ impl GroupLagCalculator<'_> {
     /// Returns the lag of `groups`. `previous` is the result of the previous call.
     pub(super) async fn find(&self, groups: &[GroupMetricsSnapshot], previous: &GroupLags) -> GroupLags {
         let mut lags = GroupLags { partitions: self.progress(groups, previous), now: self.partitions.node.clock.now() };
-        self.find_ends(&mut lags.partitions).await;
-        self.read_times(&mut lags.partitions).await;
-        self.fetch_times(&mut lags.partitions).await;
+        self.find_high_watermarks(&mut lags.partitions).await;
+        self.read_local_timestamps(&mut lags.partitions).await;
+        self.fetch_remote_timestamps(&mut lags.partitions).await;
         lags
     }
 
@@ -149,12 +149,13 @@ impl GroupLagCalculator<'_> {
     }
 
     /// Fills in each partition's high watermark, from the local replica or with one ListOffsets request per leader.
-    async fn find_ends(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
+    async fn find_high_watermarks(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let mut requests_by_leader: BTreeMap<NodeId, BTreeMap<&str, Vec<ListOffsetsPartition>>> = BTreeMap::new();
         let mut ends = Vec::new();
         for (id, progress) in &*partitions {
             if progress.leader == self.partitions.node.id {
-                ends.push((id.clone(), self.partitions.replicas.offsets(id).1));
+                let (_, high_watermark) = self.partitions.replicas.offsets(id);
+                ends.push((id.clone(), high_watermark));
             } else if progress.leader >= 0 {
                 let requested =
                     ListOffsetsPartition { partition_index: id.partition, timestamp: LATEST, ..Default::default() };
@@ -182,11 +183,11 @@ impl GroupLagCalculator<'_> {
     }
 
     /// Reads missing timestamps from the local replicas.
-    async fn read_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
+    async fn read_local_timestamps(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let started_at = self.partitions.node.socket_clock.monotonic();
         for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_local) {
             // Retention may have removed a record whose timestamp is cached.
-            let start = self.partitions.replicas.offsets(id).0;
+            let (start, _) = self.partitions.replicas.offsets(id);
             for (_, unread) in progress.oldest_unconsumed.range_mut(..start) {
                 *unread = OldestUnconsumedRecord::NothingBefore(start);
             }
@@ -228,7 +229,7 @@ impl GroupLagCalculator<'_> {
     }
 
     /// Fetches missing timestamps from the leaders of partitions that have no local replica.
-    async fn fetch_times(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
+    async fn fetch_remote_timestamps(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
         let mut offsets_by_leader: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_local) {
             let leader_offsets = offsets_by_leader.entry(progress.leader).or_default();
@@ -247,6 +248,7 @@ impl GroupLagCalculator<'_> {
         for (id, offset, unread) in results {
             let Some(progress) = partitions.get_mut(&id) else { continue };
             for cached in progress.oldest_unconsumed.values_mut() {
+                // Update every committed offset whose search was to resume at the fetched offset.
                 if *cached == OldestUnconsumedRecord::NothingBefore(offset) {
                     *cached = unread;
                 }

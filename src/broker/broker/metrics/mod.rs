@@ -181,6 +181,7 @@ fn add_requests_of(name: &str, counts: &RequestCounts, samples: &mut MetricSampl
         samples.add(Metric::RequestErrors, &[name, ErrorCode::from_code(*code).name()], *count);
     }
 
+    // These are in the order of `counts.parts`.
     let parts =
         [Metric::RequestQueueTime, Metric::RequestLocalTime, Metric::RequestRemoteTime, Metric::RequestThrottleTime];
     for (metric, part) in parts.into_iter().zip(&counts.parts) {

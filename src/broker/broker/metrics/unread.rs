@@ -25,6 +25,7 @@ pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> OldestUnconsumedReco
         let producer_id = batch.producer_id();
         let candidate_index = candidates.iter().position(|(first, _)| first.producer_id() == producer_id);
         match (EndTxnMarker::read(&batch).ok().flatten(), candidate_index) {
+            // A commit makes the producer's first batch readable, and an abort removes it from the candidates.
             (Some(marker), Some(index)) if marker.committed => candidates[index].1 = true,
             (Some(_), Some(index)) if !candidates[index].1 => {
                 candidates.remove(index);

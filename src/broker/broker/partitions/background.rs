@@ -65,8 +65,8 @@ fn start_initial_pass(partitions: &Arc<LocalPartitions>) {
     let node = &partitions.node;
 
     // Skip this for a restored or forked directory, so that its owner has a full interval to raise the retention.
-    let dir = partitions.replicas.dir();
     // Such a directory is marked as clean, but has no broker epoch.
+    let dir = partitions.replicas.dir();
     if dir.was_clean() && dir.previous_broker_epoch().is_none_or(|epoch| epoch < 0) {
         return;
     }

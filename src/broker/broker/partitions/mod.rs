@@ -50,6 +50,7 @@ impl LocalPartitions {
     /// Fails with UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER if this broker does not hold it, or
     /// KAFKA_STORAGE_ERROR if its log cannot be opened.
     pub(super) async fn find(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
+        // The second attempt follows the removal of a deleted topic with the same name.
         for _ in 0..2 {
             let partition = match self.replicas.get(topic, index) {
                 Some(partition) => partition,

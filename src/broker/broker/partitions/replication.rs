@@ -182,6 +182,7 @@ impl AlterPartitionManager {
                         self.replicas.handle_isr_response(&id, topic.topic_id, result);
                     }
                 }
+                // This code applies only to partitions that the response omits.
                 ErrorCode::UNKNOWN_SERVER_ERROR
             }
             Ok(response) => response.error_code,

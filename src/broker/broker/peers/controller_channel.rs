@@ -186,6 +186,7 @@ impl ControllerChannel {
             };
         }
 
+        // If no leader is known, try another controller.
         let leader =
             leadership.leader.or_else(|| self.connection.next()).ok_or(ControllerRequestError::NoController)?;
         // The first registration carries the cluster ID itself, so that a wrong ID fails startup with a precise error.
@@ -268,15 +269,15 @@ impl ControllerChannel {
         request: &R,
         is_not_controller: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ErrorCode> {
-        let session = BrokerTimers::from_config(&self.node.values()).session_timeout;
-        let hedge_delay = session / 4;
+        let session_timeout = BrokerTimers::from_config(&self.node.values()).session_timeout;
+        let hedge_delay = session_timeout / 4;
         let hedged = self.send_hedged(request, &is_not_controller, hedge_delay);
         tokio::select! {
             biased;
             result = self.send_request(request, &is_not_controller) => result,
             // A short session cannot wait for the regular retry, so a second copy is sent earlier.
             response = hedged, if hedge_delay < RESPONSE_TIMEOUT => Ok(response),
-            never = self.metadata.controller.report_disconnection((session / 8).min(RESPONSE_TIMEOUT)) => {
+            never = self.metadata.controller.report_disconnection((session_timeout / 8).min(RESPONSE_TIMEOUT)) => {
                 match never {}
             }
         }

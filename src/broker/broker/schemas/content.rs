@@ -56,10 +56,11 @@ impl AppliedSchemaRegistryImage {
         Ok(changes.is_last)
     }
 
-    fn replay(&mut self, batch: &Batch<'_>, first_unread: Offset) -> Result<(), BatchError> {
+    /// Applies a batch's records to the image, skipping those before `first_unread_offset`, which it already contains.
+    fn replay(&mut self, batch: &Batch<'_>, first_unread_offset: Offset) -> Result<(), BatchError> {
         for record in batch.body(MAX_BATCH)?.iter() {
             let record = record?;
-            if record.offset < first_unread {
+            if record.offset < first_unread_offset {
                 continue;
             }
             let Some(key) = record.key else { continue };

@@ -63,19 +63,19 @@ impl SchemaRegistry {
 
             let epoch = partition.leader_epoch();
             let end = partition.log_end_offset();
-            let refusal = partition.mirror_refusal();
+            let read_only_reason = partition.mirror_refusal();
             // The decision must reflect every earlier record, so commit any uncommitted tail by appending a no-op.
-            if partition.high_watermark() < end && refusal.is_none() {
+            if partition.high_watermark() < end && read_only_reason.is_none() {
                 self.append(&partition, vec![(NOOP_KEY.to_vec(), None)]).await?;
             }
             let committed = partition.high_watermark();
             self.catch_up(&partition).await?;
 
-            let content = self.state.clone();
+            let registry_state = self.state.clone();
             let operation = operation.clone();
             let end = partition.log_end_offset();
             let deciding = self.node.shutdown.blocking(move || {
-                content
+                registry_state
                     .read(|image, position| (position.next_offset >= committed).then(|| image.decide(&operation)))
                     .flatten()
             });
@@ -96,7 +96,7 @@ impl SchemaRegistry {
                 return Ok(Ok(decision.response));
             }
             // A mirror of `_schemas` is read-only. Error 42205 is Confluent's "operation not permitted".
-            if let Some(message) = refusal {
+            if let Some(message) = read_only_reason {
                 return Ok(Err(RegistryApiError::new(42205, message)));
             }
             if partition.leader_epoch() != epoch || partition.log_end_offset() != end {

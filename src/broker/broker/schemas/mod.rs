@@ -204,7 +204,7 @@ impl SchemaRegistry {
 
         let timeout = self.node.request_timeout();
         tokio::select! {
-            response = self.on_leader(request, operation) => response,
+            response = self.execute_on_leader(request, operation) => response,
             () = self.node.socket_clock.sleep(timeout) => {
                 let message = format!("no broker could change _schemas within {} s", timeout.as_secs());
                 Err(RegistryApiError::new(50002, message))
@@ -214,7 +214,7 @@ impl SchemaRegistry {
     }
 
     /// Executes an operation on the leader of `_schemas`, which may be this broker. Retries until a leader responds.
-    async fn on_leader(
+    async fn execute_on_leader(
         &self,
         request: &SchemaRegistryHttpRequest,
         operation: &Operation,

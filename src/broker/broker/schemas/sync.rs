@@ -55,10 +55,10 @@ impl SchemaRegistry {
         let Some(topic_id) = self.partitions.metadata.read(|image| Some(image.topic(SCHEMAS.name)?.id)) else {
             return false;
         };
-        let check = || self.state.read(|image, position| position.topic_id == topic_id && is_known(image));
+        let is_known_locally = || self.state.read(|image, position| position.topic_id == topic_id && is_known(image));
 
         let replica = self.catch_up_locally().await;
-        if check() != Some(true) {
+        if is_known_locally() != Some(true) {
             return false;
         }
         if !self.should_check_for_deletions(replica.as_deref()) {
@@ -71,7 +71,7 @@ impl SchemaRegistry {
             _ = self.await_round() => {}
             () = self.node.socket_clock.sleep(OPTIONAL_SYNC_TIMEOUT) => {}
         }
-        check() == Some(true)
+        is_known_locally() == Some(true)
     }
 
     /// Applies the new records of the local replica, and returns the replica if it is usable.
@@ -245,8 +245,8 @@ impl SchemaRegistry {
                 _ => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             };
 
-            let content = self.state.clone();
-            if self.run_replay(move || content.apply(start, &changes)).await? {
+            let registry_state = self.state.clone();
+            if self.run_replay(move || registry_state.apply(start, &changes)).await? {
                 return Ok(ResponseSource::CurrentImage);
             }
         }

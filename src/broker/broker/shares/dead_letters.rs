@@ -253,6 +253,8 @@ impl SharePartitionManager {
             }
         }
 
+        // Without originals, this writes the whole range. With them, it writes one dead letter only if none was found,
+        // so that the caller always makes progress.
         while next_offset == first || (originals.is_none() && next_offset <= last) {
             // Omit the key and value if copying is disabled or retention has deleted the record.
             next_offset += 1;

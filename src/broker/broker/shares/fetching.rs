@@ -67,6 +67,7 @@ impl SharePartitionManager {
             return Vec::new();
         }
 
+        // Epoch 0 is the first request of a session.
         if fetch.epoch == 0 {
             self.end_stale_sessions(fetch.group_id, &fetch.member).await;
         }
@@ -96,7 +97,7 @@ impl SharePartitionManager {
                 continue;
             }
 
-            if self.sessions.is_overtaken(fetch.group_id, &fetch.member, fetch.epoch, &queued.waiter) {
+            if self.sessions.is_superseded(fetch.group_id, &fetch.member, fetch.epoch, &queued.waiter) {
                 return Vec::new();
             }
             tokio::select! {

@@ -103,7 +103,7 @@ impl SharePartitionLeader {
         let has_stored_start = start_offset >= 0;
         // If the coordinator has stored no start offset, the leader must choose it.
         let start_offset =
-            if has_stored_start { start_offset } else { shares.groups.share_calls.first_offset(key).await? };
+            if has_stored_start { start_offset } else { shares.groups.share_rpcs.first_offset(key).await? };
 
         let config_version = shares.persister.config_version();
         let values = shares.group_values(&key.group_id);
@@ -232,6 +232,7 @@ impl SharePartitionLeader {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
+        // A member is reading again, so cancel any pending unload, and reload the group's configs if they have changed.
         self.is_retired.store(false, Ordering::Release);
         self.refresh();
         let log_start = self.partition.log_start_offset();
@@ -450,11 +451,11 @@ impl SharePartitionLeader {
         let Some(shares) = self.manager.upgrade() else { return };
         let leader = self.clone();
         shares.node.shutdown.clone().spawn(async move {
-            let _order = leader.dead_letter_lock.lock().await;
-            for letters in letters {
+            let _write_guard = leader.dead_letter_lock.lock().await;
+            for range in letters {
                 tokio::select! {
-                    () = shares.write_dead_letters(&leader, letters) => {
-                        leader.run(|machine, _| machine.on_dead_letters_written(letters))
+                    () = shares.write_dead_letters(&leader, range) => {
+                        leader.run(|machine, _| machine.on_dead_letters_written(range))
                     }
                     () = shares.node.shutdown.begun() => return,
                 }

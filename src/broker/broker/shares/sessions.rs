@@ -128,7 +128,7 @@ impl ShareSessions {
 
     /// Returns whether the member has sent a later request or its session has ended. If not, `waiter` is woken when
     /// that happens.
-    pub(super) fn is_overtaken(
+    pub(super) fn is_superseded(
         &self,
         group_id: &str,
         member_id: &str,
@@ -230,9 +230,9 @@ mod tests {
         let forgotten = ShareSessionChanges { forgotten: vec![(TOPIC, 0)], ..added(&[0, 2, 3]) };
         assert_eq!(fetch(2, forgotten), Ok(vec![(TOPIC, 2), (TOPIC, 3), (TOPIC, 1)]));
         let waiter = PartitionWaiter::new();
-        assert!(!sessions.is_overtaken("g", "a", 2, &waiter) && waiter.woken().now_or_never().is_none());
+        assert!(!sessions.is_superseded("g", "a", 2, &waiter) && waiter.woken().now_or_never().is_none());
         assert_eq!(fetch(3, ShareSessionChanges::default()), Ok(vec![(TOPIC, 3), (TOPIC, 1), (TOPIC, 2)]));
-        assert!(waiter.woken().now_or_never().is_some() && sessions.is_overtaken("g", "a", 2, &waiter));
+        assert!(waiter.woken().now_or_never().is_some() && sessions.is_superseded("g", "a", 2, &waiter));
         assert_eq!(sessions.acknowledge("g", "a", 0), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
         assert_eq!(fetch(LAST, ShareSessionChanges::default()), Ok(Vec::new()));
     }

@@ -105,8 +105,12 @@ impl SlowBrokerHandover {
         let mut state = self.state();
         state.tracker.report(id, slowness, &live, now);
         let cause = slowness.cause.as_deref()?;
-        let is_busy = state.offset == UNCOMMITTED || state.is_resigning && state.resignation_probation.is_active(now);
-        if is_busy || !state.tracker.may_hand_over(id, &live) || !node.values().get(key::SLOW_BROKER_DETECTION_ENABLE) {
+        let is_handover_pending =
+            state.offset == UNCOMMITTED || state.is_resigning && state.resignation_probation.is_active(now);
+        if is_handover_pending
+            || !state.tracker.may_hand_over(id, &live)
+            || !node.values().get(key::SLOW_BROKER_DETECTION_ENABLE)
+        {
             return None;
         }
 

@@ -31,6 +31,7 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
     let mut stalled_checks = 0u32;
     while next_check(&partitions).await.is_some() {
         let lagging_partition = replicas.check_followers(policy, node.socket_clock.monotonic());
+        // A write counts as stuck only after several consecutive checks have seen one pending.
         let pending_for = replicas.longest_pending_write();
         stalled_checks = if pending_for >= SLOWNESS_CHECK_INTERVAL { stalled_checks.saturating_add(1) } else { 0 };
 

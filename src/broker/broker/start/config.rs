@@ -58,6 +58,7 @@ impl StartupConfig {
         let node_id = rules::node_id(properties);
         let is_initial_voter = options.voters.iter().any(|voter| voter.id == node_id);
         let has_other_voters = options.voters.iter().any(|voter| voter.id != node_id);
+        // A node whose only bootstrap server is itself has no peer from which to repair damaged metadata.
         let repair_timeout_ms = match sole_bootstrap_address {
             Some(_) => 0,
             None => properties.get(key::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS),

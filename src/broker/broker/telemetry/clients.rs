@@ -99,8 +99,9 @@ impl TelemetryClients {
         let is_early =
             last_request.is_some_and(|last_request| now.saturating_sub(last_request) < client.requested.interval());
         // After these push errors, a client must fetch its subscription again, so it is not throttled (KIP-714).
-        let may_repeat = [ErrorCode::UNKNOWN_SUBSCRIPTION_ID, ErrorCode::UNSUPPORTED_COMPRESSION_TYPE];
-        if is_early && !may_repeat.contains(&client.last_error) {
+        let errors_exempt_from_throttling =
+            [ErrorCode::UNKNOWN_SUBSCRIPTION_ID, ErrorCode::UNSUPPORTED_COMPRESSION_TYPE];
+        if is_early && !errors_exempt_from_throttling.contains(&client.last_error) {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
 
@@ -257,9 +258,9 @@ impl TelemetryClient {
         }
 
         // The first push may be early, because a client waits for only a random fraction of the first interval.
-        let is_first = self.last_get > self.last_push;
+        let is_first_push = self.last_get > self.last_push;
         let is_due = self.last_push.is_none_or(|last| now.saturating_sub(last) >= self.requested.interval());
-        if is_first || is_due {
+        if is_first_push || is_due {
             self.last_push = Some(now);
         } else if !push.is_terminating {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);

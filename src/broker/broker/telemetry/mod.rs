@@ -93,6 +93,7 @@ impl ClientMetricsManager {
     ) -> Result<(), ErrorCode> {
         let instance = request.client_instance_id;
         let metrics = &request.metrics;
+        // These two UUIDs are reserved, so they cannot identify a client.
         if instance.is_zero() || instance == Uuid::METADATA_TOPIC {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -120,20 +121,20 @@ impl ClientMetricsManager {
         })
     }
 
-    fn store(&self, instance: Uuid, codec: Codec, metrics: &[u8], limit: usize) -> Result<(), String> {
+    fn store(&self, instance: Uuid, codec: Codec, metrics: &[u8], max_decompressed_bytes: usize) -> Result<(), String> {
         let mut bytes = Vec::new();
         let metrics = match codec {
             Codec::None => metrics,
             codec => {
-                decompress(codec, metrics, limit, &mut bytes).map_err(|error| error.to_string())?;
+                decompress(codec, metrics, max_decompressed_bytes, &mut bytes).map_err(|error| error.to_string())?;
                 &bytes
             }
         };
 
         let mut points = Vec::new();
         let attributes = otlp::read(metrics, &mut |point| points.push(point)).map_err(|error| error.to_string())?;
-        let left_out = self.clients.lock().store(instance, format_attributes(attributes), points);
-        self.dropped_values.add(u64::try_from(left_out).unwrap_or(0));
+        let dropped_count = self.clients.lock().store(instance, format_attributes(attributes), points);
+        self.dropped_values.add(u64::try_from(dropped_count).unwrap_or(0));
         Ok(())
     }
 

@@ -58,13 +58,13 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
             remote_segments.spawn_due_tasks(&partitions);
 
             let deleting = remote_segments.clone();
-            let busy = clock.busy();
+            let deletion_clock_guard = clock.busy();
             shutdown.spawn(async move {
                 tokio::select! {
                     () = deleting.delete_topics() => {}
                     () = deleting.node.shutdown.begun() => {}
                 }
-                drop(busy);
+                drop(deletion_clock_guard);
             });
         }
     });
@@ -86,8 +86,8 @@ pub fn collect_log_state(
     now: Timestamp,
 ) -> Result<LocalLogState, StorageError> {
     let segments = partition.with_log(|log| log.segment_infos(now))?;
-    let has_work = segments.iter().any(|segment| segment.is_closed && Some(segment.end) > stored_end);
-    if !has_work && let Some(job) = partition.with_log(|log| log.flush_closed_job()) {
+    let has_pending_upload = segments.iter().any(|segment| segment.is_closed && Some(segment.end) > stored_end);
+    if !has_pending_upload && let Some(job) = partition.with_log(|log| log.flush_closed_job()) {
         let result = job.run();
         partition.with_log(|log| log.complete_flush(result, now))?;
     }
@@ -274,7 +274,7 @@ impl RemoteSegments {
         while partition.is_leader() && manager.epoch() == partition.leader_epoch() {
             let now = self.node.clock.now();
             let local = match self.local_log_state(partition, manager.stored_end(), now).await {
-                // The final round before a shutdown applies no retention.
+                // The final round applies no retention, so that stopping a broker never deletes records.
                 Some(Ok(local)) if trigger == TieringTrigger::Final => {
                     LocalLogState { retention_ms: None, retention_bytes: None, ..local }
                 }
@@ -292,8 +292,8 @@ impl RemoteSegments {
                 None => return,
             };
 
-            if let Some(lacking) = manager.missing_offsets(&local) {
-                log_lacking_offsets(partition.id(), &lacking);
+            if let Some(missing_offsets) = manager.missing_offsets(&local) {
+                log_lacking_offsets(partition.id(), &missing_offsets);
                 // Reset the manager, so that the next round rereads the store.
                 *manager = RemoteLogManager::new(manager.epoch());
                 return;

@@ -109,12 +109,13 @@ impl RemoteSegments {
         request: RemoteFetch,
     ) -> Result<Option<RemoteRecords>, RemoteStorageError> {
         let state = self.state_up_to(partition, request.offset.saturating_add(1)).await?;
-        match self.read_in(&state, partition, request).await {
+        match self.read_from_state(&state, partition, request).await {
             // Retention may have deleted the segment since this replica read the state.
             Err(error) if error.is_missing() => {
+                // Rejecting the cached state forces a reload.
                 self.states.get(partition, |_| false).await?;
                 let state = self.state_up_to(partition, request.offset.saturating_add(1)).await?;
-                self.read_in(&state, partition, request).await
+                self.read_from_state(&state, partition, request).await
             }
             read => read,
         }
@@ -122,7 +123,7 @@ impl RemoteSegments {
 
     /// Reads from the remote segments that `state` lists, and prefetches what follows. Returns `None` if they do not
     /// contain the offset.
-    async fn read_in(
+    async fn read_from_state(
         &self,
         state: &Arc<RemoteLogState>,
         partition: &Partition,
@@ -158,7 +159,7 @@ impl RemoteSegments {
 
     /// Runs `lookup` on a partition's remote log state, until at most `deadline`. If an object is missing, reloads the
     /// state and retries once.
-    async fn for_list_offsets<T, F: Future<Output = Result<T, RemoteStorageError>>>(
+    async fn look_up_remote_state<T, F: Future<Output = Result<T, RemoteStorageError>>>(
         &self,
         partition: &Partition,
         deadline: Duration,
@@ -169,6 +170,7 @@ impl RemoteSegments {
             match lookup(state).await {
                 // Retention may have deleted the segment since this replica read the state.
                 Err(error) if error.is_missing() => {
+                    // Rejecting the cached state forces a reload.
                     self.states.get(partition, |_| false).await?;
                     lookup(self.state_up_to(partition, partition.local_log_start_offset()).await?).await
                 }
@@ -208,7 +210,7 @@ impl RemoteSegments {
             }
             Ok(TimestampLookup { record, has_deleted_match })
         };
-        self.for_list_offsets(partition, deadline, lookup).await
+        self.look_up_remote_state(partition, deadline, lookup).await
     }
 
     /// Returns the first record with the largest timestamp in the store.
@@ -223,7 +225,7 @@ impl RemoteSegments {
         let lookup = |state: Arc<RemoteLogState>| async move {
             RemoteLog { state: &state, reader: &self.cache }.largest_timestamp().await
         };
-        self.for_list_offsets(partition, deadline, lookup).await
+        self.look_up_remote_state(partition, deadline, lookup).await
     }
 
     /// Returns the size in bytes of a leader's records that exist only in the store. A segment that is partly on local
@@ -245,7 +247,7 @@ impl RemoteSegments {
         let is_remote = |segment: &&RemoteSegment| segment.end > start && segment.start < end;
 
         let sum = |state: Arc<RemoteLogState>| ready(Ok(state.segments.iter().filter(is_remote).map(size).sum()));
-        self.for_list_offsets(partition, deadline, sum).await
+        self.look_up_remote_state(partition, deadline, sum).await
     }
 
     /// Returns the store's end offset and the leader epoch of its last record, or `None` if it has no records.
@@ -258,6 +260,6 @@ impl RemoteSegments {
         deadline: Duration,
     ) -> Result<Option<(Offset, i32)>, ErrorCode> {
         let end = |state: Arc<RemoteLogState>| ready(Ok(state.end().map(|end| (end, state.epoch_of(end - 1)))));
-        self.for_list_offsets(partition, deadline, end).await
+        self.look_up_remote_state(partition, deadline, end).await
     }
 }

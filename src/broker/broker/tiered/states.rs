@@ -131,12 +131,14 @@ impl RemoteLogStateCache {
 
         let origin = |image: &MetadataImage| image.origin_of(&image.topic_by_id(name.topic_id)?.name);
         let Some(origin) = self.metadata.read(origin) else { return Ok(None) };
+        // A segment that extends past the origin's end offset is truncated there, not omitted.
+        let whole_segments = false;
 
         // A restored topic needs these records. If they were missing from its first state, all later states would omit
         // them too.
         let needed = origin.end_of(name.partition).filter(|end| *end > 0 && !origin.is_complete && !origin.is_fork);
         if let Some(end) = needed
-            && self.files.inherited(name, &origin, false).await?.covered_end() == 0
+            && self.files.inherited(name, &origin, whole_segments).await?.covered_end() == 0
         {
             return Err(RemoteStorageError::Behind(format!(
                 "{} lacks the offsets before {end} in {}/{}, from which the topic was restored: mount the store's \
@@ -148,7 +150,7 @@ impl RemoteLogStateCache {
             )));
         }
 
-        let (number, state) = self.files.adopt(name, &origin, false).await?;
+        let (number, state) = self.files.adopt(name, &origin, whole_segments).await?;
         self.checkpoint.record_file(name.topic_id, &directory, number);
         Ok(Some((number, state)))
     }

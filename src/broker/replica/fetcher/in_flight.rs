@@ -15,7 +15,7 @@ pub(super) const MAX_IN_FLIGHT: usize = 4;
 pub(super) struct InFlightFetch<'a> {
     pub(super) sequence: u64,
     /// Whether the request includes lagging partitions, for which the leader already has records.
-    pub(super) catches_up: bool,
+    pub(super) has_lagging_partitions: bool,
     pub(super) future: LeaderResponseFuture<'a, FetchResponse>,
     pub(super) result: Option<Result<FetchResponse, LeaderRequestError>>,
 }

@@ -113,7 +113,8 @@ impl Partition {
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
         let replication =
             PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
-        // These records are acknowledged before they are replicated, which slow broker detection must consider.
+        // These records are acknowledged before they are replicated. Until they are committed, lagging followers must
+        // not trigger a slow leader handover, because a new leader would discard the records.
         if acks == RequiredAcks::Leader {
             self.early_ack_end.fetch_max(replication.offset, Ordering::AcqRel);
         }

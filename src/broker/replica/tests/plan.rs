@@ -275,29 +275,29 @@ fn a_partition_continues_when_its_throttle_ends() {
 fn lagging_partitions_pause_while_others_are_fetched() {
     let mut plan = plan(&[A, B]);
     in_session(&mut plan);
-    assert!(!plan.catches_up());
+    assert!(!plan.has_lagging_partitions());
     plan.record_lag(A, 90, 10);
     plan.record_lag(B, 0, 10);
     plan.update_position(A, at(10));
     plan.update_position(B, at(10));
-    assert!(plan.catches_up());
+    assert!(plan.has_lagging_partitions());
 
     let rested = START + Duration::from_millis(4);
     plan.pause_lagging(rested);
     let without = next_request(&mut plan, START).unwrap();
-    assert_eq!((named(&without), left(&without), plan.catches_up()), (vec![(B, 10)], vec![A], false));
+    assert_eq!((named(&without), left(&without), plan.has_lagging_partitions()), (vec![(B, 10)], vec![A], false));
     plan.handle_response(ErrorCode::NONE, 77).unwrap();
     // A's pause ends during the long poll for B.
     assert_eq!((plan.has_more(START), plan.next_resume_time()), (false, Some(rested)));
-    assert!(plan.has_more(rested) && !plan.catches_up());
+    assert!(plan.has_more(rested) && !plan.has_lagging_partitions());
     let with = next_request(&mut plan, rested).unwrap();
-    assert_eq!((named(&with), left(&with), plan.catches_up()), (vec![(A, 10)], vec![], true));
+    assert_eq!((named(&with), left(&with), plan.has_lagging_partitions()), (vec![(A, 10)], vec![], true));
     // After an error, A backs off like any other partition and does not count as catching up.
     plan.back_off(A, rested);
-    assert!(!plan.catches_up());
+    assert!(!plan.has_lagging_partitions());
     // A has reached the high watermark, so it no longer counts as catching up.
     plan.record_lag(A, 0, 90);
-    assert!(!plan.catches_up());
+    assert!(!plan.has_lagging_partitions());
 }
 
 #[test]

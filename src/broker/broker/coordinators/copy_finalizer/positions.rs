@@ -81,7 +81,7 @@ impl ClusterSnapshotRecovery<'_> {
     ///
     /// In a point-in-time restore, a group that had not yet committed an offset gets its later offset, also clamped.
     /// Jobs that had not started yet lose their offsets.
-    pub(super) fn limit_offsets(
+    pub(super) fn clamp_group_offsets(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
         values: &ConfigValues,
@@ -94,14 +94,15 @@ impl ClusterSnapshotRecovery<'_> {
             };
 
             let committed_offsets: BTreeMap<_, _> = groups.committed_offsets().collect();
-            let is_new = |key: &(String, TopicPartition)| {
+            let is_first_commit = |key: &(String, TopicPartition)| {
                 !committed_offsets.contains_key(key)
                     && partition_for(&key.0, partition_count) == index
                     && copy.end_offsets.contains_key(&key.1)
             };
             let later_commits =
-                copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_new(key));
+                copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_first_commit(key));
 
+            // If compaction may have removed a group's earlier commit, its later commit could skip records, so warn.
             let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy_partitions.contains(&partition));
             let mut uncertain_by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             if is_lossy {
@@ -117,6 +118,7 @@ impl ClusterSnapshotRecovery<'_> {
             {
                 let (group, id) = key;
                 let end = self.end(copy, id);
+                // A Strandline job marks its commits with a tag in the offset metadata.
                 let is_job = job_names::is_offset_tag(&committed.metadata);
 
                 if is_job && copy.as_of.is_some_and(|as_of| as_of.precedes_job(group)) {
@@ -128,6 +130,7 @@ impl ClusterSnapshotRecovery<'_> {
                 } else if let Some(metadata) =
                     done_ranges::limit(&committed.metadata, end.saturating_sub(committed.offset))
                 {
+                    // The metadata lists finished records beyond `end`, whose offsets new records will reuse.
                     records.push(offset_record(group, id.clone(), committed.offset, metadata, self.now));
                 } else if !committed_offsets.contains_key(key) {
                     let metadata = committed.metadata.clone();
@@ -150,7 +153,7 @@ impl ClusterSnapshotRecovery<'_> {
 
     /// Removes offsets past the end of each partition from the share group states. A point-in-time restore also rolls
     /// the states back to the restore time, if the share state log still contains that history.
-    pub(super) fn limit_share_states(
+    pub(super) fn clamp_share_states(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
         values: &ConfigValues,
@@ -164,7 +167,7 @@ impl ClusterSnapshotRecovery<'_> {
             let restore_offset = copy.as_of.and_then(|as_of| as_of.truncation_offsets.get(&partition));
             // An earlier state can be rebuilt only if no prefix of the share state log has been deleted.
             let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
-            let earlier = match restore_offset {
+            let at_restore_time = match restore_offset {
                 Some(restore_offset) if has_history => {
                     self.replay_partition::<ShareCoordinatorShard>(&partition, *restore_offset, values)?
                 }
@@ -182,7 +185,7 @@ impl ClusterSnapshotRecovery<'_> {
                     ));
                 }
 
-                let restored_state = earlier.as_ref().and_then(|earlier| earlier.state(key));
+                let restored_state = at_restore_time.as_ref().and_then(|at_restore_time| at_restore_time.state(key));
                 let end = self.end(copy, &id);
                 if restore_offset.is_some() || state.reaches_beyond(end) {
                     let mut snapshot = state.replaced_by(restored_state.unwrap_or(state), end, self.now);
@@ -203,7 +206,7 @@ impl ClusterSnapshotRecovery<'_> {
     }
 
     /// Appends records to the internal topic's partition for `key`, creating the partition's log if necessary.
-    fn append_for<C: Coordinator>(
+    fn append_for_key<C: Coordinator>(
         &mut self,
         topic: &InternalTopic,
         key: &str,
@@ -239,7 +242,7 @@ impl ClusterSnapshotRecovery<'_> {
             let snapshot = ShareSnapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
             let coordinator_key = key.text();
             let value = ShareStateRecordValue::Snapshot(snapshot);
-            self.append_for::<ShareCoordinatorShard>(
+            self.append_for_key::<ShareCoordinatorShard>(
                 &SHARE_STATE,
                 &coordinator_key,
                 &[share::ShareStateRecord { key, value }],
@@ -253,7 +256,7 @@ impl ClusterSnapshotRecovery<'_> {
             ShareGroupRecord::States(Some(topics)),
         ];
         let records = records.map(|record| GroupRecord::Share { group_id: group.to_owned(), record });
-        self.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)
+        self.append_for_key::<GroupCoordinatorShard>(&OFFSETS, group, &records)
     }
 }
 
@@ -355,7 +358,7 @@ pub fn write_positions(
             .cloned()
             .map(|(id, offset, metadata)| offset_record(group, id, offset, metadata, now))
             .collect();
-        recovery.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)?;
+        recovery.append_for_key::<GroupCoordinatorShard>(&OFFSETS, group, &records)?;
     }
     for (group, starts) in &positions.share_starts {
         recovery.add_share_group(group, starts)?;

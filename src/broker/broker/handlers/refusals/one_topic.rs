@@ -22,11 +22,11 @@ use super::{is_from_replica, refuse_decoded};
 use crate::{Broker, Connection, ResponseAction, ResponseActionFuture};
 
 /// The APIs whose responses are altered.
-const ALTERED: &[ApiKey] = &[ApiKey::Fetch, ApiKey::Metadata, ApiKey::OffsetFetch];
+const APIS_WITH_ALTERED_RESPONSE: &[ApiKey] = &[ApiKey::Fetch, ApiKey::Metadata, ApiKey::OffsetFetch];
 
 /// Returns whether errors can be injected into `api` for a single topic.
 pub fn can_be_refused_for_a_topic(api: ApiKey) -> bool {
-    ALTERED.contains(&api) || (!api.is_internal() && error_response::has_topic_errors(api))
+    APIS_WITH_ALTERED_RESPONSE.contains(&api) || (!api.is_internal() && error_response::has_topic_errors(api))
 }
 
 /// Returns the response to a client's request if a fault applies to one of its topics.
@@ -49,7 +49,7 @@ pub(super) fn fault_response(
     let faults: Vec<InjectedTopicFault> = faults.collect();
 
     // For these APIs, errors are injected into the normal response. Other requests are split by topic.
-    if ALTERED.contains(&header.api_key) {
+    if APIS_WITH_ALTERED_RESPONSE.contains(&header.api_key) {
         let (_, body) = decode_request_header(frame.clone()).ok()?;
         if decode_any(header, body).is_ok_and(|mut request| is_from_replica(&mut *request, header.api_version)) {
             return None;
@@ -62,7 +62,7 @@ pub(super) fn fault_response(
             faults,
         )));
     }
-    faults.into_iter().find_map(|fault_id| handle_split(broker, connection, frame, &fault_id))
+    faults.into_iter().find_map(|fault| handle_split(broker, connection, frame, &fault))
 }
 
 /// A fault that applies to a topic.
@@ -110,13 +110,13 @@ async fn handle_then_inject_errors(
     connection: Arc<Connection>,
     header: RequestHeader,
     frame: Bytes,
-    due: Vec<InjectedTopicFault>,
+    faults: Vec<InjectedTopicFault>,
 ) -> ResponseAction {
     let mut reply = route(&broker, &connection, frame).await;
-    for due in due {
+    for fault in faults {
         let ResponseAction::Send(answer) = &reply else { return reply };
-        if let Some(altered) = inject_errors(&header, answer.clone(), &due)
-            && broker.request_faults().take_one(due.fault_id)
+        if let Some(altered) = inject_errors(&header, answer.clone(), &fault)
+            && broker.request_faults().take_one(fault.fault_id)
         {
             reply = altered;
         }
