@@ -92,7 +92,11 @@ impl ObjectStoreCheckpoint {
     ) -> ObjectStoreCheckpoint {
         let path = root.join(STORE_CHECKPOINT);
         let text = read_file(fs.as_ref(), &path, MAX_LEN).unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "could not read what this broker has seen in the object store"
+            );
             None
         });
 
@@ -139,6 +143,8 @@ impl ObjectStoreCheckpoint {
         if let Some(known) = known {
             self.compare(directory, known, number)?;
         }
+        // The store may be the wrong one if this directory is empty or nothing has confirmed it yet. Any older copy
+        // lacks the latest change, so check the most recently changed directory too.
         if number.is_none() || !self.is_confirmed.load(Ordering::Relaxed) {
             self.confirm_except(Some(directory)).await?;
         }
@@ -163,16 +169,19 @@ impl ObjectStoreCheckpoint {
         Box::pin(async move {
             let latest = self.metadata.read(|image| {
                 let seen = self.tracker.lock();
-                let existing = seen.directories.iter().filter(|(_, known)| image.topic_by_id(known.topic_id).is_some());
+                let existing =
+                    seen.directories.iter().filter(|(_, known_dir)| image.topic_by_id(known_dir.topic_id).is_some());
                 existing
-                    .max_by_key(|(_, known)| known.seen_at_change)
-                    .map(|(directory, known)| (directory.clone(), known.file_number))
+                    .max_by_key(|(_, known_dir)| known_dir.seen_at_change)
+                    .map(|(directory, known_dir)| (directory.clone(), known_dir.file_number))
             });
 
-            if let Some((directory, known)) = latest.filter(|(directory, _)| Some(directory.as_str()) != compared) {
+            if let Some((directory, known_number)) =
+                latest.filter(|(directory, _)| Some(directory.as_str()) != compared)
+            {
                 let objects = self.files.list(&directory).await?;
                 let newest = objects.iter().filter_map(|object| parse_file_number(object)).max();
-                self.compare(&directory, known, newest)?;
+                self.compare(&directory, known_number, newest)?;
             }
 
             self.is_confirmed.store(true, Ordering::Relaxed);
@@ -186,8 +195,9 @@ impl ObjectStoreCheckpoint {
         }
         self.is_confirmed.store(false, Ordering::Relaxed);
         Err(RemoteStorageError::Behind(format!(
-            "{} is missing data that this broker has seen there, because {directory} lacks its file number {known}: mount the \
-             store's volume, or correct object.store.url. If the rest is permanently lost, stop the broker and remove {}",
+            "{} is missing data that this broker has seen there, because {directory} lacks its file number \
+             {known}: mount the store's volume, or correct object.store.url. If the rest is permanently lost, stop \
+             the broker and remove {}",
             self.files.url(),
             self.path.display()
         )))
@@ -205,6 +215,7 @@ impl ObjectStoreCheckpoint {
             seen.directories.retain(|_, known| image.topic_by_id(known.topic_id).is_some());
             (seen.change_count, seen.directories.clone().into_iter().collect::<Vec<_>>())
         });
+        // The file does not store change counts, so the order of its lines shows which directory changed last.
         directories.sort_unstable_by_key(|(_, known)| known.seen_at_change);
         let line = |(directory, known): &(String, LatestRemoteFileVersion)| {
             format!("{} {} {directory}\n", known.topic_id, known.file_number)

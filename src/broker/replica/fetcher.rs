@@ -9,8 +9,8 @@
 //! they are still catching up (see [`FollowerCatchUpThrottle`]). If a leader is unreachable or returns an error, its
 //! partitions back off for up to `replica.fetch.backoff.ms`, because the next metadata image may name a new leader.
 //!
-//! The [`LeaderConnector`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests by a
-//! function call.
+//! The [`LeaderConnector`] trait hides how a leader is reached: over a connection ([`link`](super::link)), or in tests
+//! by a function call.
 
 mod in_flight;
 mod leader_offsets;
@@ -217,7 +217,13 @@ impl FetcherState {
     }
 
     /// Sends a change to the task that fetches the partition from `leader`. Starts the task if there is none.
-    fn send(&mut self, leader: NodeId, id: &TopicPartition, change: FetcherCommand, lost: &Arc<UnreachableLeaders>) {
+    fn send(
+        &mut self,
+        leader: NodeId,
+        id: &TopicPartition,
+        change: FetcherCommand,
+        unreachable_leaders: &Arc<UnreachableLeaders>,
+    ) {
         let Some(config) = &self.config else { return };
         let index = fetcher_index(id, config.fetcher_count);
         let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
@@ -227,7 +233,7 @@ impl FetcherState {
                 leader_client: config.leader_connector.link(leader),
                 config: config.clone(),
                 fetcher: fetcher.clone(),
-                unreachable_leaders: lost.clone(),
+                unreachable_leaders: unreachable_leaders.clone(),
                 plan: FollowerFetchPlan::new(config.limits),
                 partitions: HashMap::new(),
                 unused_since: None,
@@ -276,6 +282,8 @@ impl FetcherTask {
         }
     }
 
+    /// Sends fetch requests to the leader and applies the responses in order. A second request is pipelined if
+    /// partitions change during a long poll, which makes the leader answer the first.
     async fn fetch_loop(&mut self) {
         let link = self.leader_client.clone();
         // The requests in flight, in order.
@@ -286,21 +294,23 @@ impl FetcherTask {
 
             let quota = &self.config.throttles.follower;
             let clock = &self.config.clock;
+            // Throttled partitions that lag are not fetched while the follower replication quota is exceeded.
             self.plan.hold_back(|| quota.free_at(clock.monotonic()).is_some());
 
             // With lagging partitions, a second request would fetch the same records again, because the first response
             // is not applied yet.
-            let can_pipeline = in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.catches_up);
+            let can_pipeline =
+                in_flight.len() < MAX_IN_FLIGHT && !in_flight.iter().any(|fetch| fetch.has_lagging_partitions);
             // `has_more` also clears expired backoffs, which would otherwise make every wait below return immediately.
             if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
                 let broker_epoch = (self.config.broker_epoch)();
                 match self.plan.request(self.config.local_id, broker_epoch, now) {
                     Some((sequence, request)) => {
-                        let catches_up = self.plan.catches_up();
+                        let has_lagging_partitions = self.plan.has_lagging_partitions();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
                         in_flight.push_back(InFlightFetch {
                             sequence,
-                            catches_up,
+                            has_lagging_partitions,
                             future: link.fetch(request),
                             result: None,
                         });
@@ -453,9 +463,10 @@ impl FetcherTask {
                 let key = (topic.topic_id, data.partition_index);
                 let position = self.plan.requested_position(key, sequence);
                 if let (Some(requested), Some(partition)) = (position, self.partitions.get(&key).cloned()) {
-                    let is_behind = data.log_start_offset > requested.log_start_offset;
+                    let leader_has_later_start = data.log_start_offset > requested.log_start_offset;
                     self.handle_partition_data(key, &partition, requested, data).await;
-                    has_new_log_start |= is_behind && partition.log_start_offset() > requested.log_start_offset;
+                    has_new_log_start |=
+                        leader_has_later_start && partition.log_start_offset() > requested.log_start_offset;
                 }
             }
         }
@@ -492,7 +503,12 @@ impl FetcherTask {
                     self.run_blocking(move || replica.handle_offset_out_of_range(&requested, log, now)).await
                 }
                 Err(reason) => {
-                    tracing::info!(partition = %partition.id(), leader = self.leader, reason, "cannot get the offsets of the leader's log");
+                    tracing::info!(
+                        partition = %partition.id(),
+                        leader = self.leader,
+                        reason,
+                        "cannot get the offsets of the leader's log"
+                    );
                     return self.back_off(key);
                 }
             },
@@ -565,7 +581,7 @@ impl FetcherTask {
 
     /// Restarts the log after the tiered records, in a separate task so that other partitions are not delayed.
     fn spawn_remote_log_restart(&mut self, key: PartitionKey, partition: &Arc<Partition>, requested: FetchPosition) {
-        let Some(old_records) = self.config.remote_log_source.clone() else { return };
+        let Some(remote_log_source) = self.config.remote_log_source.clone() else { return };
         if !self.restarting_partitions.insert(key) {
             return;
         }
@@ -579,7 +595,7 @@ impl FetcherTask {
         let work = async move {
             let restart = async {
                 let leader = LeaderOffsetClient { leader_client: &*link, local_id: config.local_id };
-                let pending_upload_offset = if old_records.skips_tiered_records {
+                let pending_upload_offset = if remote_log_source.skips_tiered_records {
                     leader.list_offset(&partition, requested.leader_epoch, EARLIEST_PENDING_UPLOAD).await.ok()
                 } else {
                     None
@@ -589,7 +605,7 @@ impl FetcherTask {
                     None => leader.list_offset(&partition, requested.leader_epoch, EARLIEST_LOCAL).await?,
                 };
 
-                let start = (old_records.resolve_log_start)(&partition, start_offset).await?;
+                let start = (remote_log_source.resolve_log_start)(&partition, start_offset).await?;
 
                 let replica = partition.clone();
                 let now = config.clock.now();
@@ -599,7 +615,11 @@ impl FetcherTask {
             };
 
             if let Err(reason) = restart.await {
-                tracing::warn!(partition = %partition.id(), reason, "cannot begin after the records in the object store yet");
+                tracing::warn!(
+                    partition = %partition.id(),
+                    reason,
+                    "cannot begin after the records in the object store yet"
+                );
             }
 
             // Following again rereads the fetch position from the log.

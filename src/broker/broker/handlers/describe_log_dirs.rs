@@ -43,6 +43,7 @@ pub(super) async fn handle(
             // A partition that this broker does not host is skipped, as in Apache Kafka.
             let Ok(partition) = partitions.find(&name, index).await else { continue };
 
+            // Only a leader reports the size of its remote records. -1 means that the lookup failed or timed out.
             let remote_size = match partitions.remote_segments.as_ref().zip(deadline) {
                 Some((remote_segments, deadline)) if partition.is_leader() => {
                     remote_segments.remote_size(&partition, deadline).await.unwrap_or(-1)
@@ -56,6 +57,7 @@ pub(super) async fn handle(
                 partition_size: partition.size() as i64,
                 offset_lag: 0,
                 remote_size,
+                // The lag of the topic's table applies to the whole topic, so only partition 0 reports it.
                 table_lag_ms: if index == 0 { table_lag_ms.unwrap_or(-1) } else { -1 },
                 ..Default::default()
             });

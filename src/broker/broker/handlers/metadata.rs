@@ -71,13 +71,14 @@ const MAX_FENCING_WAIT: Duration = Duration::from_millis(600);
 const NEW_TOPIC_HIDDEN_FOR: Duration = Duration::from_millis(200);
 
 pub(super) async fn handle(
-    to_controller: &ControllerChannel,
+    controller_channel: &ControllerChannel,
     context: &RequestContext,
     request: MetadataRequest,
 ) -> ApiHandlerOutcome<MetadataResponse> {
     let partitions: &LocalPartitions = context.component();
-    let disk_hangs = *partitions.node.is_disk_hung.borrow();
-    if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
+    let is_disk_hung = *partitions.node.is_disk_hung.borrow();
+    // With a stalled disk, this broker cannot apply new metadata. Closing makes the client ask another broker.
+    if is_disk_hung && !names_known_topics(&partitions.metadata, &request) {
         return ApiHandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
 
@@ -94,7 +95,7 @@ pub(super) async fn handle(
                     continue;
                 }
                 let may_create = request.allow_auto_topic_creation || context.version < 4;
-                described.push(describe_or_create_topic(to_controller, topic, may_create, context).await);
+                described.push(describe_or_create_topic(controller_channel, topic, may_create, context).await);
             }
             described
         }
@@ -102,9 +103,9 @@ pub(super) async fn handle(
 
     context.connection.usage.note_metadata(partitions.metadata.published_offset());
 
-    // The other brokers list this one until it is fenced. If responses disagree, librdkafka repeatedly removes and adds the
-    // broker, which can stall a consumer permanently.
-    let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();
+    // The other brokers list this one until it is fenced. If responses disagree, librdkafka repeatedly removes and adds
+    // the broker, which can stall a consumer permanently.
+    let omits_itself = is_disk_hung && partitions.node.lease.is_fencing_confirmed();
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
         let listed = image
@@ -115,6 +116,7 @@ pub(super) async fn handle(
         (brokers, partitions.controller_for_clients(image))
     });
 
+    // An empty broker list would make librdkafka forget all addresses.
     if brokers.is_empty() {
         return ApiHandlerOutcome::Close(format!(
             "no broker with the listener {} has joined the cluster",
@@ -155,6 +157,8 @@ async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestCo
     let has_several_brokers = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
     let is_strandline_client =
         context.connection.client_software.get().is_some_and(|software| &*software.name == "strandline");
+    // A request on a long-lived connection suggests that the client has just lost another broker, which this broker is
+    // about to notice too. librdkafka waits a second after a stale response, but Strandline's client retries quickly.
     if has_several_brokers
         && !is_strandline_client
         && clock.monotonic() >= context.connection.opened_at + LONG_LIVED_CONNECTION_AGE
@@ -162,6 +166,7 @@ async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestCo
         clock.sleep(FAILURE_DETECTION_LAG).await;
     }
 
+    // Wait for the controller to fence an unreachable broker, so that the response names the new leaders.
     let deadline = clock.monotonic() + MAX_FENCING_WAIT;
     let has_unfenced_lost_broker = || {
         partitions.metadata.read(|image| image.live_brokers().any(|other| partitions.is_leader_unreachable(other.id)))
@@ -192,12 +197,12 @@ fn all(metadata: &ClusterMetadata, context: &RequestContext) -> Vec<MetadataResp
 }
 
 async fn describe_or_create_topic(
-    to_controller: &ControllerChannel,
+    controller_channel: &ControllerChannel,
     requested: MetadataRequestTopic,
     may_create: bool,
     context: &RequestContext,
 ) -> MetadataResponseTopic {
-    let metadata = &to_controller.metadata;
+    let metadata = &controller_channel.metadata;
     // If a request identifies a topic by id, the Java client sends an empty name, and others send null.
     let by_name = requested.topic_id == Uuid::ZERO;
     let name = match &requested.name {
@@ -209,8 +214,9 @@ async fn describe_or_create_topic(
     if !context.authorize(Operation::Describe, AuthorizerResource::topic(&name)) {
         return refuse(requested, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
-    let now = || to_controller.node.socket_clock.monotonic();
-    if may_create && to_controller.hidden_topics.lock().get(&name).is_some_and(|until| now() < *until) {
+    let now = || controller_channel.node.socket_clock.monotonic();
+    // With `auto.create.topics.wait=false`, a topic that was just created is briefly reported as unknown.
+    if may_create && controller_channel.hidden_topics.lock().get(&name).is_some_and(|until| now() < *until) {
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
 
@@ -231,21 +237,22 @@ async fn describe_or_create_topic(
     }
 
     if let Some(internal) = InternalTopic::find_by_name(&name) {
-        if to_controller.ensure_internal_topic(internal).await.is_err() {
+        if controller_channel.ensure_internal_topic(internal).await.is_err() {
             return refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE);
         }
         return find(metadata, &name, context).unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE));
     }
 
-    match to_controller.create_topic(CreateTopic::auto_created(&name, &to_controller.node.values())).await {
+    match controller_channel.create_topic(CreateTopic::auto_created(&name, &controller_channel.node.values())).await {
         // Another client may have created the topic concurrently, which is fine.
         Ok(()) => {}
         Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
         Err(refusal) => return refuse(requested, refusal.code),
     }
 
-    if !to_controller.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
-        let mut hidden_topics = to_controller.hidden_topics.lock();
+    // Emulate Apache Kafka, which creates the topic asynchronously and reports it as unknown in the meantime.
+    if !controller_channel.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
+        let mut hidden_topics = controller_channel.hidden_topics.lock();
         let now = now();
         hidden_topics.retain(|_, until| now < *until);
         hidden_topics.insert(name, now + NEW_TOPIC_HIDDEN_FOR);
@@ -290,8 +297,9 @@ fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Opt
 
 fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext) -> MetadataResponseTopic {
     let node: &LocalNode = context.component();
-    let omitted = node.is_disk_hung.borrow().then_some(node.id);
-    let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != omitted);
+    // A broker with a stalled disk reports itself as offline.
+    let hung_broker_id = node.is_disk_hung.borrow().then_some(node.id);
+    let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != hung_broker_id);
     let is_live = |id: NodeId| live(id).is_some();
 
     let leader_error = |leader: NodeId| match live(leader) {
@@ -302,6 +310,7 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
     };
 
     let describe_partition = |(index, partition): (i32, &PartitionImage)| {
+        // If this broker may have been replaced as the leader, it names another replica instead.
         let leader = stale_leader::redirect_leader(context, (topic.id, index), partition).unwrap_or(partition.leader);
         MetadataResponsePartition {
             partition_index: index,

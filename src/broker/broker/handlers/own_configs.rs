@@ -31,7 +31,7 @@ struct SplitAlterConfigsRequest {
 }
 
 /// Handles a controller request, first processing any config changes that apply to this node.
-pub(super) async fn answer_own_first(
+pub(super) async fn apply_local_configs_first(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
     frame: Bytes,
@@ -40,10 +40,14 @@ pub(super) async fn answer_own_first(
         return answer_on_controller(broker, connection, frame).await;
     };
 
+    // Each local part is processed here first. A change that must be persisted is then forwarded to the controller.
     let mut replies = Vec::with_capacity(local_frames.len() + 1);
     for part in local_frames {
         replies.push(match handle_locally(broker, connection, part.clone()).await {
-            ResponseAction::NotController => forward(broker, connection, part, &mut 0).await,
+            ResponseAction::NotController => {
+                let mut attempts = 0;
+                forward(broker, connection, part, &mut attempts).await
+            }
             reply => reply,
         });
     }
@@ -73,11 +77,12 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
     let is_this_broker =
         |item: &RequestedResourceId| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
     let mut local_frames = Vec::new();
-    for is_own in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this_broker] {
-        let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_own(item));
-        let Some((part, is_all)) = part else { continue };
+    for is_local in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this_broker] {
+        // Moves the matching resources out of `request` into a request of their own.
+        let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_local(item));
+        let Some((part, is_whole_request)) = part else { continue };
         local_frames.push(frame_of(&*part, &header)?);
-        if is_all {
+        if is_whole_request {
             return Some(SplitAlterConfigsRequest { header, local_frames, remaining_frame: None });
         }
     }

@@ -117,6 +117,7 @@ pub(super) async fn handle(
     if !pending.is_empty() {
         wait_for_replicas(&partitions.metadata, context.timer(), pending, timeout, &mut responses).await;
     }
+    // Without a lease from the controller, this broker may have been replaced as the leader.
     if !partitions.node.has_lease() {
         reject_if_replaced(context, acks, &mut responses);
     }
@@ -153,8 +154,9 @@ async fn append_request(
     context: &RequestContext,
     request: ProduceRequest,
 ) -> (Vec<TopicProduceResponse>, Vec<PendingProduceResponse>) {
+    // Requests that arrive together form a burst, which shares one write per partition.
     let burst = context.connection.join_burst(|| coalescible_batches(context, &request)).await;
-    let mut refused_batches = context.connection.append_lock.lock().await;
+    let mut rejected_batches = context.connection.append_lock.lock().await;
 
     // Verify under the lock, so that later requests cannot overtake this one while it waits for the coordinator.
     let verification = match &request.transactional_id {
@@ -172,7 +174,7 @@ async fn append_request(
         request_error,
         txn_verifications: verification.as_ref().and_then(|result| result.as_ref().ok()),
         burst: burst.as_deref(),
-        rejected_batches: &mut refused_batches,
+        rejected_batches: &mut rejected_batches,
     };
 
     let mut responses = Vec::with_capacity(request.topic_data.len());
@@ -341,7 +343,7 @@ async fn verify_transaction(
         }
     }
 
-    Ok(context.component::<TransactionCoordinator>().guard_batches(transactional_id, mode, first_batches).await)
+    Ok(context.component::<TransactionCoordinator>().verify_batches(transactional_id, mode, first_batches).await)
 }
 
 async fn find_partition(
@@ -570,6 +572,7 @@ fn success_response(
         ..Default::default()
     };
 
+    // If the data directory is in an object store, acks=1 waits like acks=all (-1).
     let must_wait = |_: &PendingProduceAck| acks == -1 || acks == 1 && partition.is_in_bucket();
     (response, replication.filter(must_wait).map(|replication| (partition, replication)))
 }

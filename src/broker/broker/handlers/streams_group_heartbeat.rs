@@ -66,7 +66,7 @@ pub(super) async fn handle(
     };
     create_missing(groups, context, &mut reply);
 
-    let saturating_i32 = |saturating_i32: i64| i32::try_from(saturating_i32).unwrap_or(i32::MAX);
+    let saturating_i32 = |value: i64| i32::try_from(value).unwrap_or(i32::MAX);
     let (active_tasks, standby_tasks, warmup_tasks) = match &reply.tasks {
         Some(tasks) => (Some(tasks.active.ids()), Some(tasks.standby.ids()), Some(tasks.warmup.ids())),
         None => (None, None, None),
@@ -103,8 +103,8 @@ fn error_response(HeartbeatError { code, reason }: HeartbeatError) -> StreamsGro
 }
 
 /// Checks that a topology's topic names are valid, and that the client may describe the topics.
-fn check_names(program: &Topology, context: &RequestContext) -> Option<HeartbeatError> {
-    let names = topology::topics(program);
+fn check_names(requested_topology: &Topology, context: &RequestContext) -> Option<HeartbeatError> {
+    let names = topology::topics(requested_topology);
     let invalid = |reason: String| Some(HeartbeatError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason));
 
     let internal: Vec<&str> = names.iter().copied().filter(|name| topic_name::is_internal(name)).collect();
@@ -192,6 +192,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
         let topics = std::mem::take(&mut reply.missing_topics).into_iter().map(|topic| CreateTopic {
             name: topic.name.into(),
             partitions: topic.partitions,
+            // The broker's default is 0 in a topology, but -1 in CreateTopics.
             replication_factor: if topic.replication_factor == 0 { -1 } else { topic.replication_factor },
             configs: records::from_key_values(topic.topic_configs).into_iter().collect(),
             ..CreateTopic::default()
@@ -200,7 +201,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
         // The backoff has a lower bound, because the heartbeat interval is short while the group waits for its topics.
         let backoff =
             Duration::from_millis(u64::try_from(reply.interval_ms).unwrap_or(0)).max(Duration::from_secs(5)) * 2;
-        let failures = groups.program_topics.create(topics.collect(), backoff);
+        let failures = groups.streams_topic_creator.create(topics.collect(), backoff);
         let failures: Vec<String> = failures.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
         if failures.is_empty() {
             return;

@@ -1,9 +1,9 @@
 //! Decides whether this broker can still trust its metadata about the partitions that it leads.
 //!
-//! The controller replaces a broker only after fencing it, so an acknowledged heartbeat is a lease for one session timeout.
-//! The exception is a slow broker, whose lease is suspended until it has applied its own handover.
-//! An expired lease alone proves nothing, because the controllers may be down. But followers abandon a replaced leader, so
-//! the broker keeps leading each partition whose possible successors still fetch from it, or that has no successor.
+//! The controller replaces a broker only after fencing it, so an acknowledged heartbeat is a lease for one session
+//! timeout. The exception is a slow broker, whose lease is suspended until it has applied its own handover. An expired
+//! lease alone proves nothing, because the controllers may be down. But followers abandon a replaced leader, so the
+//! broker keeps leading each partition whose possible successors still fetch from it, or that has no successor.
 //!
 //! Each request checks the lease. With only a periodic check, a process resuming from a freeze could acknowledge writes
 //! that were queued in its sockets. Callers pass in the monotonic time.
@@ -66,8 +66,8 @@ impl LeaderLease {
         }
     }
 
-    /// Returns whether the active controller may renew its own lease, given the age of its last contact with the quorum.
-    /// After a freeze, responses that were sent long ago make that contact look recent.
+    /// Returns whether the active controller may renew its own lease, given the age of its last contact with the
+    /// quorum. After a freeze, responses that were sent long ago make that contact look recent.
     pub(crate) fn may_renew_itself(&self, contact_age: Duration, now: Duration) -> bool {
         if self.is_unexpired(now) || self.expires_at_ms.load(Ordering::Acquire) == REVOKED {
             return true;
@@ -129,14 +129,15 @@ impl LeaderLease {
         }
 
         let successors = self.successors(partition);
-        // Only a heartbeat response ends a handover. If there is none, the followers show who leads, as in any outage.
+        // An unexpired lease that is not valid is suspended for a slow broker's handover. Only a heartbeat response
+        // ends a handover. If there is none, the followers show who leads, as in any outage.
         if self.is_unexpired(now) {
             return (!successors.is_empty()).then_some(LeaderLeaseLossReason::Fenced);
         }
 
         let followers = self.followers.lock();
-        let is_present = |period: &FollowerLeaseGrant| period.is_confirmed && now < period.expires_at;
-        let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(is_present));
+        let is_still_fetching = |grant: &FollowerLeaseGrant| grant.is_confirmed && now < grant.expires_at;
+        let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(is_still_fetching));
         (partition.leader == self.local_id && !successors.is_empty() && !is_followed)
             .then_some(LeaderLeaseLossReason::Isolated)
     }

@@ -11,6 +11,7 @@ impl ClusterMetadata {
     pub(super) fn add_metrics(&self, samples: &mut MetricSamples) {
         let is_controller = self.is_active_controller();
         samples.add(Metric::ActiveController, &[], is_controller);
+        // Only the active controller reports cluster-wide values, so that a sum over all nodes counts them once.
         if !is_controller {
             return;
         }
@@ -44,7 +45,9 @@ impl ClusterMetadata {
                 && change.leader >= 0
             {
                 counters.elections.add(1);
-                counters.unclean_elections.add(u64::from(change.leader_recovery_state == 1));
+                // Recovery state 1 (RECOVERING) marks a leader that was elected from outside the ISR.
+                let is_unclean = change.leader_recovery_state == 1;
+                counters.unclean_elections.add(u64::from(is_unclean));
             }
         }
     }

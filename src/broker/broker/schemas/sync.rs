@@ -55,22 +55,23 @@ impl SchemaRegistry {
         let Some(topic_id) = self.partitions.metadata.read(|image| Some(image.topic(SCHEMAS.name)?.id)) else {
             return false;
         };
-        let check = || self.state.read(|image, position| position.topic_id == topic_id && is_known(image));
+        let is_known_locally = || self.state.read(|image, position| position.topic_id == topic_id && is_known(image));
 
         let replica = self.catch_up_locally().await;
-        if check() != Some(true) {
+        if is_known_locally() != Some(true) {
             return false;
         }
         if !self.should_check_for_deletions(replica.as_deref()) {
             return true;
         }
 
+        // Try briefly to learn of deletions, but keep serving known schemas if the leader is unavailable.
         tokio::select! {
             biased;
             _ = self.await_round() => {}
             () = self.node.socket_clock.sleep(OPTIONAL_SYNC_TIMEOUT) => {}
         }
-        check() == Some(true)
+        is_known_locally() == Some(true)
     }
 
     /// Applies the new records of the local replica, and returns the replica if it is usable.
@@ -128,14 +129,15 @@ impl SchemaRegistry {
         Err(RegistryApiError::new(50003, message))
     }
 
-    /// Waits for a successful round that starts after this call. The waiting calls take turns at running the rounds.
+    /// Waits for a successful round of synchronization with the leader. The round must start after this call, to cover
+    /// every write that was acknowledged before it. Waiting calls share rounds, and take turns at running them.
     async fn await_round(&self) -> Result<ResponseSource, ErrorCode> {
         let SyncRounds { round_lock, schedule, has_warned } = &self.sync_rounds;
         let clock = &self.node.socket_clock;
         let first_round = schedule.lock().next_round();
 
         loop {
-            let _turn = round_lock.lock().await;
+            let _round_guard = round_lock.lock().await;
             if let Some(source) = schedule.lock().result_since(first_round) {
                 return Ok(source);
             }
@@ -172,6 +174,7 @@ impl SchemaRegistry {
         }
     }
 
+    /// Makes one attempt to bring the local image up to date with the leader of `_schemas`, and returns where to read.
     async fn run_round(&self) -> Result<ResponseSource, ErrorCode> {
         if !self.has_topic() {
             self.confirm_topic_is_absent().await?;
@@ -203,6 +206,7 @@ impl SchemaRegistry {
     async fn confirm_topic_is_absent(&self) -> Result<(), ErrorCode> {
         if !self.partitions.metadata.is_active_controller() {
             let name = Str::from(SCHEMAS.name);
+            // A validate-only creation changes nothing, and reveals whether the controller knows the topic.
             let topic = CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
             let request = CreateTopicsRequest { topics: vec![topic], validate_only: true, ..Default::default() };
             let has_error =
@@ -241,8 +245,8 @@ impl SchemaRegistry {
                 _ => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             };
 
-            let content = self.state.clone();
-            if self.run_replay(move || content.apply(start, &changes)).await? {
+            let registry_state = self.state.clone();
+            if self.run_replay(move || registry_state.apply(start, &changes)).await? {
                 return Ok(ResponseSource::CurrentImage);
             }
         }

@@ -81,7 +81,7 @@ impl ClusterSnapshotRecovery<'_> {
     ///
     /// In a point-in-time restore, a group that had not yet committed an offset gets its later offset, also clamped.
     /// Jobs that had not started yet lose their offsets.
-    pub(super) fn limit_offsets(
+    pub(super) fn clamp_group_offsets(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
         values: &ConfigValues,
@@ -94,26 +94,31 @@ impl ClusterSnapshotRecovery<'_> {
             };
 
             let committed_offsets: BTreeMap<_, _> = groups.committed_offsets().collect();
-            let is_new = |key: &(String, TopicPartition)| {
+            let is_first_commit = |key: &(String, TopicPartition)| {
                 !committed_offsets.contains_key(key)
                     && partition_for(&key.0, partition_count) == index
                     && copy.end_offsets.contains_key(&key.1)
             };
-            let later = copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_new(key));
+            let later_commits =
+                copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_first_commit(key));
 
+            // If compaction may have removed a group's earlier commit, its later commit could skip records, so warn.
             let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy_partitions.contains(&partition));
-            let mut lost: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+            let mut uncertain_by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             if is_lossy {
-                for ((group, id), _) in later.clone() {
-                    lost.entry(group).or_default().push(id.to_string());
+                for ((group, id), _) in later_commits.clone() {
+                    uncertain_by_group.entry(group).or_default().push(id.to_string());
                 }
             }
 
-            let later = later.filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
+            let later_commits = later_commits.filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
             let mut records = Vec::new();
-            for (key, committed) in committed_offsets.iter().map(|(key, committed)| (key, *committed)).chain(later) {
+            for (key, committed) in
+                committed_offsets.iter().map(|(key, committed)| (key, *committed)).chain(later_commits)
+            {
                 let (group, id) = key;
                 let end = self.end(copy, id);
+                // A Strandline job marks its commits with a tag in the offset metadata.
                 let is_job = job_names::is_offset_tag(&committed.metadata);
 
                 if is_job && copy.as_of.is_some_and(|as_of| as_of.precedes_job(group)) {
@@ -125,6 +130,7 @@ impl ClusterSnapshotRecovery<'_> {
                 } else if let Some(metadata) =
                     done_ranges::limit(&committed.metadata, end.saturating_sub(committed.offset))
                 {
+                    // The metadata lists finished records beyond `end`, whose offsets new records will reuse.
                     records.push(offset_record(group, id.clone(), committed.offset, metadata, self.now));
                 } else if !committed_offsets.contains_key(key) {
                     let metadata = committed.metadata.clone();
@@ -133,10 +139,10 @@ impl ClusterSnapshotRecovery<'_> {
             }
 
             self.append_all::<GroupCoordinatorShard>(&partition, &records)?;
-            self.warnings.extend(lost.into_iter().map(|(group, ids)| {
+            self.warnings.extend(uncertain_by_group.into_iter().map(|(group, ids)| {
                 format!(
-                    "group {group} may skip records of {}, because compaction of {} may have removed its offsets of that \
-                     time: set them before it starts",
+                    "group {group} may skip records of {}, because compaction of {} may have removed its \
+                     offsets of that time: set them before it starts",
                     ids.join(", "),
                     OFFSETS.name
                 )
@@ -147,7 +153,7 @@ impl ClusterSnapshotRecovery<'_> {
 
     /// Removes offsets past the end of each partition from the share group states. A point-in-time restore also rolls
     /// the states back to the restore time, if the share state log still contains that history.
-    pub(super) fn limit_share_states(
+    pub(super) fn clamp_share_states(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
         values: &ConfigValues,
@@ -158,10 +164,13 @@ impl ClusterSnapshotRecovery<'_> {
                 continue;
             };
 
-            let cut = copy.as_of.and_then(|as_of| as_of.truncation_offsets.get(&partition));
+            let restore_offset = copy.as_of.and_then(|as_of| as_of.truncation_offsets.get(&partition));
+            // An earlier state can be rebuilt only if no prefix of the share state log has been deleted.
             let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
-            let earlier = match cut {
-                Some(cut) if has_history => self.replay_partition::<ShareCoordinatorShard>(&partition, *cut, values)?,
+            let at_restore_time = match restore_offset {
+                Some(restore_offset) if has_history => {
+                    self.replay_partition::<ShareCoordinatorShard>(&partition, *restore_offset, values)?
+                }
                 _ => None,
             };
 
@@ -169,18 +178,18 @@ impl ClusterSnapshotRecovery<'_> {
             for (key, state) in latest.states() {
                 let Some(topic) = self.image.topic_by_id(key.topic_id) else { continue };
                 let id = TopicPartition::new(topic.name.as_str(), key.partition);
-                if cut.is_some() && !has_history {
+                if restore_offset.is_some() && !has_history {
                     let group = &key.group_id;
                     self.warnings.push(format!(
                         "share group {group} keeps its later progress in {id}: its state at that time was deleted"
                     ));
                 }
 
-                let restored_state = earlier.as_ref().and_then(|earlier| earlier.state(key));
+                let restored_state = at_restore_time.as_ref().and_then(|at_restore_time| at_restore_time.state(key));
                 let end = self.end(copy, &id);
-                if cut.is_some() || state.reaches_beyond(end) {
+                if restore_offset.is_some() || state.reaches_beyond(end) {
                     let mut snapshot = state.replaced_by(restored_state.unwrap_or(state), end, self.now);
-                    if cut.is_some() && restored_state.is_none() {
+                    if restore_offset.is_some() && restored_state.is_none() {
                         // The state did not exist at the restore time, and the restored group is at an earlier epoch.
                         snapshot.state_epoch = 0;
                     }
@@ -197,7 +206,7 @@ impl ClusterSnapshotRecovery<'_> {
     }
 
     /// Appends records to the internal topic's partition for `key`, creating the partition's log if necessary.
-    fn append_for<C: Coordinator>(
+    fn append_for_key<C: Coordinator>(
         &mut self,
         topic: &InternalTopic,
         key: &str,
@@ -233,20 +242,21 @@ impl ClusterSnapshotRecovery<'_> {
             let snapshot = ShareSnapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
             let coordinator_key = key.text();
             let value = ShareStateRecordValue::Snapshot(snapshot);
-            self.append_for::<ShareCoordinatorShard>(
+            self.append_for_key::<ShareCoordinatorShard>(
                 &SHARE_STATE,
                 &coordinator_key,
                 &[share::ShareStateRecord { key, value }],
             )?;
         }
 
+        // The group and its target assignment are at epoch 1, with no topic hash and no assignment time.
         let records = [
             ShareGroupRecord::Group(Some((1, 0))),
             ShareGroupRecord::Target(Some((1, 0))),
             ShareGroupRecord::States(Some(topics)),
         ];
         let records = records.map(|record| GroupRecord::Share { group_id: group.to_owned(), record });
-        self.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)
+        self.append_for_key::<GroupCoordinatorShard>(&OFFSETS, group, &records)
     }
 }
 
@@ -348,7 +358,7 @@ pub fn write_positions(
             .cloned()
             .map(|(id, offset, metadata)| offset_record(group, id, offset, metadata, now))
             .collect();
-        recovery.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)?;
+        recovery.append_for_key::<GroupCoordinatorShard>(&OFFSETS, group, &records)?;
     }
     for (group, starts) in &positions.share_starts {
         recovery.add_share_group(group, starts)?;
