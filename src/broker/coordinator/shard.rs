@@ -151,6 +151,7 @@ impl GroupCoordinatorShard {
         self.apply_at(record, 0);
     }
 
+    /// Applies a record to the in-memory state. `now` is the creation time of any group that an offset record implies.
     fn apply_at(&mut self, record: &GroupRecord, now: Timestamp) {
         match record {
             GroupRecord::Offset { group_id, topic, partition, value } => {
@@ -229,6 +230,7 @@ impl GroupCoordinatorShard {
         }
     }
 
+    /// Handles JoinGroup for a classic group, creating the group if necessary.
     fn join_classic(
         &mut self,
         token: TypedPendingRequestId<JoinGroupReply>,
@@ -372,7 +374,7 @@ impl GroupCoordinatorShard {
         // A commit also counts as a heartbeat.
         self.with_group(&request.group_id, now, &mut step, |group, cx| {
             if matches!(group.state(), ClassicGroupState::Stable | ClassicGroupState::PreparingRebalance) {
-                cx.expect_heartbeat(group, &request.member_id);
+                cx.restart_session_timer(group, &request.member_id);
             }
         });
 
@@ -484,10 +486,10 @@ impl GroupCoordinatorShard {
     fn expire(&mut self, now: Timestamp, step: &mut GroupCoordinatorResult) {
         let mut records = Vec::new();
         for group in self.groups.values().map(Group::kind) {
-            let ExpiredOffsets { tombstones: expired, is_nothing_left: nothing_left } =
+            let ExpiredOffsets { tombstones: expired, leaves_no_offsets } =
                 self.offsets.expire(group, now, self.config.offsets_retention_ms, &self.pending_txn_offsets);
             records.extend(expired);
-            if nothing_left && group.is_empty() {
+            if leaves_no_offsets && group.is_empty() {
                 records.extend(group.tombstones());
             }
         }

@@ -35,7 +35,7 @@ pub(super) fn member_key(group_id: &str, member_id: &str) -> Result<Bytes, Encod
 }
 
 /// Decodes the group ID and member ID from a key. The member ID is empty unless `is_member_key` is set.
-pub(super) fn ids_of(key: Bytes, is_member_key: bool) -> Result<(String, String), DecodeError> {
+pub(super) fn decode_key_ids(key: Bytes, is_member_key: bool) -> Result<(String, String), DecodeError> {
     if is_member_key {
         let key = MemberKey::from_bytes(key, 0)?;
         Ok((key.group_id.into(), key.member_id.into()))
@@ -46,23 +46,23 @@ pub(super) fn ids_of(key: Bytes, is_member_key: bool) -> Result<(String, String)
 }
 
 /// Encodes a record's value.
-pub(super) fn bytes_of<M: Message>(value: Option<M>) -> Result<Option<Bytes>, EncodeError> {
+pub(super) fn encode_value<M: Message>(value: Option<M>) -> Result<Option<Bytes>, EncodeError> {
     value.map(|value| value.to_bytes_with_version(0)).transpose()
 }
 
 /// Decodes a record's value.
-pub(super) fn value_of<M: Message>(value: Option<Bytes>) -> Result<Option<M>, DecodeError> {
+pub(super) fn decode_value<M: Message>(value: Option<Bytes>) -> Result<Option<M>, DecodeError> {
     Ok(value.map(M::from_bytes_with_version).transpose()?.map(|(_, value)| value))
 }
 
 /// Encodes the epoch of a target assignment, and when it was computed.
-pub(super) fn target_bytes(value: Option<(i32, Timestamp)>) -> Result<Option<Bytes>, EncodeError> {
-    bytes_of(
+pub(super) fn encode_target(value: Option<(i32, Timestamp)>) -> Result<Option<Bytes>, EncodeError> {
+    encode_value(
         value.map(|(assignment_epoch, assignment_timestamp)| TargetValue { assignment_epoch, assignment_timestamp }),
     )
 }
 
-/// Decodes what [`target_bytes`] returns.
-pub(super) fn target_of(value: Option<Bytes>) -> Result<Option<(i32, Timestamp)>, DecodeError> {
-    Ok(value_of::<TargetValue>(value)?.map(|value| (value.assignment_epoch, value.assignment_timestamp)))
+/// Decodes what [`encode_target`] returns.
+pub(super) fn decode_target(value: Option<Bytes>) -> Result<Option<(i32, Timestamp)>, DecodeError> {
+    Ok(decode_value::<TargetValue>(value)?.map(|value| (value.assignment_epoch, value.assignment_timestamp)))
 }

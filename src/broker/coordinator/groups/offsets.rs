@@ -142,7 +142,7 @@ pub type FetchedTopicOffsets = (String, Vec<(i32, Option<CommittedOffset>)>);
 pub(crate) struct ExpiredOffsets {
     pub(crate) tombstones: Vec<GroupRecord>,
     /// Whether the group has no offsets left once the tombstones are applied.
-    pub(crate) is_nothing_left: bool,
+    pub(crate) leaves_no_offsets: bool,
 }
 
 /// All committed offsets, by group, topic and partition.
@@ -337,15 +337,15 @@ impl OffsetStore {
     ) -> ExpiredOffsets {
         let has_pending = pending.of_group(group.id()).next().is_some();
         let Some(topics) = self.groups.get(group.id()) else {
-            return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: !has_pending };
+            return ExpiredOffsets { tombstones: Vec::new(), leaves_no_offsets: !has_pending };
         };
         let expiry = group.expiry();
         if expiry == OffsetExpirationCondition::Never {
-            return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: false };
+            return ExpiredOffsets { tombstones: Vec::new(), leaves_no_offsets: false };
         }
 
         let mut tombstones = Vec::new();
-        let mut is_nothing_left = !has_pending;
+        let mut leaves_no_offsets = !has_pending;
         for (topic, partitions) in topics {
             let is_subscribed = group.subscribes_to(topic);
             for (partition, offset) in partitions {
@@ -362,11 +362,11 @@ impl OffsetStore {
                 if is_expired && !is_subscribed && !pending.contains(group.id(), topic, *partition) {
                     tombstones.push(GroupRecord::offset(group.id(), topic, *partition, None));
                 } else {
-                    is_nothing_left = false;
+                    leaves_no_offsets = false;
                 }
             }
         }
-        ExpiredOffsets { tombstones, is_nothing_left }
+        ExpiredOffsets { tombstones, leaves_no_offsets }
     }
 }
 

@@ -284,7 +284,7 @@ impl GroupCoordinatorShard {
             let has_pending_write = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
             let changed =
                 PendingConsumerGroupChange { group: Group::Consumer(group), member_id, needs_rebalance: false };
-            self.change_group(changed, None, step, now);
+            self.install_consumer_group(changed, None, step, now);
             if has_pending_write && reply.is_some() {
                 // The reply depends on an earlier change that is not replicated yet, so wait for that write.
                 let action = GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() };
@@ -316,7 +316,7 @@ impl GroupCoordinatorShard {
 
     /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
     /// replication.
-    pub(super) fn change_group(
+    pub(super) fn install_consumer_group(
         &mut self,
         change: PendingConsumerGroupChange,
         unreplicated: Option<CoordinatorWriteId>,
@@ -354,7 +354,7 @@ impl GroupCoordinatorShard {
                 self.with_group(&group_id, now, step, |group, cx| {
                     let members: Vec<String> = group.members().keys().cloned().collect();
                     for member_id in &members {
-                        cx.expect_heartbeat(group, member_id);
+                        cx.restart_session_timer(group, member_id);
                     }
                     if needs_rebalance {
                         rebalance::prepare_rebalance(group, cx);

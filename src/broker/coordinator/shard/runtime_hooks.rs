@@ -84,7 +84,7 @@ impl Coordinator for GroupCoordinatorShard {
             self.with_group(&group_id, now, &mut step, |group, cx| {
                 let members: Vec<String> = group.members().keys().cloned().collect();
                 for member_id in &members {
-                    cx.expect_heartbeat(group, member_id);
+                    cx.restart_session_timer(group, member_id);
                 }
                 // `group.max.size` may have been changed.
                 if members.len() > cx.config.max_size {
@@ -145,7 +145,7 @@ impl Coordinator for GroupCoordinatorShard {
 
     fn on_answer(&mut self, answer: ShareCoordinatorRpcResult, now: Timestamp) -> GroupCoordinatorResult {
         let group_id = answer.group_id().to_owned();
-        self.share_event(&group_id, ShareGroupEvent::Answer(answer), now)
+        self.share_event(&group_id, ShareGroupEvent::RpcResult(answer), now)
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {
@@ -183,7 +183,7 @@ impl Coordinator for GroupCoordinatorShard {
                     if self.share_group(group_id).is_some() =>
                 {
                     let group_id = group_id.clone();
-                    step.extend(self.share_event(&group_id, ShareGroupEvent::Time(key), now));
+                    step.extend(self.share_event(&group_id, ShareGroupEvent::Timer(key), now));
                     if !step.writes.is_empty() {
                         return step;
                     }
@@ -217,7 +217,7 @@ impl Coordinator for GroupCoordinatorShard {
     fn on_appended(&mut self, id: CoordinatorWriteId, now: Timestamp) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         if let Some(after) = self.writes.remove(id) {
-            let after = self.take_effect(after, Some(id), &mut step, now);
+            let after = self.apply_appended_write(after, Some(id), &mut step, now);
             self.writes.insert(id, after);
         }
         step
@@ -251,7 +251,7 @@ impl Coordinator for GroupCoordinatorShard {
         let mut step = GroupCoordinatorResult::default();
         let Some(mut action) = self.writes.remove(id) else { return step };
         if result.is_ok() {
-            action = self.take_effect(action, None, &mut step, now);
+            action = self.apply_appended_write(action, None, &mut step, now);
         }
 
         match action {
@@ -277,7 +277,7 @@ impl Coordinator for GroupCoordinatorShard {
                 return step;
             }
             GroupPostWriteActions::ShareGroupChanged { then, .. } => {
-                self.share_written(then, result, &mut step, now);
+                self.on_share_written(then, result, &mut step, now);
                 return step;
             }
             GroupPostWriteActions::GroupCreated { ref group_id, .. } if result.is_err() => {
@@ -305,7 +305,7 @@ impl Coordinator for GroupCoordinatorShard {
 impl GroupCoordinatorShard {
     /// Applies the records of a write that is in the log. `unreplicated` is the write's ID, if it is still waiting for
     /// replication.
-    fn take_effect(
+    fn apply_appended_write(
         &mut self,
         action: GroupPostWriteActions,
         unreplicated: Option<CoordinatorWriteId>,
@@ -330,15 +330,15 @@ impl GroupCoordinatorShard {
                 GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() }
             }
             GroupPostWriteActions::ConsumerGroupChanged { reply, changed } => {
-                self.change_group(*changed, unreplicated, step, now);
+                self.install_consumer_group(*changed, unreplicated, step, now);
                 GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() }
             }
             GroupPostWriteActions::StreamsGroupChanged { reply, changed } => {
-                self.change_streams(*changed, unreplicated, now);
+                self.install_streams_group(*changed, unreplicated, now);
                 GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() }
             }
             GroupPostWriteActions::ShareGroupChanged { changed: Some(changed), then } => {
-                self.change_share(*changed, unreplicated, now);
+                self.install_share_group(*changed, unreplicated, now);
                 GroupPostWriteActions::ShareGroupChanged { changed: None, then }
             }
             action => action,

@@ -21,7 +21,8 @@ use crate::groups::admin::DeleteGroupOutcome;
 use crate::groups::consumer::heartbeat::{HeartbeatError, not_written};
 use crate::groups::kind::{Group, GroupOperations};
 use crate::groups::share::heartbeat::{
-    self, ShareGroupConfig, ShareHeartbeat, ShareHeartbeatResult, TopicPartitionCounts, late_reply, look_up_topics,
+    self, ShareGroupConfig, ShareHeartbeat, ShareHeartbeatResult, TopicPartitionCounts, deferred_heartbeat_reply,
+    look_up_topics,
 };
 use crate::groups::share::records::ShareGroupRecord;
 use crate::groups::share::states::ShareOffsetResets;
@@ -49,22 +50,22 @@ pub type SharePartitionOffsetReset = ((Uuid, i32), String, Offset);
 #[derive(Debug)]
 pub(super) enum ShareGroupEvent {
     Heartbeat(TypedPendingRequestId<ShareHeartbeatResult>, ShareHeartbeat, TopicPartitionCounts),
-    Time(CoordinatorTimerKey),
-    Answer(ShareCoordinatorRpcResult),
-    Move(TypedPendingRequestId<ShareOffsetsChangeResult>, Vec<SharePartitionOffsetReset>),
-    Forget(TypedPendingRequestId<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
-    Delete(TypedPendingRequestId<Vec<DeleteGroupOutcome>>),
+    Timer(CoordinatorTimerKey),
+    RpcResult(ShareCoordinatorRpcResult),
+    AlterOffsets(TypedPendingRequestId<ShareOffsetsChangeResult>, Vec<SharePartitionOffsetReset>),
+    DeleteOffsets(TypedPendingRequestId<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
+    DeleteGroup(TypedPendingRequestId<Vec<DeleteGroupOutcome>>),
     /// These topics were deleted.
-    Gone(BTreeSet<Uuid>),
+    TopicsDeleted(BTreeSet<Uuid>),
 }
 
 /// A reply that waits for the share coordinator.
 #[derive(Debug)]
 enum DeferredShareGroupReply {
     Assignment(TypedPendingRequestId<ShareHeartbeatResult>, String),
-    Moved(TypedPendingRequestId<ShareOffsetsChangeResult>, Vec<(Uuid, i32)>),
-    Forgotten(TypedPendingRequestId<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
-    Deleted(TypedPendingRequestId<Vec<DeleteGroupOutcome>>),
+    OffsetsAltered(TypedPendingRequestId<ShareOffsetsChangeResult>, Vec<(Uuid, i32)>),
+    OffsetsDeleted(TypedPendingRequestId<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
+    GroupDeleted(TypedPendingRequestId<Vec<DeleteGroupOutcome>>),
 }
 
 /// In-memory share group state: deferred replies, in-flight RPCs and pending offset resets.
@@ -134,7 +135,7 @@ impl GroupCoordinatorShard {
         partitions: Vec<SharePartitionOffsetReset>,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
-        self.share_event(group_id, ShareGroupEvent::Move(token, partitions), now)
+        self.share_event(group_id, ShareGroupEvent::AlterOffsets(token, partitions), now)
     }
 
     /// Handles DeleteShareGroupOffsets for existing topics. The reply is deferred until their state is deleted.
@@ -145,7 +146,7 @@ impl GroupCoordinatorShard {
         topics: BTreeSet<Uuid>,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
-        self.share_event(group_id, ShareGroupEvent::Forget(token, topics), now)
+        self.share_event(group_id, ShareGroupEvent::DeleteOffsets(token, topics), now)
     }
 
     /// Handles DeleteGroups for one share group. The reply is deferred until the group is deleted.
@@ -155,7 +156,7 @@ impl GroupCoordinatorShard {
         group_id: &str,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
-        self.share_event(group_id, ShareGroupEvent::Delete(token), now)
+        self.share_event(group_id, ShareGroupEvent::DeleteGroup(token), now)
     }
 
     /// Returns the config of a share group.
@@ -174,8 +175,7 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Handles an event for a share group. `Move` alters the group's start offsets, `Forget` deletes its offsets for
-    /// some topics, `Gone` reports deleted topics, and `Answer` is a response from the share coordinator.
+    /// Handles a request, timer or share coordinator response for a share group.
     fn handle_share(
         &mut self,
         group_id: &str,
@@ -186,13 +186,16 @@ impl GroupCoordinatorShard {
         let group = match (self.groups.get(group_id), &event) {
             (Some(Group::Share(group)), _) => group.clone(),
             (None, ShareGroupEvent::Heartbeat(_, request, _)) if request.epoch == 0 => ShareGroup::new(group_id),
-            (None, ShareGroupEvent::Move(..)) if !group_id.is_empty() => ShareGroup::new(group_id),
+            (None, ShareGroupEvent::AlterOffsets(..)) if !group_id.is_empty() => ShareGroup::new(group_id),
             // The group has another type, or no longer exists.
             _ => return no_such_group(group_id, event, step),
         };
 
         let mut change = ShareGroupChange::new(&group);
         let is_empty = group.members.is_empty();
+        let no_member = None;
+        let no_immediate_reply = None;
+        let no_deferred_reply = None;
         match event {
             ShareGroupEvent::Heartbeat(token, request, sizes) => {
                 let result = heartbeat::heartbeat(&mut change, &request, &sizes, self.share_config(group_id), now);
@@ -201,36 +204,37 @@ impl GroupCoordinatorShard {
                 }
 
                 let member = request.member_id;
-                if request.epoch == 0 && change.group.waits_for_states(&member) {
+                if request.epoch == 0 && change.group.awaits_share_state(&member) {
                     // Defer the reply until the share state exists, so that it can include the member's assignment.
-                    let wait = DeferredShareGroupReply::Assignment(token, member.clone());
-                    self.write_share(change, Some(member), None, Some(wait), step, now);
+                    let deferred = DeferredShareGroupReply::Assignment(token, member.clone());
+                    self.write_share_change(change, Some(member), no_immediate_reply, Some(deferred), step, now);
                 } else {
                     let reply = (token.id(), ShareHeartbeatResult(result).into());
-                    self.write_share(change, Some(member), Some(reply), None, step, now);
+                    self.write_share_change(change, Some(member), Some(reply), no_deferred_reply, step, now);
                 }
             }
-            ShareGroupEvent::Answer(answer) => self.on_share_answer(change, &answer, step, now),
-            ShareGroupEvent::Move(token, _) | ShareGroupEvent::Forget(token, _) if !is_empty => {
+            ShareGroupEvent::RpcResult(answer) => self.on_share_answer(change, &answer, step, now),
+            ShareGroupEvent::AlterOffsets(token, _) | ShareGroupEvent::DeleteOffsets(token, _) if !is_empty => {
                 step.reply(token, ShareOffsetsChangeResult(Err(ErrorCode::NON_EMPTY_GROUP)));
             }
-            ShareGroupEvent::Move(token, partitions) => {
+            ShareGroupEvent::AlterOffsets(token, partitions) => {
                 let moves = self.shares.offset_resets.entry(group_id.to_owned()).or_default();
                 moves.extend(partitions.iter().map(|(partition, _, offset)| (*partition, *offset)));
                 let moved = partitions.iter().map(|(partition, ..)| *partition).collect();
-                change.move_states(partitions.into_iter().map(|((topic, index), name, _)| (topic, name, index)));
-                self.write_share(change, None, None, Some(DeferredShareGroupReply::Moved(token, moved)), step, now);
+                change.reset_states(partitions.into_iter().map(|((topic, index), name, _)| (topic, name, index)));
+                let deferred = DeferredShareGroupReply::OffsetsAltered(token, moved);
+                self.write_share_change(change, no_member, no_immediate_reply, Some(deferred), step, now);
             }
-            ShareGroupEvent::Forget(token, topics) => {
+            ShareGroupEvent::DeleteOffsets(token, topics) => {
                 change.delete_states(topics.iter().copied());
-                let wait = DeferredShareGroupReply::Forgotten(token, topics);
-                self.write_share(change, None, None, Some(wait), step, now);
+                let deferred = DeferredShareGroupReply::OffsetsDeleted(token, topics);
+                self.write_share_change(change, no_member, no_immediate_reply, Some(deferred), step, now);
             }
-            ShareGroupEvent::Delete(token) if !is_empty => {
+            ShareGroupEvent::DeleteGroup(token) if !is_empty => {
                 let error = ErrorCode::NON_EMPTY_GROUP;
                 step.reply(token, vec![DeleteGroupOutcome { group_id: group_id.to_owned(), error }]);
             }
-            ShareGroupEvent::Delete(token) => {
+            ShareGroupEvent::DeleteGroup(token) => {
                 let topics: Vec<Uuid> = group
                     .state_partitions
                     .initialized
@@ -239,16 +243,14 @@ impl GroupCoordinatorShard {
                     .copied()
                     .collect();
                 change.delete_states(topics);
-                self.write_share(change, None, None, Some(DeferredShareGroupReply::Deleted(token)), step, now);
+                let deferred = DeferredShareGroupReply::GroupDeleted(token);
+                self.write_share_change(change, no_member, no_immediate_reply, Some(deferred), step, now);
             }
-            ShareGroupEvent::Gone(topics) => {
+            ShareGroupEvent::TopicsDeleted(topics) => {
                 change.forget_topics(|topic| topics.contains(topic));
-                let member_id = None;
-                let reply = None;
-                let deferred_reply = None;
-                self.write_share(change, member_id, reply, deferred_reply, step, now);
+                self.write_share_change(change, no_member, no_immediate_reply, no_deferred_reply, step, now);
             }
-            ShareGroupEvent::Time(key) => self.on_share_timer(&group, change, key, step, now),
+            ShareGroupEvent::Timer(key) => self.on_share_timer(&group, change, key, step, now),
         }
     }
 
@@ -278,7 +280,7 @@ impl GroupCoordinatorShard {
         let member_id = None;
         let reply = None;
         let deferred_reply = None;
-        self.write_share(change, member_id, reply, deferred_reply, step, now);
+        self.write_share_change(change, member_id, reply, deferred_reply, step, now);
     }
 
     /// Handles an expired session or assignment timer.
@@ -308,11 +310,11 @@ impl GroupCoordinatorShard {
         let member_id = None;
         let reply = None;
         let deferred_reply = None;
-        self.write_share(change, member_id, reply, deferred_reply, step, now);
+        self.write_share_change(change, member_id, reply, deferred_reply, step, now);
     }
 
     /// Writes a change. `member_id` is the member whose heartbeat caused it.
-    fn write_share(
+    fn write_share_change(
         &mut self,
         change: ShareGroupChange,
         member_id: Option<String>,
@@ -334,18 +336,18 @@ impl GroupCoordinatorShard {
             return self.writes.begin_write(step, records, action);
         }
 
-        self.change_share(changed, None, now);
+        self.install_share_group(changed, None, now);
         if has_pending_write {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
             self.writes.begin_write(step, Vec::new(), GroupPostWriteActions::ShareGroupChanged { changed: None, then });
         } else {
-            self.share_written(then, Ok(()), step, now);
+            self.on_share_written(then, Ok(()), step, now);
         }
     }
 
     /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
     /// replication.
-    pub(super) fn change_share(
+    pub(super) fn install_share_group(
         &mut self,
         changed: PendingShareGroupChange,
         unreplicated: Option<CoordinatorWriteId>,
@@ -358,14 +360,14 @@ impl GroupCoordinatorShard {
     }
 
     /// Handles the result of a write.
-    pub(super) fn share_written(
+    pub(super) fn on_share_written(
         &mut self,
-        then: ShareGroupPostWriteActions,
+        post_write: ShareGroupPostWriteActions,
         result: Result<(), ErrorCode>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {
-        let ShareGroupPostWriteActions { group_id, reply, deferred_reply } = then;
+        let ShareGroupPostWriteActions { group_id, reply, deferred_reply } = post_write;
         if let Err(error) = result {
             step.replies.extend(reply.map(|(token, reply)| (token, reply.into_write_error(error))));
             step.replies.extend(deferred_reply.map(|deferred_reply| deferred_reply.into_error(&group_id, error)));
@@ -380,11 +382,11 @@ impl GroupCoordinatorShard {
         }
 
         self.shares.deferred_replies.entry(group_id.clone()).or_default().extend(deferred_reply);
-        // Ask the share coordinator to create or delete any share state that the group has marked as pending.
-        self.call_for_states(&group_id, step);
+        self.send_next_state_rpc(&group_id, step);
         self.send_ready_share_replies(&group_id, step);
     }
 
+    /// Updates the timers of a changed group. `member` is the member that just sent a heartbeat.
     fn set_share_timers(&mut self, group: &ShareGroup, member: Option<&str>, now: Timestamp) {
         let group_id = group.group_id.clone();
         let config = self.share_config(&group_id);
@@ -407,7 +409,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Sends the group's next share coordinator RPC, if it needs one and has none in flight.
-    pub(super) fn call_for_states(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
+    pub(super) fn send_next_state_rpc(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
         if self.shares.groups_with_rpc.contains(group_id) {
             return;
         }
@@ -415,7 +417,7 @@ impl GroupCoordinatorShard {
 
         let no_resets = ShareOffsetResets::new();
         let moves = self.shares.offset_resets.get(group_id).unwrap_or(&no_resets);
-        if let Some(call) = group.state_partitions.next_call(group_id, group.epoch, moves) {
+        if let Some(call) = group.state_partitions.next_rpc(group_id, group.epoch, moves) {
             step.calls.push(call);
             self.shares.groups_with_rpc.insert(group_id.to_owned());
         }
@@ -431,7 +433,7 @@ impl GroupCoordinatorShard {
             waits.into_iter().partition(|wait| matches!(wait, DeferredShareGroupReply::Assignment(..)));
         for wait in heartbeats {
             if let DeferredShareGroupReply::Assignment(token, member) = wait {
-                step.reply(token, ShareHeartbeatResult(Ok(late_reply(group, &member, &config))));
+                step.reply(token, ShareHeartbeatResult(Ok(deferred_heartbeat_reply(group, &member, &config))));
             }
         }
 
@@ -442,38 +444,40 @@ impl GroupCoordinatorShard {
 
     /// Sends the deferred replies whose conditions the group now meets.
     fn send_ready_share_replies(&mut self, group_id: &str, step: &mut GroupCoordinatorResult) {
-        let Some(waits) = self.shares.deferred_replies.remove(group_id) else { return };
+        let Some(deferred_replies_of_group) = self.shares.deferred_replies.remove(group_id) else { return };
         let Some(group) = self.share_group(group_id).cloned() else { return };
 
         let mut still_waiting = Vec::new();
-        for wait in waits {
+        for deferred in deferred_replies_of_group {
             let is_initializing = |(topic, index): &(Uuid, i32)| {
                 group.state_partitions.initializing.get(topic).is_some_and(|(_, partitions)| partitions.contains(index))
             };
-            match wait {
-                DeferredShareGroupReply::Assignment(token, member) if !group.waits_for_states(&member) => {
+            match deferred {
+                DeferredShareGroupReply::Assignment(token, member) if !group.awaits_share_state(&member) => {
                     let reply = if group.members.contains_key(&member) {
-                        Ok(late_reply(&group, &member, self.share_config(group_id)))
+                        Ok(deferred_heartbeat_reply(&group, &member, self.share_config(group_id)))
                     } else {
                         Err(HeartbeatError::new(ErrorCode::UNKNOWN_MEMBER_ID, "The member has left meanwhile."))
                     };
                     step.reply(token, ShareHeartbeatResult(reply));
                 }
-                DeferredShareGroupReply::Moved(token, partitions) if !partitions.iter().any(is_initializing) => {
+                DeferredShareGroupReply::OffsetsAltered(token, partitions)
+                    if !partitions.iter().any(is_initializing) =>
+                {
                     step.reply(token, ShareOffsetsChangeResult(Ok(())));
                 }
-                DeferredShareGroupReply::Forgotten(token, topics)
+                DeferredShareGroupReply::OffsetsDeleted(token, topics)
                     if !topics.iter().any(|topic| group.state_partitions.deleting.contains_key(topic)) =>
                 {
                     step.reply(token, ShareOffsetsChangeResult(Ok(())));
                 }
-                DeferredShareGroupReply::Deleted(token) if group.state_partitions.deleting.is_empty() => {
+                DeferredShareGroupReply::GroupDeleted(token) if group.state_partitions.deleting.is_empty() => {
                     let error = group.check_delete().err().unwrap_or(ErrorCode::NONE);
                     let reply = vec![DeleteGroupOutcome { group_id: group_id.to_owned(), error }];
                     let records = if error.is_none() { group.tombstones() } else { Vec::new() };
                     self.apply_when_written(step, token, reply, records);
                 }
-                wait => still_waiting.push(wait),
+                deferred => still_waiting.push(deferred),
             }
         }
 
@@ -493,7 +497,7 @@ impl GroupCoordinatorShard {
                 let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id };
                 self.timers.set(key, now.saturating_add(session_ms));
             }
-            self.call_for_states(&group_id, step);
+            self.send_next_state_rpc(&group_id, step);
         }
     }
 
@@ -515,7 +519,7 @@ impl GroupCoordinatorShard {
             _ => None,
         });
         for (group_id, topics) in groups.filter(|(_, topics)| !topics.is_empty()).collect::<Vec<_>>() {
-            step.extend(self.share_event(&group_id, ShareGroupEvent::Gone(topics), now));
+            step.extend(self.share_event(&group_id, ShareGroupEvent::TopicsDeleted(topics), now));
         }
     }
 
@@ -555,10 +559,10 @@ impl DeferredShareGroupReply {
             DeferredShareGroupReply::Assignment(token, _) => {
                 (token.id(), ShareHeartbeatResult(Err(not_written(error))).into())
             }
-            DeferredShareGroupReply::Moved(token, _) | DeferredShareGroupReply::Forgotten(token, _) => {
+            DeferredShareGroupReply::OffsetsAltered(token, _) | DeferredShareGroupReply::OffsetsDeleted(token, _) => {
                 (token.id(), ShareOffsetsChangeResult(Err(write_error(error))).into())
             }
-            DeferredShareGroupReply::Deleted(token) => {
+            DeferredShareGroupReply::GroupDeleted(token) => {
                 let deleted = DeleteGroupOutcome { group_id: group_id.to_owned(), error: write_error(error) };
                 (token.id(), vec![deleted].into())
             }
@@ -577,12 +581,12 @@ fn no_such_group(group_id: &str, event: ShareGroupEvent, step: &mut GroupCoordin
             };
             step.reply(token, ShareHeartbeatResult(Err(HeartbeatError::new(error, reason))));
         }
-        ShareGroupEvent::Move(token, _) | ShareGroupEvent::Forget(token, _) => {
+        ShareGroupEvent::AlterOffsets(token, _) | ShareGroupEvent::DeleteOffsets(token, _) => {
             step.reply(token, ShareOffsetsChangeResult(Err(error)))
         }
-        ShareGroupEvent::Delete(token) => {
+        ShareGroupEvent::DeleteGroup(token) => {
             step.reply(token, vec![DeleteGroupOutcome { group_id: group_id.to_owned(), error }])
         }
-        ShareGroupEvent::Time(_) | ShareGroupEvent::Answer(_) | ShareGroupEvent::Gone(_) => {}
+        ShareGroupEvent::Timer(_) | ShareGroupEvent::RpcResult(_) | ShareGroupEvent::TopicsDeleted(_) => {}
     }
 }

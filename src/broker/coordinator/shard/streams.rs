@@ -69,7 +69,7 @@ impl GroupCoordinatorShard {
         }
 
         let reply = Some((token.id(), StreamsHeartbeatResult(result).into()));
-        self.write_streams(change, tombstones, Some(request.member_id.clone()), reply, &mut step, now);
+        self.write_streams_change(change, tombstones, Some(request.member_id.clone()), reply, &mut step, now);
         step
     }
 
@@ -132,11 +132,11 @@ impl GroupCoordinatorShard {
 
         // Rearm the timer, so that the change is retried if the write fails.
         self.timers.set(key.clone(), now.saturating_add(RETRY_MS));
-        self.write_streams(change, Vec::new(), None, None, step, now);
+        self.write_streams_change(change, Vec::new(), None, None, step, now);
     }
 
     /// Writes a change, and then sends `reply`. `member_id` is the member whose heartbeat caused the change.
-    fn write_streams(
+    fn write_streams_change(
         &mut self,
         change: StreamsGroupChange,
         tombstones: Vec<GroupRecord>,
@@ -158,7 +158,7 @@ impl GroupCoordinatorShard {
             return self.writes.begin_write(step, records, action);
         }
 
-        self.change_streams(changed, None, now);
+        self.install_streams_group(changed, None, now);
         if has_pending_write && reply.is_some() {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
             let action = GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() };
@@ -170,7 +170,7 @@ impl GroupCoordinatorShard {
 
     /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
     /// replication.
-    pub(super) fn change_streams(
+    pub(super) fn install_streams_group(
         &mut self,
         changed: PendingStreamsGroupChange,
         unreplicated: Option<CoordinatorWriteId>,
@@ -188,6 +188,7 @@ impl GroupCoordinatorShard {
         self.groups.insert(group_id, Group::Streams(group));
     }
 
+    /// Updates the timers of a changed group. `member` is the member that just sent a heartbeat.
     fn set_streams_timers(&mut self, group: &StreamsGroup, member: Option<&str>, now: Timestamp) {
         let group_id = group.group_id.clone();
         let times = &self.streams_config(&group_id).timeouts;

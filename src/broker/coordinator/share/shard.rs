@@ -130,7 +130,7 @@ impl ShareCoordinatorShard {
             step.reply(token, ShareStateChangeResult(Err(ErrorCode::FENCED_STATE_EPOCH)));
             return step;
         }
-        if known.is_some_and(|known| known.state_epoch == state_epoch && known.created_start == start_offset) {
+        if known.is_some_and(|known| known.state_epoch == state_epoch && known.initial_start_offset == start_offset) {
             // This is a retry, because the first response was lost.
             step.reply(token, ShareStateChangeResult(Ok(())));
             return step;

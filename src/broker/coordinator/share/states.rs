@@ -79,6 +79,7 @@ impl DeliveryStatesByOffset {
                 if next < run.first {
                     self.runs.set(next, run.first - 1, value);
                 }
+                // Delivery states are ordered, and the greater one is the more recent.
                 if value > run.value {
                     self.runs.set(run.first, run.last, value);
                 }

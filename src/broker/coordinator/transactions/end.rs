@@ -22,7 +22,7 @@
 use strandline_protocol::ErrorCode;
 
 use super::shard::{TxnMetadataLookupResult, TxnRequestContext, TxnRequestDecision};
-use super::transaction::{LAST_EPOCH, RAISES_EPOCH, TransactionMetadata, TransactionOutcome, TransactionState};
+use super::transaction::{EPOCH_BUMP_VERSION, LAST_EPOCH, TransactionMetadata, TransactionOutcome, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
 /// An EndTxn request.
@@ -51,10 +51,10 @@ pub(super) fn decide(
         return reject(ErrorCode::INVALID_REQUEST);
     }
 
-    let raises_epoch = request.version >= RAISES_EPOCH;
+    let bumps_epoch = request.version >= EPOCH_BUMP_VERSION;
     let (transaction, is_changing) = match context.current {
-        TxnMetadataLookupResult::Never => return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-        TxnMetadataLookupResult::Changing(_) if raises_epoch => return reject(ErrorCode::CONCURRENT_TRANSACTIONS),
+        TxnMetadataLookupResult::Unknown => return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        TxnMetadataLookupResult::Changing(_) if bumps_epoch => return reject(ErrorCode::CONCURRENT_TRANSACTIONS),
         TxnMetadataLookupResult::Changing(None) => return reject(ErrorCode::CONCURRENT_TRANSACTIONS),
         TxnMetadataLookupResult::Changing(Some(transaction)) => (transaction, true),
         TxnMetadataLookupResult::Settled(transaction) => (transaction, false),
@@ -65,10 +65,10 @@ pub(super) fn decide(
     // Detect a retry after a lost response. If the original request exhausted the epochs, the retry carries the
     // previous producer ID.
     let is_complete = matches!(transaction.state, TransactionState::CompleteCommit | TransactionState::CompleteAbort);
-    let is_next = requested.id == producer.id && i32::from(requested.epoch) + 1 == i32::from(producer.epoch);
-    let is_rotated =
+    let is_epoch_bumped = requested.id == producer.id && i32::from(requested.epoch) + 1 == i32::from(producer.epoch);
+    let is_id_replaced =
         requested == ProducerIdAndEpoch { id: transaction.previous_id, epoch: LAST_EPOCH } && producer.epoch == 0;
-    let is_retry = raises_epoch && is_complete && (is_next || is_rotated);
+    let is_retry = bumps_epoch && is_complete && (is_epoch_bumped || is_id_replaced);
 
     if requested.id != producer.id && !is_retry {
         return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING);
@@ -89,19 +89,19 @@ pub(super) fn decide(
         TransactionState::Ongoing => {}
         // A retry of a completed EndTxn succeeds again if it asks for the same outcome.
         _ if is_retry && is_same_outcome => return TxnRequestDecision::Reply(Ok(Some(producer))),
-        _ if !raises_epoch && is_same_outcome => return TxnRequestDecision::Reply(Ok(None)),
+        _ if !bumps_epoch && is_same_outcome => return TxnRequestDecision::Reply(Ok(None)),
         // With `transaction.version` 2, a producer may abort without knowing whether its transaction has started.
-        _ if raises_epoch && !is_retry && !request.committed => {}
+        _ if bumps_epoch && !is_retry && !request.committed => {}
         _ => return reject(ErrorCode::INVALID_TXN_STATE),
     }
 
     let outcome = TransactionOutcome { committed: request.committed, version: request.version, by_coordinator: false };
     match end(transaction, outcome, context) {
         Some(next) => {
-            let reply = Ok(raises_epoch.then(|| next.next_producer()));
+            let reply = Ok(bumps_epoch.then(|| next.next_producer()));
             TxnRequestDecision::Change(next, reply)
         }
-        None => TxnRequestDecision::NeedsId,
+        None => TxnRequestDecision::NeedsProducerId,
     }
 }
 
@@ -114,7 +114,7 @@ pub(super) fn abort<T>(
     let outcome = TransactionOutcome { committed: false, version: context.transaction_version, by_coordinator: true };
     match end(transaction, outcome, context) {
         Some(next) => TxnRequestDecision::Change(next, reply),
-        None => TxnRequestDecision::NeedsId,
+        None => TxnRequestDecision::NeedsProducerId,
     }
 }
 
@@ -125,7 +125,7 @@ fn end(
     outcome: TransactionOutcome,
     context: &TxnRequestContext<'_>,
 ) -> Option<Box<TransactionMetadata>> {
-    let needs_new_id = outcome.version >= RAISES_EPOCH && transaction.is_exhausted();
+    let needs_new_id = outcome.version >= EPOCH_BUMP_VERSION && transaction.is_exhausted();
     let next_id = if needs_new_id { Some(context.unused_producer_id?) } else { None };
     Some(Box::new(transaction.after_prepare(outcome, next_id, context.now)))
 }

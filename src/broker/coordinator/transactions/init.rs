@@ -51,8 +51,8 @@ pub(super) fn decide(
             return TxnRequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS));
         }
         TxnMetadataLookupResult::Settled(transaction) => transaction,
-        TxnMetadataLookupResult::Never => {
-            let Some(id) = context.unused_producer_id else { return TxnRequestDecision::NeedsId };
+        TxnMetadataLookupResult::Unknown => {
+            let Some(id) = context.unused_producer_id else { return TxnRequestDecision::NeedsProducerId };
             let transaction = TransactionMetadata::new(id, timeout_ms, context.now);
             let reply = Ok(transaction.producer);
             return TxnRequestDecision::Change(Box::new(transaction), reply);
@@ -77,7 +77,7 @@ pub(super) fn decide(
             let next = match (transaction.is_exhausted(), context.unused_producer_id) {
                 (false, _) => ProducerIdAndEpoch { epoch: producer.epoch + 1, ..producer },
                 (true, Some(id)) => ProducerIdAndEpoch { id, epoch: 0 },
-                (true, None) => return TxnRequestDecision::NeedsId,
+                (true, None) => return TxnRequestDecision::NeedsProducerId,
             };
             (next, if requested.is_some() { producer.epoch } else { -1 })
         }

@@ -44,7 +44,7 @@ pub(super) fn decide(
     let reply = |code| TxnRequestDecision::Reply(AddTxnPartitionsReply(code));
     let transaction = match context.current {
         _ if request.transactional_id.is_empty() => return reply(ErrorCode::INVALID_REQUEST),
-        TxnMetadataLookupResult::Never => return reply(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        TxnMetadataLookupResult::Unknown => return reply(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
         TxnMetadataLookupResult::Changing(_) => return reply(ErrorCode::CONCURRENT_TRANSACTIONS),
         TxnMetadataLookupResult::Settled(transaction) => transaction,
     };

@@ -107,7 +107,7 @@ pub struct TxnMarker {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum TxnMetadataLookupResult<'a> {
     /// The ID is unknown.
-    Never,
+    Unknown,
     /// A write or markers are in flight. `None` if the ID's first write has not completed yet.
     Changing(Option<&'a TransactionMetadata>),
     /// The ID's current state, with no change in flight.
@@ -132,7 +132,7 @@ pub(super) enum TxnRequestDecision<T> {
     /// Write this state, and reply once it is in the log.
     Change(Box<TransactionMetadata>, T),
     /// Allocate a new producer ID, and then decide again.
-    NeedsId,
+    NeedsProducerId,
 }
 
 /// A request that may need a new producer ID.
@@ -288,7 +288,7 @@ impl TxnCoordinatorShard {
 
     fn request_context(&self, transactional_id: &str, now: Timestamp) -> TxnRequestContext<'_> {
         let current = match self.entries.get(transactional_id) {
-            None => TxnMetadataLookupResult::Never,
+            None => TxnMetadataLookupResult::Unknown,
             Some(TransactionalIdState { stored: Some(transaction), is_changing: false, .. }) => {
                 TxnMetadataLookupResult::Settled(transaction)
             }
@@ -302,6 +302,8 @@ impl TxnCoordinatorShard {
         }
     }
 
+    /// Handles a request that may need a new producer ID. If no spare ID is available, queues the request and asks for
+    /// one.
     fn handle(&mut self, request: ProducerIdRequest, now: Timestamp) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
         let is_done = match &request {
@@ -343,7 +345,7 @@ impl TxnCoordinatorShard {
         decision: TxnRequestDecision<T>,
     ) -> bool {
         match decision {
-            TxnRequestDecision::NeedsId => return false,
+            TxnRequestDecision::NeedsProducerId => return false,
             TxnRequestDecision::Reply(reply) => {
                 if let Some(token) = token {
                     step.reply(token, reply);

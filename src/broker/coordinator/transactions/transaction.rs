@@ -20,7 +20,7 @@ use crate::machine::ProducerIdAndEpoch;
 pub(super) const LAST_EPOCH: ProducerEpoch = ProducerEpoch::MAX - 1;
 
 /// The first `transaction.version` in which every commit or abort bumps the epoch.
-pub(super) const RAISES_EPOCH: i16 = 2;
+pub(super) const EPOCH_BUMP_VERSION: i16 = 2;
 
 /// The transaction state of a transactional ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -178,9 +178,9 @@ impl TransactionMetadata {
             next.started_at = now;
         }
         // Bumping the epoch fences late writes from the transaction that is ending.
-        if version >= RAISES_EPOCH || by_coordinator {
+        if version >= EPOCH_BUMP_VERSION || by_coordinator {
             next.producer.epoch = self.producer.epoch.saturating_add(1);
-            next.last_epoch = if version >= RAISES_EPOCH { self.producer.epoch } else { -1 };
+            next.last_epoch = if version >= EPOCH_BUMP_VERSION { self.producer.epoch } else { -1 };
         }
 
         next.next_id = next_id.unwrap_or(-1);

@@ -37,11 +37,11 @@ pub(crate) fn heartbeat(
     match group.state {
         ClassicGroupState::Empty | ClassicGroupState::Dead => ErrorCode::UNKNOWN_MEMBER_ID,
         ClassicGroupState::PreparingRebalance => {
-            cx.expect_heartbeat(group, &request.member_id);
+            cx.restart_session_timer(group, &request.member_id);
             ErrorCode::REBALANCE_IN_PROGRESS
         }
         ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable => {
-            cx.expect_heartbeat(group, &request.member_id);
+            cx.restart_session_timer(group, &request.member_id);
             ErrorCode::NONE
         }
     }

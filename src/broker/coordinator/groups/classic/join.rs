@@ -169,7 +169,7 @@ fn join_new(
     // never learned their IDs (KIP-394).
     if request.group_instance_id.is_none() && request.requires_known_member_id {
         group.pending_join.insert(member_id.clone());
-        cx.expect_within(group, &member_id, i64::from(request.session_timeout_ms));
+        cx.set_session_timer(group, &member_id, i64::from(request.session_timeout_ms));
         let reply = JoinGroupReply::error(&member_id, ErrorCode::MEMBER_ID_REQUIRED);
         return cx.reply(token, reply);
     }
@@ -177,7 +177,7 @@ fn join_new(
     add_member(group, cx, token, request, member_id);
 }
 
-/// Handles a JoinGroup request that carries a member ID.
+/// Handles a JoinGroup request from a known or pending member. Repeats the last response if no rebalance is needed.
 fn join_known(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -285,7 +285,7 @@ fn add_member(
 
     // A new member sends no heartbeats while it waits, so only this timeout detects that its client is gone. A live
     // client retries the request.
-    cx.expect_within(group, &member_id, NEW_MEMBER_JOIN_TIMEOUT_MS);
+    cx.set_session_timer(group, &member_id, NEW_MEMBER_JOIN_TIMEOUT_MS);
     super::rebalance::prepare_or_complete(group, cx);
 }
 
@@ -294,6 +294,7 @@ pub(crate) fn rebalance_timeout(requested: i32, session_timeout_ms: i32) -> i32 
     if requested < 0 { session_timeout_ms } else { requested }
 }
 
+/// Updates a rejoining member's protocols and timeouts, and parks its JoinGroup request until the join phase ends.
 fn update_member(
     group: &mut ClassicGroup,
     cx: &mut ClassicGroupContext<'_>,
@@ -338,7 +339,7 @@ fn replace_static(
     if let Some(waiting) = predecessor.awaiting_sync {
         cx.reply(waiting, SyncGroupReply::error(ErrorCode::FENCED_INSTANCE_ID));
     }
-    cx.forget_session(group, old_id);
+    cx.cancel_session_timer(group, old_id);
     group.pending_sync.remove(old_id);
 
     let predecessor = ClassicGroupMember { awaiting_join: None, awaiting_sync: None, ..predecessor };
@@ -353,7 +354,7 @@ fn replace_static(
 
     let supports_skipping = request.supports_skipping_assignment;
     update_member(group, cx, token, &new_id, request);
-    cx.expect_heartbeat(group, &new_id);
+    cx.restart_session_timer(group, &new_id);
 
     // Kafka ignores a changed subscription here, so the new topics are never assigned (KAFKA-12759).
     let has_same_topics =
@@ -411,7 +412,7 @@ pub(crate) fn handle_replacement_written(
     if let Some(group) = group
         && group.members.remove(&replaced.new_member_id).is_some()
     {
-        cx.forget_session(group, &replaced.new_member_id);
+        cx.cancel_session_timer(group, &replaced.new_member_id);
         let old_id = replaced.predecessor.member_id.clone();
         if let Some(instance) = &replaced.predecessor.group_instance_id {
             group.static_members.insert(instance.clone(), old_id.clone());
@@ -420,7 +421,7 @@ pub(crate) fn handle_replacement_written(
             group.leader_id = replaced.previous_leader.clone();
         }
         group.members.insert(old_id.clone(), replaced.predecessor);
-        cx.expect_heartbeat(group, &old_id);
+        cx.restart_session_timer(group, &old_id);
     }
 
     let mut reply = JoinGroupReply::error("", crate::result::write_error(error));

@@ -64,17 +64,17 @@ impl ClassicGroupContext<'_> {
     }
 
     /// Restarts a member's session timeout.
-    pub(crate) fn expect_heartbeat(&mut self, group: &ClassicGroup, member_id: &str) {
+    pub(crate) fn restart_session_timer(&mut self, group: &ClassicGroup, member_id: &str) {
         if let Some(member) = group.members.get(member_id) {
-            self.expect_within(group, member_id, i64::from(member.session_timeout_ms));
+            self.set_session_timer(group, member_id, i64::from(member.session_timeout_ms));
         }
     }
 
-    fn expect_within(&mut self, group: &ClassicGroup, member_id: &str, timeout_ms: i64) {
+    fn set_session_timer(&mut self, group: &ClassicGroup, member_id: &str, timeout_ms: i64) {
         self.timers.set(session_key(group, member_id), self.now.saturating_add(timeout_ms));
     }
 
-    fn forget_session(&mut self, group: &ClassicGroup, member_id: &str) {
+    fn cancel_session_timer(&mut self, group: &ClassicGroup, member_id: &str) {
         self.timers.cancel(&session_key(group, member_id));
     }
 }

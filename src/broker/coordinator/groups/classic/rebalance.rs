@@ -84,7 +84,7 @@ fn complete_join(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
         .collect();
     for member_id in absent_ids {
         group.remove(&member_id);
-        cx.forget_session(group, &member_id);
+        cx.cancel_session_timer(group, &member_id);
     }
 
     if !group.members.is_empty() && !group.elect_joined_leader() {
@@ -118,7 +118,7 @@ fn complete_join(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
                 cx.reply(token, reply);
             }
         }
-        cx.expect_heartbeat(group, &member_id);
+        cx.restart_session_timer(group, &member_id);
         group.pending_sync.insert(member_id);
     }
 
@@ -134,7 +134,7 @@ pub(crate) fn on_sync_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
 
     for member_id in std::mem::take(&mut group.pending_sync) {
         group.remove(&member_id);
-        cx.forget_session(group, &member_id);
+        cx.cancel_session_timer(group, &member_id);
     }
     prepare_rebalance(group, cx);
 }
@@ -159,7 +159,7 @@ pub(crate) fn on_session_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroup
 
 /// Removes a member, and fails its waiting requests with UNKNOWN_MEMBER_ID.
 pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
-    cx.forget_session(group, member_id);
+    cx.cancel_session_timer(group, member_id);
     let Some(member) = group.remove(member_id) else { return };
     if let Some(token) = member.awaiting_join {
         cx.reply(token, JoinGroupReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));

@@ -59,6 +59,7 @@ impl SyncGroupReply {
     }
 }
 
+/// Validates a SyncGroup request's member, generation and protocol.
 fn check(group: &ClassicGroup, request: &ClassicSyncRequest) -> Result<(), ErrorCode> {
     if group.state == ClassicGroupState::Dead {
         return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
@@ -185,7 +186,7 @@ pub(super) fn propagate_assignment(
         if let Some(token) = member.awaiting_sync.take() {
             cx.reply(token, reply);
             // Restart the session timer, which may have expired while the member was waiting for the coordinator.
-            cx.expect_heartbeat(group, &member_id);
+            cx.restart_session_timer(group, &member_id);
         }
     }
 }

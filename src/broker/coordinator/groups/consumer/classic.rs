@@ -240,7 +240,7 @@ pub fn leave(
         let holder = holder.map(|found| found.map(|(id, _)| id.clone()));
         // `holder` is `None` if no instance ID was given, and `Some(None)` if no member has that instance ID. An empty
         // member ID selects whichever member has it.
-        let found = match (holder, &*member_id) {
+        let leaving_id = match (holder, &*member_id) {
             (Some(None), _) | (None, "") => Err(ErrorCode::UNKNOWN_MEMBER_ID),
             (Some(Some(holder)), "") => Ok(holder),
             (Some(Some(holder)), id) if holder != id => Err(ErrorCode::FENCED_INSTANCE_ID),
@@ -248,13 +248,13 @@ pub fn leave(
             _ => Err(ErrorCode::UNKNOWN_MEMBER_ID),
         };
 
-        if let Ok(id) = &found {
+        if let Ok(id) = &leaving_id {
             change.remove(id, now);
         }
         results.push(LeaveGroupMemberResult {
             member_id,
             group_instance_id,
-            error: found.err().unwrap_or(ErrorCode::NONE),
+            error: leaving_id.err().unwrap_or(ErrorCode::NONE),
         });
     }
     results

@@ -57,6 +57,7 @@ pub(crate) fn upgrade(
     }
 
     let mut change = ConsumerGroupChange::new(&ConsumerGroup::new(id));
+    // Member epoch 0 means that a member is joining, so the group starts at epoch 1 or later.
     let epoch = classic.generation_id().max(1);
     let names: BTreeSet<&String> = members.values().flat_map(|member| &member.subscription.topics).collect();
     let topics = names.into_iter().filter_map(|name| {

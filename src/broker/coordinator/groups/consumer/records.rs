@@ -19,7 +19,9 @@ use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use super::PartitionsByTopic;
 use crate::groups::classic::member::ClassicMemberProtocol;
-use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
+use crate::groups::encoding::{
+    decode_key_ids, decode_target, decode_value, encode_target, encode_value, group_key, member_key,
+};
 
 message! {
     /// A group's epoch and topic metadata hash.
@@ -245,12 +247,12 @@ pub(crate) fn encode(
     Ok(match record {
         ConsumerGroupRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
-            (GROUP, group()?, bytes_of(value)?)
+            (GROUP, group()?, encode_value(value)?)
         }
         ConsumerGroupRecord::Member(member, value) => {
-            (MEMBER, part(member)?, bytes_of(value.as_ref().map(member_value))?)
+            (MEMBER, part(member)?, encode_value(value.as_ref().map(member_value))?)
         }
-        ConsumerGroupRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
+        ConsumerGroupRecord::Target(value) => (TARGET, group()?, encode_target(*value)?),
         ConsumerGroupRecord::TargetMember(member, value) => {
             let topic = |(id, partitions): (&Uuid, &BTreeSet<i32>)| TargetPartitions {
                 topic_id: *id,
@@ -258,7 +260,7 @@ pub(crate) fn encode(
             };
             let value =
                 value.as_ref().map(|value| TargetMemberValue { topic_partitions: value.iter().map(topic).collect() });
-            (TARGET_MEMBER, part(member)?, bytes_of(value)?)
+            (TARGET_MEMBER, part(member)?, encode_value(value)?)
         }
         ConsumerGroupRecord::Current(member, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
@@ -268,7 +270,7 @@ pub(crate) fn encode(
                 assigned_partitions: by_topic(&value.assigned),
                 partitions_pending_revocation: by_topic(&value.revoked),
             });
-            (CURRENT, part(member)?, bytes_of(value)?)
+            (CURRENT, part(member)?, encode_value(value)?)
         }
         ConsumerGroupRecord::Expression(expression, value) => {
             let value = value.as_ref().map(|value| ExpressionValue {
@@ -276,7 +278,7 @@ pub(crate) fn encode(
                 version: 0,
                 timestamp: value.resolved_at,
             });
-            (EXPRESSION, part(expression)?, bytes_of(value)?)
+            (EXPRESSION, part(expression)?, encode_value(value)?)
         }
     })
 }
@@ -292,22 +294,22 @@ pub(crate) fn decode(
         return Ok(None);
     }
 
-    let (group_id, id) = ids_of(key, !matches!(kind, GROUP | TARGET))?;
+    let (group_id, id) = decode_key_ids(key, !matches!(kind, GROUP | TARGET))?;
     let record = match kind {
-        GROUP => {
-            ConsumerGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))
-        }
-        TARGET => ConsumerGroupRecord::Target(target_of(value)?),
-        MEMBER => ConsumerGroupRecord::Member(id, value_of::<MemberValue>(value)?.map(subscription)),
+        GROUP => ConsumerGroupRecord::Group(
+            decode_value::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)),
+        ),
+        TARGET => ConsumerGroupRecord::Target(decode_target(value)?),
+        MEMBER => ConsumerGroupRecord::Member(id, decode_value::<MemberValue>(value)?.map(subscription)),
         TARGET_MEMBER => {
-            let topics = value_of::<TargetMemberValue>(value)?.map(|value| {
+            let topics = decode_value::<TargetMemberValue>(value)?.map(|value| {
                 let topics = value.topic_partitions.into_iter();
                 topics.map(|topic| (topic.topic_id, topic.partitions.into_iter().collect())).collect()
             });
             ConsumerGroupRecord::TargetMember(id, topics)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| ConsumerMemberAssignment {
+            let current = decode_value::<CurrentValue>(value)?.map(|value| ConsumerMemberAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
                 state: MemberReconciliationState::from_code(
@@ -320,7 +322,7 @@ pub(crate) fn decode(
             ConsumerGroupRecord::Current(id, current)
         }
         _ => {
-            let matches = value_of::<ExpressionValue>(value)?.map(|value| ResolvedTopicRegex {
+            let matches = decode_value::<ExpressionValue>(value)?.map(|value| ResolvedTopicRegex {
                 topics: value.topics.into_iter().map(String::from).collect(),
                 resolved_at: value.timestamp,
             });
@@ -376,6 +378,7 @@ fn subscription(value: MemberValue) -> ConsumerMemberMetadata {
     }
 }
 
+/// Groups partitions and their assignment epochs by topic. The map's order keeps each topic's partitions adjacent.
 fn by_topic(partitions: &BTreeMap<(Uuid, i32), i32>) -> Vec<CurrentPartitions> {
     let mut topics: Vec<CurrentPartitions> = Vec::new();
     for ((topic_id, partition), epoch) in partitions {

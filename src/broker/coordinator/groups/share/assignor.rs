@@ -34,6 +34,7 @@ pub fn assign(
     assign_up_to(MAX_PARTITIONS_PER_MEMBER, members, partitions)
 }
 
+/// Assigns the partitions to their subscribers. `max_per_member` limits how widely partitions are shared.
 fn assign_up_to(
     max_per_member: usize,
     members: &BTreeMap<String, ShareAssignorMember>,
@@ -85,13 +86,13 @@ fn assign_pool<'a>(
         (readers.len() * max_per_member / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
     let slots = pool.len() * members_per_partition;
     let base_quota = slots / readers.len();
-    let with_one_more = slots % readers.len();
+    let remainder = slots % readers.len();
 
     let mut member_counts: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
     let mut held: Vec<BTreeSet<(Uuid, i32)>> = vec![BTreeSet::new(); readers.len()];
-    // Members keep their partitions up to their quota. The first `with_one_more` members to exceed it may keep one
+    // Members keep their partitions up to their quota. The first `remainder` members to exceed it may keep one
     // extra.
-    let mut extra_slots = with_one_more;
+    let mut extra_slots = remainder;
     for (held, (_, reader)) in held.iter_mut().zip(readers) {
         for partition in flatten_partitions(reader.previous_assignment.iter()) {
             let Some(count) = member_counts.get_mut(&partition).filter(|count| **count < members_per_partition) else {

@@ -93,7 +93,7 @@ impl ShareGroup {
     }
 
     /// Returns whether share state is being initialized or deleted for any topic that the member subscribes to.
-    pub fn waits_for_states(&self, member_id: &str) -> bool {
+    pub fn awaits_share_state(&self, member_id: &str) -> bool {
         let Some(member) = self.members.get(member_id) else { return false };
         let topics = self.topics_of(member);
         topics.iter().any(|topic| {

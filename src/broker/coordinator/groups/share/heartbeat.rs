@@ -104,7 +104,7 @@ pub fn look_up_topics<'a>(image: &MetadataImage, names: impl Iterator<Item = &'a
 pub fn heartbeat(
     change: &mut ShareGroupChange,
     request: &ShareHeartbeat,
-    sizes: &TopicPartitionCounts,
+    partition_counts: &TopicPartitionCounts,
     config: &ShareGroupConfig,
     now: Timestamp,
 ) -> Result<ShareHeartbeatReply, HeartbeatError> {
@@ -154,7 +154,7 @@ pub fn heartbeat(
         change.write(ShareGroupRecord::Member(id.clone(), Some(new)));
     }
 
-    refresh_topics(change, sizes, affects_assignment);
+    refresh_topics(change, partition_counts, affects_assignment);
     change.assign(config.timeouts.assignment_ms, now);
     change.reconcile_member(id);
 
@@ -169,7 +169,7 @@ pub fn heartbeat(
 }
 
 /// Builds the delayed response for a member that was waiting for its share state to be initialized.
-pub fn late_reply(group: &ShareGroup, member_id: &str, config: &ShareGroupConfig) -> ShareHeartbeatReply {
+pub fn deferred_heartbeat_reply(group: &ShareGroup, member_id: &str, config: &ShareGroupConfig) -> ShareHeartbeatReply {
     let current = group.members.get(member_id).map(|member| member.current.clone()).unwrap_or_default();
     let interval_ms = config.timeouts.heartbeat_ms;
     ShareHeartbeatReply { epoch: current.epoch, interval_ms, assignment: Some(current.assigned) }

@@ -18,7 +18,9 @@ use strandline_common::ids::{Timestamp, Uuid};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use crate::groups::consumer::PartitionsByTopic;
-use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
+use crate::groups::encoding::{
+    decode_key_ids, decode_target, decode_value, encode_target, encode_value, group_key, member_key,
+};
 
 message! {
     /// A member's subscription and client details.
@@ -163,7 +165,7 @@ pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, 
     Ok(match record {
         ShareGroupRecord::Group(value) => {
             let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
-            (GROUP, group()?, bytes_of(value)?)
+            (GROUP, group()?, encode_value(value)?)
         }
         ShareGroupRecord::Member(id, value) => {
             let value = value.as_ref().map(|value| MemberValue {
@@ -172,12 +174,12 @@ pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, 
                 client_host: value.client_host.as_str().into(),
                 subscribed_topic_names: value.topics.iter().map(|topic| Str::from(topic.as_str())).collect(),
             });
-            (MEMBER, member(id)?, bytes_of(value)?)
+            (MEMBER, member(id)?, encode_value(value)?)
         }
-        ShareGroupRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
+        ShareGroupRecord::Target(value) => (TARGET, group()?, encode_target(*value)?),
         ShareGroupRecord::TargetMember(id, value) => {
             let value = value.as_ref().map(|value| TargetMemberValue { topic_partitions: by_topic(value) });
-            (TARGET_MEMBER, member(id)?, bytes_of(value)?)
+            (TARGET_MEMBER, member(id)?, encode_value(value)?)
         }
         ShareGroupRecord::Current(id, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
@@ -186,7 +188,7 @@ pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, 
                 state: STABLE,
                 assigned_partitions: by_topic(&value.assigned),
             });
-            (CURRENT, member(id)?, bytes_of(value)?)
+            (CURRENT, member(id)?, encode_value(value)?)
         }
         ShareGroupRecord::States(value) => {
             let value = value.as_ref().map(|value| StatesValue {
@@ -198,7 +200,7 @@ pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, 
                     .map(|(id, name)| NamedTopic { topic_id: *id, topic_name: name.as_str().into() })
                     .collect(),
             });
-            (STATES, group()?, bytes_of(value)?)
+            (STATES, group()?, encode_value(value)?)
         }
     })
 }
@@ -220,14 +222,14 @@ pub(crate) fn decode(
         return Ok(None);
     }
 
-    let (group_id, id) = ids_of(key, is_member_key)?;
+    let (group_id, id) = decode_key_ids(key, is_member_key)?;
     let record = match kind {
         GROUP => {
-            ShareGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))
+            ShareGroupRecord::Group(decode_value::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))
         }
-        TARGET => ShareGroupRecord::Target(target_of(value)?),
+        TARGET => ShareGroupRecord::Target(decode_target(value)?),
         MEMBER => {
-            let member = value_of::<MemberValue>(value)?.map(|value| ShareMemberMetadata {
+            let member = decode_value::<MemberValue>(value)?.map(|value| ShareMemberMetadata {
                 rack_id: value.rack_id.map(String::from),
                 client_id: value.client_id.into(),
                 client_host: value.client_host.into(),
@@ -236,11 +238,11 @@ pub(crate) fn decode(
             ShareGroupRecord::Member(id, member)
         }
         TARGET_MEMBER => {
-            let target = value_of::<TargetMemberValue>(value)?.map(|value| partitions(value.topic_partitions));
+            let target = decode_value::<TargetMemberValue>(value)?.map(|value| partitions(value.topic_partitions));
             ShareGroupRecord::TargetMember(id, target)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| ShareMemberAssignment {
+            let current = decode_value::<CurrentValue>(value)?.map(|value| ShareMemberAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
                 assigned: partitions(value.assigned_partitions),
@@ -248,7 +250,7 @@ pub(crate) fn decode(
             ShareGroupRecord::Current(id, current)
         }
         _ => {
-            let states = value_of::<StatesValue>(value)?.map(|value| ShareStatePartitionMetadata {
+            let states = decode_value::<StatesValue>(value)?.map(|value| ShareStatePartitionMetadata {
                 initializing: from_wire_partitions(value.initializing_topics),
                 initialized: from_wire_partitions(value.initialized_topics),
                 deleting: value

@@ -82,7 +82,7 @@ pub type ShareOffsetResets = BTreeMap<(Uuid, i32), Offset>;
 
 impl ShareStatePartitionMetadata {
     /// Returns the next RPC that the group needs, or `None` if no state is being initialized or deleted.
-    pub fn next_call(&self, group_id: &str, epoch: i32, resets: &ShareOffsetResets) -> Option<ShareCoordinatorRpc> {
+    pub fn next_rpc(&self, group_id: &str, epoch: i32, resets: &ShareOffsetResets) -> Option<ShareCoordinatorRpc> {
         let group_id = group_id.to_owned();
         if !self.deleting.is_empty() {
             // A topic's partitions stay in `initialized` or `initializing` until its deletion completes.
@@ -153,7 +153,7 @@ impl ShareGroupChange {
             }
         }
 
-        // Start a new group epoch if the set of assignable partitions may have changed.
+        // A new group epoch triggers a new assignment, which reflects the partitions that now have a state.
         if self.set_states(states) {
             self.begin_epoch();
         }
@@ -172,7 +172,7 @@ impl ShareGroupChange {
     }
 
     /// Marks partitions to be reinitialized at a new start offset.
-    pub fn move_states(&mut self, partitions: impl IntoIterator<Item = (Uuid, String, i32)>) {
+    pub fn reset_states(&mut self, partitions: impl IntoIterator<Item = (Uuid, String, i32)>) {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.state_partitions);
         for (topic, name, index) in partitions {
             let (_, initializing) = states.initializing.entry(topic).or_insert_with(|| (name, BTreeSet::new()));

@@ -262,6 +262,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
             );
         };
 
+        // A process may run several members, one per stream thread.
         let threads = self.members.iter().filter(|(_, member)| member.process_id == process);
         if let Some(id) = threads.min_by_key(|(_, member)| member.count()).map(|(id, _)| *id) {
             self.add_task(id, task, role);

@@ -176,7 +176,7 @@ pub struct StreamsHeartbeatResult(pub Result<StreamsHeartbeatReply, HeartbeatErr
 pub fn heartbeat(
     change: &mut StreamsGroupChange,
     request: &StreamsHeartbeat,
-    sizes: &TopicPartitionCounts,
+    partition_counts: &TopicPartitionCounts,
     config: &StreamsGroupConfig,
     now: Timestamp,
 ) -> Result<StreamsHeartbeatReply, HeartbeatError> {
@@ -195,7 +195,7 @@ pub fn heartbeat(
     if let Some(topology) = &request.topology {
         conditions.extend(register_topology(change, topology)?);
     }
-    affects_assignment |= lay_out(change, sizes)?;
+    affects_assignment |= update_layout(change, partition_counts)?;
     check_tasks(&change.group, request.owned_tasks.as_ref())?;
     record_member_report(change, request);
 
@@ -206,7 +206,7 @@ pub fn heartbeat(
 
     let configs = config.assignment_configs();
     let validated = validated_topology(&change.group);
-    let hash = topics_hash(change, sizes);
+    let hash = topics_hash(change, partition_counts);
     let current_epoch = &change.group.epoch;
     let has_new_inputs = current_epoch.validated_topology != validated
         || current_epoch.metadata_hash != hash
@@ -257,7 +257,7 @@ pub fn heartbeat(
         statuses: conditions,
         tasks: sends_tasks.then(|| tasks_of(&current)),
         endpoint_epoch,
-        endpoints: (endpoint_epoch != request.endpoint_epoch).then(|| by_endpoint(group, sizes)),
+        endpoints: (endpoint_epoch != request.endpoint_epoch).then(|| by_endpoint(group, partition_counts)),
         missing_topics,
     })
 }
@@ -438,8 +438,8 @@ fn update_member(change: &mut StreamsGroupChange, request: &StreamsHeartbeat, pr
     };
 
     let is_new = !change.group.members.contains_key(&request.member_id);
-    let assignment_inputs = |thread: &StreamsMemberMetadata| {
-        let StreamsMemberMetadata { rack_id, tags, process_id, topology_epoch, .. } = thread.clone();
+    let assignment_inputs = |member: &StreamsMemberMetadata| {
+        let StreamsMemberMetadata { rack_id, tags, process_id, topology_epoch, .. } = member.clone();
         (rack_id, tags, process_id, topology_epoch)
     };
     // A restarted static member may report a new client ID or host, which must not cause a rebalance.
@@ -480,14 +480,17 @@ fn register_topology(
 }
 
 /// Recomputes the topology's tasks from the current topic metadata. Returns whether they changed.
-fn lay_out(change: &mut StreamsGroupChange, sizes: &TopicPartitionCounts) -> Result<bool, HeartbeatError> {
+fn update_layout(
+    change: &mut StreamsGroupChange,
+    partition_counts: &TopicPartitionCounts,
+) -> Result<bool, HeartbeatError> {
     let Some(topology) = change.group.topology.clone() else { return Ok(false) };
     // The topology may have been set after the topics were looked up. The next heartbeat then repeats the lookup.
-    if !topology::topics(&topology).into_iter().all(|topic| sizes.contains_key(topic)) {
+    if !topology::topics(&topology).into_iter().all(|topic| partition_counts.contains_key(topic)) {
         return Ok(false);
     }
 
-    let layout = topology::lay_out(&topology, sizes)?;
+    let layout = topology::configure(&topology, partition_counts)?;
     let tasks = |layout: &Result<topology::ConfiguredTopology, TopologyStatus>| {
         layout.as_ref().ok().map(|layout| layout.task_counts.clone())
     };
@@ -518,6 +521,7 @@ fn topics_hash(change: &StreamsGroupChange, sizes: &TopicPartitionCounts) -> i64
     metadata_hash(&topics.collect::<BTreeMap<String, SubscribedTopic>>())
 }
 
+/// Checks that every task that a member reports owning exists in the topology.
 fn check_tasks(group: &StreamsGroup, owned: Option<&StreamsTaskAssignment>) -> Result<(), HeartbeatError> {
     let (Some(layout), Some(owned)) = (group.layout(), owned) else { return Ok(()) };
     let exists = |task: &&StreamsTaskId| {
@@ -563,7 +567,7 @@ fn assignment_delayed_status(group: &StreamsGroup) -> TopologyStatus {
 /// Returns the statuses for a member: topic problems, a requested shutdown and missing client tags.
 fn statuses(
     group: &StreamsGroup,
-    thread: &StreamsMemberMetadata,
+    metadata: &StreamsMemberMetadata,
     request: &StreamsHeartbeat,
     config: &StreamsGroupConfig,
 ) -> Vec<TopologyStatus> {
@@ -586,7 +590,7 @@ fn statuses(
     }
 
     let missing_tags: BTreeSet<&str> =
-        config.tags.iter().map(String::as_str).filter(|tag| !thread.tags.contains_key(*tag)).collect();
+        config.tags.iter().map(String::as_str).filter(|tag| !metadata.tags.contains_key(*tag)).collect();
     if request.knows_tags && !missing_tags.is_empty() {
         let names = missing_tags.into_iter().collect::<Vec<_>>().join(", ");
         let text = format!(

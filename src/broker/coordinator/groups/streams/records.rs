@@ -20,7 +20,9 @@ use strandline_protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue,
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use super::tasks::{ActiveStreamsTasks, OwnedStreamsTasks, StreamsTaskAssignment, StreamsTaskId, StreamsTaskSet};
-use crate::groups::encoding::{bytes_of, group_key, ids_of, member_key, target_bytes, target_of, value_of};
+use crate::groups::encoding::{
+    decode_key_ids, decode_target, decode_value, encode_target, encode_value, group_key, member_key,
+};
 
 message! {
     /// A group's epoch and its metadata.
@@ -218,7 +220,7 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 last_assignment_configs: (!value.configs.is_empty()).then(|| to_key_values(&value.configs)),
                 ..GroupValue::default()
             });
-            (GROUP, group()?, bytes_of(value)?)
+            (GROUP, group()?, encode_value(value)?)
         }
         StreamsGroupRecord::Member(id, value) => {
             let value = value.as_ref().map(|value| MemberValue {
@@ -232,16 +234,16 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 user_endpoint: value.endpoint.as_ref().map(endpoint),
                 client_tags: to_key_values(&value.tags),
             });
-            (MEMBER, member(id)?, bytes_of(value)?)
+            (MEMBER, member(id)?, encode_value(value)?)
         }
-        StreamsGroupRecord::Target(value) => (TARGET, group()?, target_bytes(*value)?),
+        StreamsGroupRecord::Target(value) => (TARGET, group()?, encode_target(*value)?),
         StreamsGroupRecord::TargetMember(id, value) => {
             let value = value.as_ref().map(|value| TargetMemberValue {
                 active_tasks: value.active.ids(),
                 standby_tasks: value.standby.ids(),
                 warmup_tasks: value.warmup.ids(),
             });
-            (TARGET_MEMBER, member(id)?, bytes_of(value)?)
+            (TARGET_MEMBER, member(id)?, encode_value(value)?)
         }
         StreamsGroupRecord::Current(id, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
@@ -255,13 +257,13 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 standby_tasks_pending_revocation: to_wire_tasks(&value.revoked.standby),
                 warmup_tasks_pending_revocation: to_wire_tasks(&value.revoked.warmup),
             });
-            (CURRENT, member(id)?, bytes_of(value)?)
+            (CURRENT, member(id)?, encode_value(value)?)
         }
         StreamsGroupRecord::Topology(value) => {
             let value = value
                 .as_ref()
                 .map(|value| TopologyValue { epoch: value.epoch, subtopologies: value.subtopologies.clone() });
-            (TOPOLOGY, group()?, bytes_of(value)?)
+            (TOPOLOGY, group()?, encode_value(value)?)
         }
     })
 }
@@ -278,17 +280,17 @@ pub(crate) fn decode(
         return Ok(None);
     }
 
-    let (group_id, id) = ids_of(key, is_member_key)?;
+    let (group_id, id) = decode_key_ids(key, is_member_key)?;
     let record = match kind {
-        GROUP => StreamsGroupRecord::Group(value_of::<GroupValue>(value)?.map(|value| GroupEpochMetadata {
+        GROUP => StreamsGroupRecord::Group(decode_value::<GroupValue>(value)?.map(|value| GroupEpochMetadata {
             number: value.epoch,
             metadata_hash: value.metadata_hash,
             validated_topology: value.validated_topology_epoch,
             configs: from_key_values(value.last_assignment_configs.unwrap_or_default()),
         })),
-        TARGET => StreamsGroupRecord::Target(target_of(value)?),
+        TARGET => StreamsGroupRecord::Target(decode_target(value)?),
         MEMBER => {
-            let thread = value_of::<MemberValue>(value)?.map(|value| StreamsMemberMetadata {
+            let thread = decode_value::<MemberValue>(value)?.map(|value| StreamsMemberMetadata {
                 instance_id: value.instance_id.map(String::from),
                 rack_id: value.rack_id.map(String::from),
                 client_id: value.client_id.into(),
@@ -302,7 +304,7 @@ pub(crate) fn decode(
             StreamsGroupRecord::Member(id, thread)
         }
         TARGET_MEMBER => {
-            let target = value_of::<TargetMemberValue>(value)?.map(|value| StreamsTaskAssignment {
+            let target = decode_value::<TargetMemberValue>(value)?.map(|value| StreamsTaskAssignment {
                 active: StreamsTaskSet::from_ids(&value.active_tasks),
                 standby: StreamsTaskSet::from_ids(&value.standby_tasks),
                 warmup: StreamsTaskSet::from_ids(&value.warmup_tasks),
@@ -310,7 +312,7 @@ pub(crate) fn decode(
             StreamsGroupRecord::TargetMember(id, target)
         }
         CURRENT => {
-            let current = value_of::<CurrentValue>(value)?.map(|value| StreamsMemberAssignment {
+            let current = decode_value::<CurrentValue>(value)?.map(|value| StreamsMemberAssignment {
                 epoch: value.member_epoch,
                 previous_epoch: value.previous_member_epoch,
                 state: StreamsMemberState::from_code(value.state),
@@ -324,7 +326,7 @@ pub(crate) fn decode(
             StreamsGroupRecord::Current(id, current)
         }
         _ => {
-            let topology = value_of::<TopologyValue>(value)?
+            let topology = decode_value::<TopologyValue>(value)?
                 .map(|value| Topology { epoch: value.epoch, subtopologies: value.subtopologies });
             StreamsGroupRecord::Topology(topology)
         }

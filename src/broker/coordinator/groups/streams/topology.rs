@@ -100,7 +100,7 @@ fn invalid(reason: impl Into<String>) -> HeartbeatError {
 ///
 /// # Errors
 /// STREAMS_INVALID_TOPOLOGY.
-pub fn lay_out(
+pub fn configure(
     topology: &Topology,
     sizes: &TopicPartitionCounts,
 ) -> Result<Result<ConfiguredTopology, TopologyStatus>, HeartbeatError> {
@@ -249,17 +249,17 @@ fn copartition(
         internal().filter(|topic| topic.partitions != 0).map(|topic| (&*topic.name, topic.partitions)).collect();
     let count = |name: &str| existing(name).or_else(|| partition_counts.get(name).copied()).unwrap_or(0);
 
-    let (repartition, ordinary): (Vec<&String>, Vec<&String>) =
+    let (repartition, external): (Vec<&String>, Vec<&String>) =
         names.iter().partition(|name| internal().any(|topic| *topic.name == ***name));
     let mismatch_message = |topics: &mut dyn Iterator<Item = &str>| {
         let counts: Vec<String> = topics.map(|name| format!("{name}={}", count(name))).collect();
         format!("Following topics do not have the same number of partitions: [{}]", counts.join(", "))
     };
 
-    // External topics cannot be resized, so they decide the count. Explicit counts (`fixed`) come next.
-    let required_count = if !ordinary.is_empty() {
-        common_count(ordinary.iter().map(|name| count(name)))
-            .ok_or_else(|| mismatch_message(&mut ordinary.iter().map(|name| name.as_str())))?
+    // The group does not manage external topics, so their count takes precedence. Explicit counts come next.
+    let required_count = if !external.is_empty() {
+        common_count(external.iter().map(|name| count(name)))
+            .ok_or_else(|| mismatch_message(&mut external.iter().map(|name| name.as_str())))?
     } else if !fixed.is_empty() {
         common_count(fixed.values().copied()).ok_or_else(|| mismatch_message(&mut fixed.keys().copied()))?
     } else {
@@ -336,22 +336,25 @@ mod tests {
 
     #[test]
     fn internal_topics_inherit_source_topic_partition_counts() {
-        let layout = lay_out(&word_count(), &sizes(&[("lines", 3)])).unwrap().unwrap();
+        let layout = configure(&word_count(), &sizes(&[("lines", 3)])).unwrap().unwrap();
         assert_eq!(layout.task_counts.values().copied().collect::<Vec<_>>(), [3, 3]);
         assert_eq!(layout.stateful_subtopologies.iter().map(|id| &**id).collect::<Vec<_>>(), ["1"]);
         assert_eq!(missing(&layout), [("counts", 3), ("words", 3)]);
         let all = sizes(&[("lines", 3), ("words", 3), ("counts", 3)]);
-        assert_eq!(missing(&lay_out(&word_count(), &all).unwrap().unwrap()), []);
+        assert_eq!(missing(&configure(&word_count(), &all).unwrap().unwrap()), []);
         let mut fixed = word_count();
         fixed.subtopologies[1].repartition_source_topics[0].partitions = 5;
-        assert_eq!(missing(&lay_out(&fixed, &sizes(&[("lines", 3)])).unwrap().unwrap()), [("counts", 5), ("words", 5)]);
+        assert_eq!(
+            missing(&configure(&fixed, &sizes(&[("lines", 3)])).unwrap().unwrap()),
+            [("counts", 5), ("words", 5)]
+        );
     }
 
     #[test]
     fn missing_or_mispartitioned_topics_are_reported_as_statuses() {
-        let none = lay_out(&word_count(), &TopicPartitionCounts::new()).unwrap().unwrap_err();
+        let none = configure(&word_count(), &TopicPartitionCounts::new()).unwrap().unwrap_err();
         assert_eq!((none.code, &*none.text), (MISSING_SOURCE_TOPICS, "Source topics lines are missing."));
-        let wrong = lay_out(&word_count(), &sizes(&[("lines", 3), ("counts", 2)])).unwrap().unwrap_err();
+        let wrong = configure(&word_count(), &sizes(&[("lines", 3), ("counts", 2)])).unwrap().unwrap_err();
         assert_eq!(wrong.code, INCORRECTLY_PARTITIONED_TOPICS);
         assert!(wrong.text.ends_with("expected 3, found 2"), "{}", wrong.text);
     }
@@ -366,10 +369,10 @@ mod tests {
             ..CopartitionGroup::default()
         };
         join.subtopologies[1].copartition_groups = vec![group];
-        let layout = lay_out(&join, &sizes(&[("lines", 3), ("names", 2)])).unwrap().unwrap();
+        let layout = configure(&join, &sizes(&[("lines", 3), ("names", 2)])).unwrap().unwrap();
         assert_eq!(missing(&layout), [("counts", 2), ("words", 2)]);
         join.subtopologies[1].repartition_source_topics[0].partitions = 4;
-        let wrong = lay_out(&join, &sizes(&[("lines", 3), ("names", 2)])).unwrap().unwrap_err();
+        let wrong = configure(&join, &sizes(&[("lines", 3), ("names", 2)])).unwrap().unwrap_err();
         assert_eq!(wrong.code, INCORRECTLY_PARTITIONED_TOPICS);
     }
 
@@ -381,7 +384,7 @@ mod tests {
         circular.subtopologies[0].source_topics.clear();
         circular.subtopologies[0].repartition_source_topics = vec![info("words", 0)];
         for topology in [unwritten, circular] {
-            let error = lay_out(&topology, &sizes(&[("lines", 3)])).unwrap_err();
+            let error = configure(&topology, &sizes(&[("lines", 3)])).unwrap_err();
             assert_eq!(error.code, ErrorCode::STREAMS_INVALID_TOPOLOGY, "{}", error.reason);
         }
     }

@@ -145,7 +145,7 @@ impl SharePartition {
             // Keep the lock until the new state is written, so that a failed write can be rolled back.
             self.records.change(first, last, |run| {
                 if let InFlightRecordState::Acquired(lock) = &run.value.state {
-                    run.value.state = InFlightRecordState::Deciding(lock.clone(), state);
+                    run.value.state = InFlightRecordState::Persisting(lock.clone(), state);
                 }
             });
             self.writes.add(first, last);

@@ -63,14 +63,14 @@ struct ShareAcquiredRecords {
     ranges: Vec<AcquiredOffsetRange>,
     record_count: i64,
     /// Whether no more records may be added.
-    is_closed: bool,
+    is_finished: bool,
 }
 
 impl SharePartition {
     /// Returns the first offset that a member can acquire, or `None` if nothing can be acquired until the state
     /// changes. The log may not contain this offset yet.
     pub fn next_offset(&mut self) -> Option<Offset> {
-        if !self.is_decided {
+        if !self.is_start_persisted {
             return None;
         }
 
@@ -93,13 +93,13 @@ impl SharePartition {
         let mut acquired = ShareAcquiredRecords::default();
         let mut next_offset = offset.max(self.start_offset);
         // Deliver nothing until the start offset is persisted, because another leader might choose a different one.
-        if !self.is_decided {
+        if !self.is_start_persisted {
             return acquired.ranges;
         }
 
         let mut unused_bytes = 0;
         for batch in batches {
-            if acquired.is_closed || acquired.record_count >= wanted.max_records {
+            if acquired.is_finished || acquired.record_count >= wanted.max_records {
                 break;
             }
             if batch.last < next_offset {
@@ -134,12 +134,12 @@ impl SharePartition {
     /// Archives offsets that contain no deliverable record.
     fn skip(&mut self, first: Offset, last: Offset) {
         let first = first.max(self.start_offset);
-        let mut done = 0;
+        let mut archived_count = 0;
         if first < self.end_offset {
             self.records.change(first, last.min(self.end_offset - 1), |run| {
                 if run.value.state == InFlightRecordState::Available {
                     run.value.state = InFlightRecordState::Done(ShareRecordState::Archived);
-                    done += run.last - run.first + 1;
+                    archived_count += run.last - run.first + 1;
                 }
             });
         }
@@ -150,9 +150,9 @@ impl SharePartition {
                 InFlightRecord { delivery_count: 0, state: InFlightRecordState::Done(ShareRecordState::Archived) };
             self.records.set(first, last, archived);
             self.end_offset = last + 1;
-            done += last - first + 1;
+            archived_count += last - first + 1;
         }
-        self.completed_count += done;
+        self.completed_count += archived_count;
     }
 
     fn has_room(&self) -> bool {
@@ -184,9 +184,9 @@ impl SharePartition {
             .map(|run| (run.first, run.last, run.value.delivery_count))
             .collect();
 
-        for (first, mut last, count) in available {
+        for (first, mut last, previous_deliveries) in available {
             let remaining = wanted.max_records - acquired.record_count;
-            if acquired.is_closed || (wanted.is_strict && remaining <= 0) {
+            if acquired.is_finished || (wanted.is_strict && remaining <= 0) {
                 return;
             }
             if wanted.is_strict {
@@ -195,26 +195,30 @@ impl SharePartition {
 
             // Isolate a record that keeps failing, so that its neighbors do not reach the delivery limit with it:
             // deliver half of the run by itself, and a single record on the last attempt.
-            if count >= throttle_threshold {
+            if previous_deliveries >= throttle_threshold {
                 if acquired.record_count > 0 {
-                    acquired.is_closed = true;
+                    acquired.is_finished = true;
                     return;
                 }
-                let length = if count + 1 >= limit { 1 } else { (last - first + 1).div_euclid(2).max(1) };
+                let length = if previous_deliveries + 1 >= limit { 1 } else { (last - first + 1).div_euclid(2).max(1) };
                 last = first + length - 1;
-                acquired.is_closed = true;
+                acquired.is_finished = true;
             }
 
-            let record =
-                InFlightRecord { delivery_count: count + 1, state: InFlightRecordState::Acquired(lock.clone()) };
+            let record = InFlightRecord {
+                delivery_count: previous_deliveries + 1,
+                state: InFlightRecordState::Acquired(lock.clone()),
+            };
             self.records.set(first, last, record);
             self.next_timeout = self.next_timeout.min(expires_at);
-            acquired
-                .add(AcquiredOffsetRange { first, last, delivery_count: count + 1 }, std::mem::take(&mut starts_range));
+            acquired.add(
+                AcquiredOffsetRange { first, last, delivery_count: previous_deliveries + 1 },
+                std::mem::take(&mut starts_range),
+            );
         }
 
         // Records at or after `end_offset` have never been delivered.
-        if last >= self.end_offset && !acquired.is_closed && self.has_room() {
+        if last >= self.end_offset && !acquired.is_finished && self.has_room() {
             let first = first.max(self.end_offset);
             let mut last = last;
             if wanted.is_strict {

@@ -80,7 +80,7 @@ enum InFlightRecordState {
     /// Locked by a member.
     Acquired(AcquisitionLock),
     /// Still locked, while the new state is being written.
-    Deciding(AcquisitionLock, ShareRecordState),
+    Persisting(AcquisitionLock, ShareRecordState),
     /// The new state has been written.
     Done(ShareRecordState),
 }
@@ -150,16 +150,16 @@ pub struct SharePartition {
     writes: ShareStateWriteQueue,
     /// Whether the start offset has been persisted. Nothing is delivered until then, because another leader might
     /// choose a different start offset.
-    is_decided: bool,
+    is_start_persisted: bool,
 }
 
 impl SharePartition {
-    /// Creates a share partition from its persisted state. Pass `is_decided = false` if `start_offset` was just chosen,
-    /// and still has to be written.
+    /// Creates a share partition from its persisted state. Pass `is_start_persisted = false` if `start_offset` was just
+    /// chosen, and still has to be written.
     pub fn load(
         config: SharePartitionConfig,
         start_offset: Offset,
-        is_decided: bool,
+        is_start_persisted: bool,
         batches: impl IntoIterator<Item = ShareStateBatch>,
     ) -> (SharePartition, SharePartitionEffects) {
         let mut partition = SharePartition {
@@ -172,7 +172,7 @@ impl SharePartition {
             first_available: start_offset,
             next_timeout: Timestamp::MAX,
             writes: ShareStateWriteQueue::with_stored_start(start_offset),
-            is_decided,
+            is_start_persisted,
         };
 
         let mut effects = SharePartitionEffects::default();
@@ -207,7 +207,7 @@ impl SharePartition {
             }
         }
 
-        if !is_decided {
+        if !is_start_persisted {
             partition.writes.force_write();
         }
         partition.advance_start_offset();
@@ -321,7 +321,7 @@ impl SharePartition {
             run.value.state = match &run.value.state {
                 InFlightRecordState::Acquired(lock) if run.value.delivery_count >= limit => {
                     self.given_up += run.last - run.first + 1;
-                    InFlightRecordState::Deciding(lock.clone(), final_state)
+                    InFlightRecordState::Persisting(lock.clone(), final_state)
                 }
                 _ => InFlightRecordState::Available,
             };

@@ -13,8 +13,8 @@ use crate::share::states::{DeliveryState, ShareRecordState};
 struct PendingShareStateChanges {
     /// The ranges of records that have changed.
     ranges: Vec<(Offset, Offset)>,
-    /// The ranges in the `Deciding` state, which become final when the write succeeds.
-    decided_ranges: Vec<(Offset, Offset)>,
+    /// The ranges in the `Persisting` state, which become final when the write succeeds.
+    persisting_ranges: Vec<(Offset, Offset)>,
     /// The acknowledgement requests that are waiting for the write.
     waiting_requests: Vec<PendingRequestId>,
 }
@@ -88,8 +88,8 @@ impl SharePartition {
                         ShareRecordState::Available
                     }
                     InFlightRecordState::Done(state) => *state,
-                    InFlightRecordState::Deciding(_, state) => {
-                        changes.decided_ranges.push((run.first, run.last));
+                    InFlightRecordState::Persisting(_, state) => {
+                        changes.persisting_ranges.push((run.first, run.last));
                         if state.is_done() {
                             newly_done += run.last - run.first + 1;
                         }
@@ -101,10 +101,10 @@ impl SharePartition {
             }
         }
 
-        // Compute the start offset after this write. Only one write is in flight, so it includes every `Deciding`
+        // Compute the start offset after this write. Only one write is in flight, so it includes every `Persisting`
         // record.
         let is_done = |run: &OffsetRun<&super::InFlightRecord>| match &run.value.state {
-            InFlightRecordState::Deciding(_, state) | InFlightRecordState::Done(state) => state.is_done(),
+            InFlightRecordState::Persisting(_, state) | InFlightRecordState::Done(state) => state.is_done(),
             _ => false,
         };
         let start_offset = self
@@ -129,8 +129,8 @@ impl SharePartition {
 
         match result {
             Ok(()) => {
-                self.is_decided = true;
-                for (first, last) in changes.decided_ranges {
+                self.is_start_persisted = true;
+                for (first, last) in changes.persisting_ranges {
                     self.finalize_range(first, last, &mut effects);
                 }
                 self.advance_start_offset();
@@ -139,7 +139,7 @@ impl SharePartition {
                 // The write may or may not have reached the log, so repeat all its changes in the next write.
                 self.writes.force_write();
                 self.writes.queued.ranges.extend(changes.ranges);
-                for (first, last) in changes.decided_ranges {
+                for (first, last) in changes.persisting_ranges {
                     self.roll_back(first, last);
                 }
                 // The restored locks may have expired during the write, so force a check.
@@ -153,12 +153,12 @@ impl SharePartition {
         effects
     }
 
-    /// Finalizes the `Deciding` records in a range after a successful write.
+    /// Finalizes the `Persisting` records in a range after a successful write.
     fn finalize_range(&mut self, first: Offset, last: Offset, effects: &mut SharePartitionEffects) {
-        let mut done = 0;
+        let mut newly_completed = 0;
         let limit = self.config.delivery_limit;
         self.records.change(first.max(self.start_offset), last, |run| {
-            let InFlightRecordState::Deciding(_, state) = run.value.state else { return };
+            let InFlightRecordState::Persisting(_, state) = run.value.state else { return };
             let first = run.first;
             let last = run.last;
             let delivery_count = run.value.delivery_count;
@@ -172,15 +172,15 @@ impl SharePartition {
                         is_rejected: delivery_count < limit,
                     });
                 }
-                _ => done += last - first + 1,
+                _ => newly_completed += last - first + 1,
             }
         });
-        self.completed_count += done;
+        self.completed_count += newly_completed;
     }
 
     fn roll_back(&mut self, first: Offset, last: Offset) {
         self.records.change(first.max(self.start_offset), last, |run| {
-            if let InFlightRecordState::Deciding(lock, _) = &run.value.state {
+            if let InFlightRecordState::Persisting(lock, _) = &run.value.state {
                 run.value.state = InFlightRecordState::Acquired(lock.clone());
             }
         });
@@ -190,16 +190,16 @@ impl SharePartition {
     pub fn on_dead_letters_written(&mut self, letters: DeadLetterRange) -> SharePartitionEffects {
         let mut effects = SharePartitionEffects::default();
         let first = letters.first.max(self.start_offset);
-        let mut done = 0;
+        let mut newly_completed = 0;
 
         if first <= letters.last {
             self.records.change(first, letters.last, |run| {
                 if run.value.state == InFlightRecordState::Done(ShareRecordState::Archiving) {
                     run.value.state = InFlightRecordState::Done(ShareRecordState::Archived);
-                    done += run.last - run.first + 1;
+                    newly_completed += run.last - run.first + 1;
                 }
             });
-            self.completed_count += done;
+            self.completed_count += newly_completed;
             self.writes.add(first, letters.last);
             self.advance_start_offset();
         }

@@ -19,7 +19,7 @@ pub struct StoredShareState {
     /// The delivery states of the records at or after the start offset.
     pub states: DeliveryStatesByOffset,
     /// The initial start offset, which is used to detect a retried Initialize request.
-    pub(super) created_start: Offset,
+    pub(super) initial_start_offset: Offset,
     pub(super) snapshot_epoch: i32,
     /// The number of updates since the last snapshot.
     pub(super) updates_since_snapshot: i32,
@@ -34,7 +34,7 @@ impl Default for StoredShareState {
             start_offset: -1,
             completed_count: -1,
             states: DeliveryStatesByOffset::default(),
-            created_start: Offset::MIN,
+            initial_start_offset: Offset::MIN,
             snapshot_epoch: 0,
             updates_since_snapshot: 0,
             created_at: 0,
@@ -56,7 +56,7 @@ impl StoredShareState {
 
         // Only a state's initial snapshot is written at its creation time.
         if snapshot.created_at == snapshot.written_at && snapshot.update.batches.is_empty() {
-            state.created_start = snapshot.update.start_offset;
+            state.initial_start_offset = snapshot.update.start_offset;
         }
         state
     }
