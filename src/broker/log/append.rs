@@ -145,6 +145,8 @@ impl Log {
         self.append_frames(&mut batches.iter().cloned().map(Ok), leader_epoch, append_options, now)
     }
 
+    /// Validates encoded batches (`frames`), assigns their offsets, and writes them together. If any batch is a
+    /// duplicate, writes nothing and returns the original's offsets.
     fn append_frames(
         &mut self,
         frames: &mut dyn Iterator<Item = Result<Bytes, AppendError>>,
@@ -246,7 +248,7 @@ impl Log {
 
         let first_offset = planned.first().map_or(self.log_end, |batch| batch.base_offset);
         let size = self.write(planned, now)?;
-        self.keep_to_follower_window(size);
+        self.trim_follower_page_cache(size);
 
         let log_start_offset = self.log_start;
         let last_offset = self.log_end - 1;
@@ -371,7 +373,7 @@ impl Log {
                 }
                 return Ok(result?);
             }
-            (None, AppendOrigin::Coordinator) => self.producers.check_unnumbered(batch, verified())?,
+            (None, AppendOrigin::Coordinator) => self.producers.check_unsequenced(batch, verified())?,
         }
         Ok(SequenceCheckResult::Append)
     }
@@ -448,10 +450,10 @@ impl Log {
         let earliest = now.saturating_sub(self.config.timestamp_before_max_ms);
         let latest = now.saturating_add(self.config.timestamp_after_max_ms);
 
+        // A timestamp of -1 means that the record has none, so it is exempt.
         let message = if batch.timestamp_type() == TimestampType::LogAppendTime {
             "a producer must not set the timestamp type LogAppendTime".to_owned()
         } else if min < earliest && min != -1 {
-            // A timestamp of -1 means that the record has none, so it is exempt.
             timestamp_text(min, earliest, latest)
         } else if max > latest {
             timestamp_text(max, earliest, latest)

@@ -269,7 +269,7 @@ impl Log {
         // Compaction may remove the log's last records, so the active segment's file must exist to record the end
         // offset.
         if self.active_segment().size() == 0 {
-            self.make_active_file()?;
+            self.create_active_file()?;
         }
         self.invalidate_manifest()?;
         self.manifest
@@ -308,12 +308,12 @@ impl Log {
         let emptied = &cleaned.outcome.emptied_markers;
         let mut aborted = self.aborted_txns.read().clone();
         aborted.retain(|txn| (base..end).contains(&txn.last_offset));
-        let is_indexed = !aborted.is_empty();
+        let has_aborted_entries = !aborted.is_empty();
         aborted.retain(|txn| !emptied.contains(&txn.last_offset));
 
         // Write the merged transaction index before swapping in the segment. Otherwise, a crash in between would expose
         // the aborted records beyond the range that this run cleaned.
-        if is_indexed {
+        if has_aborted_entries {
             transaction_index::replace(&self.file_cache, &self.dir, base, &aborted)?;
         }
         self.remove_snapshots_through(cleaned.outcome.last_removed)?;
@@ -385,11 +385,12 @@ impl Log {
         max_map_bytes: usize,
     ) -> Result<Option<(Vec<RemovedSegments>, CompactionReport)>, StorageError> {
         let Some(compaction) = self.compaction(now, self.log_end)? else { return Ok(None) };
-        let mut rewrite = compaction.read(max_map_bytes, &|| false)?;
+        let never_cancelled = || false;
+        let mut rewrite = compaction.read(max_map_bytes, &never_cancelled)?;
 
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let mut removed = Vec::new();
-        while let Some(cleaned) = rewrite.next(&|| false)? {
+        while let Some(cleaned) = rewrite.next(&never_cancelled)? {
             let (before, after) = cleaned.bytes();
             report.bytes_before += before;
             report.bytes_after += after;

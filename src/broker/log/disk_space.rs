@@ -238,9 +238,9 @@ impl DiskSpace {
         let grown = self.fs.open(&self.root.join(RESERVE_FILE), OpenMode::Create).and_then(|file| {
             // Write incompressible data, because zeros would take no space on a compressed volume.
             let block: Vec<u8> = (0..1u32 << 14).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
-            let written = (held..end).step_by(block.len()).try_for_each(|at| {
-                let count = usize::try_from(end - at).map_or(block.len(), |left| left.min(block.len()));
-                file.write_at(at, &mut [IoSlice::new(&block[..count])])
+            let written = (held..end).step_by(block.len()).try_for_each(|position| {
+                let count = usize::try_from(end - position).map_or(block.len(), |left| left.min(block.len()));
+                file.write_at(position, &mut [IoSlice::new(&block[..count])])
             });
             file.set_len(if written.is_ok() { len } else { held }).and(written)
         });

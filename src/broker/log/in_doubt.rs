@@ -15,7 +15,7 @@ use super::segment::Segment;
 
 /// Marks as damaged the transactional batches that have no marker before the next damaged range.
 pub(super) fn mark_transactions(segments: &[Arc<Segment>]) -> io::Result<()> {
-    let mut offsets = undecided_batches(segments)?;
+    let mut offsets = in_doubt_batches(segments)?;
     offsets.sort_unstable();
 
     for segment in segments {
@@ -31,30 +31,30 @@ pub(super) fn mark_transactions(segments: &[Arc<Segment>]) -> io::Result<()> {
 ///
 /// A batch is in doubt if its transaction is still open where a damaged range begins, because the damage may have
 /// destroyed the transaction's marker.
-fn undecided_batches(segments: &[Arc<Segment>]) -> io::Result<Vec<Offset>> {
+fn in_doubt_batches(segments: &[Arc<Segment>]) -> io::Result<Vec<Offset>> {
     let damage: Vec<_> = segments.iter().flat_map(|segment| segment.damage()).collect();
     let mut damage = damage.iter().peekable();
-    let mut open: HashMap<ProducerId, Vec<Offset>> = HashMap::new();
-    let mut undecided = Vec::new();
+    let mut open_txns: HashMap<ProducerId, Vec<Offset>> = HashMap::new();
+    let mut in_doubt = Vec::new();
 
     for segment in segments {
         segment.visit_intact(segment.base_offset(), |batch| {
             while damage.next_if(|damage| damage.offsets.start < batch.base_offset()).is_some() {
-                undecided.extend(open.drain().flat_map(|(_, offsets)| offsets));
+                in_doubt.extend(open_txns.drain().flat_map(|(_, offsets)| offsets));
             }
             if batch.is_control() {
-                open.remove(&batch.producer_id());
+                open_txns.remove(&batch.producer_id());
             } else if batch.is_transactional() {
-                open.entry(batch.producer_id()).or_default().push(batch.base_offset());
+                open_txns.entry(batch.producer_id()).or_default().push(batch.base_offset());
             }
             damage.peek().is_some()
         })?;
     }
 
     if damage.peek().is_some() {
-        undecided.extend(open.into_values().flatten());
+        in_doubt.extend(open_txns.into_values().flatten());
     }
-    Ok(undecided)
+    Ok(in_doubt)
 }
 
 /// Returns one range for each run of adjacent batches.

@@ -76,7 +76,7 @@ pub struct Log {
 
 impl Drop for Log {
     fn drop(&mut self) {
-        self.segments.iter().for_each(|segment| segment.disown());
+        self.segments.iter().for_each(|segment| segment.mark_unowned());
     }
 }
 

@@ -174,7 +174,7 @@ impl Log {
     }
 
     /// Evicts a follower's pages beyond [`FOLLOWER_WINDOW`], if the last append, of `size` bytes, completed a chunk.
-    pub(super) fn keep_to_follower_window(&self, size: usize) {
+    pub(super) fn trim_follower_page_cache(&self, size: usize) {
         if self.active_segment().size() % CHUNK_BYTES < size as u64 {
             let due = self.file_cache.budget().lock().trim_follower(&self.shared.readers);
             self.drop_pages(due);

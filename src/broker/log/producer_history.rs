@@ -64,6 +64,8 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
 /// Fails if the file is inconsistent in any way.
 pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
     let mut states = ProducerStates::new();
+    // Fields by byte position: producer ID (0), epoch (8), last sequence (10), last offset (14), offset delta (22),
+    // timestamp (26), and append time (34).
     for entry in producer_snapshot::entries::<ENTRY_LEN>(bytes)? {
         let last_sequence = u32_at(entry, 10) as i32;
         let last_offset = i64_at(entry, 14);

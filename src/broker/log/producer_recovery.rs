@@ -79,22 +79,24 @@ pub(super) fn repair_aborted(
     manifest: &LogManifest,
     aborted: &mut Vec<AbortedTxn>,
 ) -> Result<bool, StorageError> {
-    let mut first = 0;
+    let mut first_replayed = 0;
     // If the manifest's checksum confirms the entries that it covers, only the later segments need a replay.
     if manifest.matches_aborted(aborted) {
-        first = segments.partition_point(|segment| segment.summary().end_offset <= manifest.offsets.end);
+        first_replayed = segments.partition_point(|segment| segment.summary().end_offset <= manifest.offsets.end);
         // Restoring the producers has already replayed the unsynced part of the active segment.
-        if manifest.is_empty() || first + 1 >= segments.len() {
+        if manifest.is_empty() || first_replayed + 1 >= segments.len() {
             return Ok(false);
         }
     }
 
-    let Some(from) = segments.get(first).map(|segment| segment.base_offset()) else { return Ok(false) };
+    let Some(from) = segments.get(first_replayed).map(|segment| segment.base_offset()) else { return Ok(false) };
 
+    let earlier_segments = &segments[..=first_replayed];
     let mut states =
-        find_producers(file_cache, dir, &segments[..=first], from, MissingSnapshot::ReplayLog, &mut Vec::new())?.states;
-    let mut rebuilt: Vec<_> = aborted.iter().filter(|txn| first > 0 && txn.last_offset < from).copied().collect();
-    for segment in &segments[first..] {
+        find_producers(file_cache, dir, earlier_segments, from, MissingSnapshot::ReplayLog, &mut Vec::new())?.states;
+    let mut rebuilt: Vec<_> =
+        aborted.iter().filter(|txn| first_replayed > 0 && txn.last_offset < from).copied().collect();
+    for segment in &segments[first_replayed..] {
         replay(segment, from, Offset::MAX, &mut states, &mut rebuilt)
             .map_err(StorageError::io("reading", &segment.path()))?;
     }

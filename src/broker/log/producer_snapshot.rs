@@ -135,6 +135,9 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
 }
 
 fn decode_entry(bytes: &[u8; ENTRY_LEN]) -> (ProducerId, ProducerStateEntry) {
+    // Fields by byte position: producer ID (0), epoch (8), last sequence (10), last offset (14), offset delta (22),
+    // timestamp (26), coordinator epoch (34), and first offset of the open transaction (38). An offset of -1 means
+    // none.
     let last_offset = i64_at(bytes, 14);
     let timestamp = i64_at(bytes, 26);
     let batch = BatchMetadata {

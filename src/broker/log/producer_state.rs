@@ -340,7 +340,7 @@ impl ProducerStates {
     ///
     /// # Errors
     /// Any [`SequenceError`] except an out-of-order sequence.
-    pub fn check_unnumbered(
+    pub fn check_unsequenced(
         &self,
         batch: &ProducerBatch,
         verified: Option<TxnVerificationStatus>,

@@ -239,7 +239,7 @@ impl ReadOnlyLogLoader<'_> {
         let clean_end = self.was_clean.then_some(self.recovery_point);
         self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
         let mut segments = self.segments(clean_end)?;
-        segments.iter().for_each(|segment| segment.disown());
+        segments.iter().for_each(|segment| segment.mark_unowned());
 
         let missing = segments.iter().take_while(|segment| segment.is_missing()).count();
         if let Some(first) = segments.get(missing).filter(|first| missing > 0 && first.size() > 0 && !self.is_strict) {
@@ -299,7 +299,7 @@ impl ReadOnlyLogLoader<'_> {
     fn files(&self) -> Result<BTreeMap<Offset, (PathBuf, bool)>, StorageError> {
         let entries = self.file_cache.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
         let DirectoryListing { kept_files, swap_files, .. } = classify_files(entries);
-        let replaced = swapped_range(self.file_cache, &self.dir, &swap_files)?;
+        let swapped_offsets = swapped_range(self.file_cache, &self.dir, &swap_files)?;
         let named = |name: &String, suffix: &str| {
             if !name.ends_with(suffix) {
                 return None;
@@ -308,7 +308,7 @@ impl ReadOnlyLogLoader<'_> {
             Some((base, (self.dir.join(name), suffix != LOG)))
         };
         let kept_files =
-            kept_files.iter().filter_map(|name| named(name, LOG)).filter(|(base, _)| !replaced.contains(base));
+            kept_files.iter().filter_map(|name| named(name, LOG)).filter(|(base, _)| !swapped_offsets.contains(base));
         Ok(kept_files.chain(swap_files.iter().filter_map(|name| named(name, ".log.swap"))).collect())
     }
 

@@ -178,7 +178,7 @@ impl Log {
                 self.roll(now)?;
                 // Sync the new segment's name, which preserves the log end offset, before removing the last segment
                 // with records.
-                self.sync_names()?;
+                self.sync_dir_entries()?;
             }
             self.remove_first(&mut removed)?;
         }

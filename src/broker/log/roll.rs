@@ -42,7 +42,7 @@ pub struct FlushJob {
     has_unsynced_removal: bool,
     /// Whether this is the log's first sync. If so, the topic id is synced too, because records are not trusted without
     /// it.
-    is_first: bool,
+    is_first_flush: bool,
     result: FlushResult,
 }
 
@@ -61,7 +61,7 @@ pub struct FlushResult {
 }
 
 /// Syncs a log's directory and its parent, because the directory itself may also be new.
-fn sync_names(fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
+fn sync_dir_entries(fs: &dyn FileSystem, dir: &Path) -> Result<(), StorageError> {
     let mut dirs = [Some(dir), dir.parent()].into_iter().flatten();
     dirs.try_for_each(|dir| fs.sync_dir(dir).map_err(StorageError::io("syncing", dir)))
 }
@@ -73,11 +73,11 @@ impl FlushJob {
     /// [`StorageError::SyncFailed`] if batches may be lost. After other errors, the batches can be synced again.
     pub fn run(mut self) -> Result<FlushResult, StorageError> {
         // A log is created without any fsync, so its first flush must also make the topic ID durable.
-        if self.is_first {
+        if self.is_first_flush {
             super::partition_metadata::sync(self.file_cache.fs().as_ref(), &self.dir)?;
         }
         if self.has_unsynced_removal {
-            sync_names(self.file_cache.fs().as_ref(), &self.dir)?;
+            sync_dir_entries(self.file_cache.fs().as_ref(), &self.dir)?;
         }
 
         for segment in &self.segments {
@@ -135,8 +135,8 @@ impl Log {
 
         segment.index_max_timestamp().map_err(StorageError::io("reading", &segment.path()))?;
         let flush = if self.config.compact { self.flush_job() } else { None };
-        let is_safe = self.config.compact || self.recovery_point >= self.log_end;
-        let durability = if is_safe { FsyncMode::Synced } else { FsyncMode::Lazy };
+        let must_sync = self.config.compact || self.recovery_point >= self.log_end;
+        let durability = if must_sync { FsyncMode::Synced } else { FsyncMode::Lazy };
         Ok(Some(SegmentRollJob { segment: segment.clone(), flush, durability }))
     }
 
@@ -168,8 +168,9 @@ impl Log {
         now: Timestamp,
     ) -> Result<(), StorageError> {
         let segment = Arc::clone(self.active_segment());
-        let relative_fits = last_offset - segment.base_offset() <= i64::from(i32::MAX);
-        let is_due = !relative_fits || (segment.size() > 0 && self.should_roll(&segment, size, 1, newest, now)?);
+        let fits_relative_offset = last_offset - segment.base_offset() <= i64::from(i32::MAX);
+        let is_due =
+            !fits_relative_offset || (segment.size() > 0 && self.should_roll(&segment, size, 1, newest, now)?);
         // The new segment starts where this one ends, even if the batch's offsets skip ahead, because recovery treats
         // gaps between segments as data loss.
         let base_offset = self.log_end.max(last_offset - i64::from(i32::MAX));
@@ -244,21 +245,22 @@ impl Log {
         if self.active_segment().size() > 0 {
             self.roll_at(self.log_end, now)?;
         }
-        self.make_active_file()
+        self.create_active_file()
     }
 
     /// Creates the active segment's file. Its name preserves the log end offset if all earlier segments are removed or
     /// compacted away while it is empty.
-    pub(super) fn make_active_file(&self) -> Result<(), StorageError> {
+    pub(super) fn create_active_file(&self) -> Result<(), StorageError> {
         let active = self.active_segment();
         active.create_file().map_err(StorageError::io("making", &active.path()))
     }
 
     /// Syncs the log's directory entries.
-    pub(super) fn sync_names(&self) -> Result<(), StorageError> {
-        sync_names(self.file_cache.fs().as_ref(), &self.dir)
+    pub(super) fn sync_dir_entries(&self) -> Result<(), StorageError> {
+        sync_dir_entries(self.file_cache.fs().as_ref(), &self.dir)
     }
 
+    /// Starts a new active segment at `base_offset`. The old one is sealed, or removed if it is empty.
     fn roll_at(&mut self, base_offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         let old = Arc::clone(self.active_segment());
         let segment = Segment::create(&self.file_cache, &self.dir, base_offset, self.segment_config());
@@ -280,8 +282,8 @@ impl Log {
             self.write_snapshot(base_offset, FsyncMode::Lazy)?;
             // If the recovery point has reached the end of this segment, recovery trusts its batches and indexes, so
             // the indexes must be synced.
-            let is_safe = self.recovery_point >= base_offset;
-            let durability = if is_safe { FsyncMode::Synced } else { FsyncMode::Lazy };
+            let must_sync = self.recovery_point >= base_offset;
+            let durability = if must_sync { FsyncMode::Synced } else { FsyncMode::Lazy };
             old.seal(durability).map_err(StorageError::io("closing", &old.path()))?;
             self.count_final_chunk(&old);
         }
@@ -341,6 +343,7 @@ impl Log {
         (self.recovery_point < up_to).then(|| self.new_flush_job(up_to))
     }
 
+    /// Creates a job that syncs the segments from the recovery point up to offset `up_to`.
     fn new_flush_job(&self, up_to: Offset) -> FlushJob {
         let needs_sync = |segment: &&Arc<Segment>| segment.size() > 0 && segment.base_offset() < up_to;
         // Includes the segment that ends at the recovery point. It may have been closed, and its indexes completed,
@@ -353,7 +356,7 @@ impl Log {
             file_cache: self.file_cache.clone(),
             dir: self.dir.clone(),
             has_unsynced_removal: self.recovery_point < self.segments[0].base_offset(),
-            is_first: self.recovery_point <= self.segments[0].base_offset(),
+            is_first_flush: self.recovery_point <= self.segments[0].base_offset(),
             result: FlushResult {
                 up_to,
                 truncation_count: self.truncation_count,
@@ -476,7 +479,7 @@ impl Log {
             // Sync earlier removals and truncations too, or a power loss could bring the removed data back.
             if self.unsynced_removal {
                 segment.sync().inspect_err(|_| self.has_failed = true)?;
-                self.sync_names()?;
+                self.sync_dir_entries()?;
                 self.unsynced_removal = false;
             }
         }
@@ -491,7 +494,7 @@ impl Log {
 
         self.is_closed = true;
         self.free_reserved_file();
-        self.segments.iter().for_each(|segment| segment.disown());
+        self.segments.iter().for_each(|segment| segment.mark_unowned());
         self.release();
         Ok(())
     }

@@ -62,6 +62,8 @@ impl LogScrubber {
         scanned.map(Some).map_err(StorageError::io("verifying", &segment.path()))
     }
 
+    /// Verifies about `max_bytes` of `segment`, and returns the number of bytes verified. Saves the scanner for the
+    /// next step, or records the result if the segment is finished.
     fn scan(&mut self, segment: &Arc<Segment>, mut scanner: SegmentScanner, max_bytes: u64) -> io::Result<u64> {
         let start = scanner.position();
         let step_end = start.saturating_add(max_bytes);

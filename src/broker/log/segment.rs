@@ -80,7 +80,7 @@ pub(crate) struct Segment {
     map_len: u64,
     index_interval: usize,
     /// Whether the file's directory entry may still be unsynced.
-    unsynced_name: AtomicBool,
+    has_unsynced_dir_entry: AtomicBool,
     /// Whether the segment contains abort markers, and so has a transaction index.
     has_aborted: AtomicBool,
     /// Whether disk space may be preallocated past the end of the file.
@@ -130,7 +130,7 @@ impl Segment {
             map_len: segment_config.map_len,
             index_interval: segment_config.index_interval,
             // An empty segment's directory entry may not have been synced when the log was closed.
-            unsynced_name: AtomicBool::new(fresh || size == 0),
+            has_unsynced_dir_entry: AtomicBool::new(fresh || size == 0),
             has_aborted: AtomicBool::new(false),
             is_preallocated: AtomicBool::new(false),
             integrity: SegmentIntegrity::new(base_offset, size),
@@ -367,13 +367,13 @@ impl Segment {
             self.file_cache.fs().open(&path(dir, self.base_offset, TXN_INDEX), OpenMode::Create)?.sync()?;
         }
 
-        if self.unsynced_name.load(Ordering::Acquire) {
+        if self.has_unsynced_dir_entry.load(Ordering::Acquire) {
             self.file_cache.fs().sync_dir(dir)?;
             // The directory may be as new as the segment.
             if let Some(root) = dir.parent() {
                 self.file_cache.fs().sync_dir(root)?;
             }
-            self.unsynced_name.store(false, Ordering::Release);
+            self.has_unsynced_dir_entry.store(false, Ordering::Release);
         }
         Ok(())
     }

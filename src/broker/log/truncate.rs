@@ -42,9 +42,9 @@ impl Log {
 
         // If a segment starts at `offset`, its producer snapshot is removed with it, so load the state first. It cannot
         // be rebuilt from earlier records, which may have been deleted or compacted.
-        let is_first = offset <= self.segments[0].base_offset() || offset <= self.local_log_start;
+        let empties_local_log = offset <= self.segments[0].base_offset() || offset <= self.local_log_start;
         let is_at_segment_start = self.segments.iter().any(|segment| segment.base_offset() == offset);
-        let producers = if is_first || is_at_segment_start {
+        let producers = if empties_local_log || is_at_segment_start {
             find_producers(
                 &self.file_cache,
                 &self.dir,
@@ -58,14 +58,14 @@ impl Log {
             ProducerStates::new()
         };
 
-        if is_first {
+        if empties_local_log {
             // A tiered log keeps its records in the object store, and so keeps its log start offset.
             let log_start = if self.config.tiered.is_some() { self.log_start.min(offset) } else { offset };
             self.restart(offset, log_start, now)?;
         } else {
             SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
             let (copy_path, size) = self.copy_before(offset)?;
-            self.cut(offset, &copy_path, size, now).inspect_err(|_| self.has_failed = true)?;
+            self.truncate_segments(offset, &copy_path, size, now).inspect_err(|_| self.has_failed = true)?;
         }
 
         if !producers.is_empty() && self.log_end == offset {
@@ -117,7 +117,13 @@ impl Log {
 
     /// Removes the segments that start at or after `offset`, and replaces the last remaining one with `copy`, which
     /// contains its first `size` bytes.
-    fn cut(&mut self, offset: Offset, copy: &Path, size: u64, now: Timestamp) -> Result<(), StorageError> {
+    fn truncate_segments(
+        &mut self,
+        offset: Offset,
+        copy: &Path,
+        size: u64,
+        now: Timestamp,
+    ) -> Result<(), StorageError> {
         self.invalidate_manifest()?;
         while self.segments.len() > 1 && self.active_segment().base_offset() >= offset {
             let segment = Arc::clone(self.active_segment());
@@ -204,7 +210,7 @@ impl Log {
         }
 
         self.segments.push(Arc::new(Segment::create(&self.file_cache, &self.dir, offset, self.segment_config())));
-        self.make_active_file().and_then(|()| self.sync_names()).inspect_err(|_| self.has_failed = true)?;
+        self.create_active_file().and_then(|()| self.sync_dir_entries()).inspect_err(|_| self.has_failed = true)?;
 
         self.free_reserved_file();
         self.active = ActiveSegment::new(now);

@@ -60,17 +60,17 @@ pub(super) fn check_mirrored_batch(batch: &Batch<'_>, end: Offset, scratch: &mut
     }
 
     let mut next_offset = batch.base_offset();
-    let mut count = 0;
+    let mut record_total = 0;
     for record in batch.body(DECOMPRESSED_LIMIT).map_err(validation_error)?.iter() {
         let offset = record.map_err(validation_error)?.offset;
         if !(next_offset..=batch.last_offset()).contains(&offset) {
             return invalid("must have records with ascending offsets within its own");
         }
         next_offset = offset + 1;
-        count += 1;
+        record_total += 1;
     }
 
-    if count == batch.record_count() { Ok(()) } else { invalid("must have as many records as its header says") }
+    if record_total == batch.record_count() { Ok(()) } else { invalid("must have as many records as its header says") }
 }
 
 /// Returns an error for each record without a key, so that the client can retry the other records.

@@ -183,7 +183,7 @@ impl SegmentRewriter {
         })
     }
 
-    /// Writes the batches of `old` that survive compaction to a new file at `path`, and syncs it.
+    /// Writes the batches of `source_segments` that survive compaction to a new file at `path`, and syncs it.
     fn rewrite_group(
         &self,
         source_segments: Vec<Arc<Segment>>,
@@ -197,7 +197,7 @@ impl SegmentRewriter {
         let file = file_cache.fs().open(path, OpenMode::Fresh)?;
         let mut out = BufferedWriter { file: file.as_ref(), size: 0, buffer: Vec::with_capacity(WRITE_BYTES) };
         for segment in &source_segments {
-            each_batch(segment, stop, |batch| self.batch(batch, markers, &mut out))?;
+            each_batch(segment, stop, |batch| self.rewrite_batch(batch, markers, &mut out))?;
         }
         out.flush()?;
         file.sync()?;
@@ -219,13 +219,18 @@ impl SegmentRewriter {
     }
 
     /// Writes the records of `batch` that survive compaction to `out`.
-    fn batch(&self, batch: &Batch<'_>, markers: &mut TxnMarkerTracker, out: &mut BufferedWriter<'_>) -> io::Result<()> {
+    fn rewrite_batch(
+        &self,
+        batch: &Batch<'_>,
+        markers: &mut TxnMarkerTracker,
+        out: &mut BufferedWriter<'_>,
+    ) -> io::Result<()> {
         // The key map does not cover this batch, so it is left for a later run.
         if batch.base_offset() >= self.end {
             return out.put(batch.as_bytes());
         }
         if batch.is_control() {
-            return self.control_batch(batch, markers, out);
+            return self.rewrite_control_batch(batch, markers, out);
         }
 
         if batch.is_transactional() {
@@ -275,7 +280,8 @@ impl SegmentRewriter {
         if is_last || batch.next_offset() == *high_watermark { out.put(&batch.emptied()) } else { Ok(()) }
     }
 
-    fn control_batch(
+    /// Writes a control batch to `out`, unless it is a transaction marker that is no longer needed.
+    fn rewrite_control_batch(
         &self,
         batch: &Batch<'_>,
         markers: &mut TxnMarkerTracker,
@@ -329,6 +335,7 @@ impl BufferedWriter<'_> {
     }
 }
 
+/// Calls `visit` for each batch of `segment`, until `visit` fails or `stop` requests cancellation.
 fn each_batch(
     segment: &Segment,
     stop: CompactionCancelCheck<'_>,

@@ -158,6 +158,8 @@ impl DiskFaults {
         if self.0.has_faults.load(Ordering::Relaxed) { self.fail(path, operation) } else { Ok(()) }
     }
 
+    /// Returns the error of the first injected fault that matches, and removes the fault once it has fired often
+    /// enough.
     #[cold]
     fn fail(&self, path: &Path, operation: DiskOperation) -> io::Result<()> {
         let mut faults = self.0.faults.lock();

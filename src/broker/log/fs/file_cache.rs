@@ -279,6 +279,7 @@ impl CachedFile {
         self.last_used_tick.store(self.pool.tick.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
 
+    /// Runs `f` on the open file and its live maps. Opens the file first if it is closed, or not writable as required.
     fn with_open<T>(
         self: &Arc<Self>,
         access: FileAccess,

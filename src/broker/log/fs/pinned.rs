@@ -117,7 +117,7 @@ impl PinnedDirFs {
         }
         let Some(identity) = self.identity.get() else { return Ok(()) };
 
-        match self.find_loss(identity) {
+        match self.detect_loss(identity) {
             Ok(Some(loss)) => Err(self.fail(loss)),
             Err(error) if proves_loss(&error) => Err(self.fail(DirectoryLost::Moved(self.root.clone()))),
             Ok(None) | Err(_) => Ok(()),
@@ -141,7 +141,7 @@ impl PinnedDirFs {
     }
 
     /// Detects whether the directory has been moved, replaced or overwritten since `identity` was recorded.
-    fn find_loss(&self, identity: &DirectoryIdentity) -> io::Result<Option<DirectoryLost>> {
+    fn detect_loss(&self, identity: &DirectoryIdentity) -> io::Result<Option<DirectoryLost>> {
         let moved = || Ok(Some(DirectoryLost::Moved(self.root.clone())));
         let Some(lock) = self.inner.stat(&self.lock_file)?.filter(|lock| lock.id == identity.lock_file) else {
             return moved();

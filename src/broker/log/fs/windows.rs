@@ -238,7 +238,7 @@ impl FileSystem for WindowsFs {
             self.close(state, &from)?;
             self.close(state, &to)?;
 
-            // Windows cannot rename over a file that is still open, so that case is handled separately.
+            // If handles to the old `to` remain, `replace` keeps it under a temporary name so that they can reopen it.
             let replaced = if from != to && state.is_open(&to) { self.inner.stat(&to)? } else { None };
             match replaced {
                 Some(old) => self.replace(state, &from, &to, old.len)?,

@@ -195,7 +195,7 @@ fn run_tasks(tasks: Receiver<WritebackTask>) {
                 }
             }
             WritebackTask::Drop(path, bytes) => {
-                // The kernel does not drop pages that are still in use, so also retry the ranges that were requested
+                // On overlayfs, the first attempt only starts writeback, so also retry the ranges that were requested
                 // `EVICTION_RETRY_AGES` evictions ago.
                 evicted.truncate(EVICTION_RETRY_AGES[1]);
                 evicted.push_front((path, bytes));

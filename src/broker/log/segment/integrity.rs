@@ -133,7 +133,7 @@ impl Segment {
     }
 
     /// Marks the segment as not owned by an open log, so that reads do not report a missing file as damage.
-    pub(crate) fn disown(&self) {
+    pub(crate) fn mark_unowned(&self) {
         self.integrity.is_unowned.store(true, Ordering::Release);
     }
 

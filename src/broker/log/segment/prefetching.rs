@@ -45,6 +45,8 @@ impl Segment {
         self.report(bytes, params.check_crcs, remaining_bytes, &params.next_segments[..wanted_segments])
     }
 
+    /// Reports a read of `bytes` to the prefetcher, and returns whether it is part of a prefetched stream.
+    /// `remaining_bytes` estimates how much more the reader wants, and `following` lists the segments after this one.
     fn report(
         &self,
         bytes: Range<u64>,

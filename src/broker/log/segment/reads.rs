@@ -60,6 +60,8 @@ impl Segment {
         self.with_diagnosis(|| self.try_read(params))
     }
 
+    /// Returns the validated batches from `params.offset` on, within the size and offset limits. Returns `None` if the
+    /// segment has no batch at or after that offset.
     fn try_read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<SegmentBatches>> {
         // Load the size before the summary, so that the summary covers every byte up to that size.
         let size = self.size();
@@ -105,7 +107,7 @@ impl Segment {
         // The first contiguous run of batches whose CRCs this read checked. Including a batch whose check was skipped
         // would wrongly extend its trust period.
         let mut verified: Option<Range<u64>> = None;
-        let mut is_bounded = false;
+        let mut has_reached_bound = false;
 
         while let Ok(batch) = Batch::parse(&bytes[len..]) {
             let position = start + len as u64;
@@ -120,7 +122,7 @@ impl Segment {
                 Ok(()) => {}
             }
 
-            is_bounded = batch.next_offset() >= params.upper_bound;
+            has_reached_bound = batch.next_offset() >= params.upper_bound;
             if batch.next_offset() <= params.upper_bound {
                 len = end;
                 next_offset = batch.next_offset();
@@ -131,7 +133,7 @@ impl Segment {
                     }
                 }
             }
-            if is_bounded {
+            if has_reached_bound {
                 break;
             }
         }
@@ -141,7 +143,7 @@ impl Segment {
             self.integrity.state.lock().verified_ranges.record_verified(verified, now);
         }
         bytes.truncate(len);
-        Ok(Some(SegmentBatches { records: bytes, has_more: !is_bounded && end < size }))
+        Ok(Some(SegmentBatches { records: bytes, has_more: !has_reached_bound && end < size }))
     }
 
     /// Returns the batch that contains `offset`, or the next one after it. Checks only headers.
