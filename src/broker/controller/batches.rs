@@ -45,6 +45,7 @@ pub(super) fn prepare_for_append(
     leader: (NodeId, &[NodeId]),
     now: Timestamp,
 ) -> Result<LogEntry, ControllerError> {
+    // `leader` is the leader's ID and the current voters, which a leader change record lists.
     let unstamped = match &entry.content {
         _ if !entry.batch.is_empty() => return Ok(entry),
         EntryPayload::Blank => control::leader_change(leader.0, leader.1.iter().copied(), now)?,
@@ -86,7 +87,8 @@ pub(super) fn parse(bytes: &[u8], offset: Offset) -> Result<Batch<'_>, Controlle
 
 /// Wraps a batch from the log as a Raft entry, without decoding its metadata records.
 pub(super) fn entry(bytes: Bytes, index: u64) -> Result<LogEntry, ControllerError> {
-    let batch = parse(&bytes, -1)?;
+    let unknown_offset = -1;
+    let batch = parse(&bytes, unknown_offset)?;
     let base_offset = batch.base_offset();
     let id: LogId = log_id(batch.partition_leader_epoch(), index);
     let content = if batch.is_control() { control_content(&batch, base_offset)? } else { EntryPayload::Records(None) };

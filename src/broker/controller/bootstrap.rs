@@ -61,8 +61,9 @@ pub fn format_dir(
     let dir = metadata_dir(root);
     let bytes = snapshot::encode_bootstrap(voters, records, now)?;
     // Create the directory durably, or a power loss could remove it along with everything later written to it.
-    make_root(fs, &dir).map_err(|source| ControllerError::Snapshot { name: snapshot::FOUNDING.name(), source })?;
-    snapshot::write(fs, &dir, snapshot::FOUNDING, &bytes)
+    make_root(fs, &dir)
+        .map_err(|source| ControllerError::Snapshot { name: snapshot::BOOTSTRAP_SNAPSHOT.name(), source })?;
+    snapshot::write(fs, &dir, snapshot::BOOTSTRAP_SNAPSHOT, &bytes)
 }
 
 /// Writes an existing cluster's metadata to the log dir `root`, which must not have a metadata log yet. The cluster
@@ -158,6 +159,7 @@ impl ControllerCore {
         Ok(())
     }
 
+    /// Creates the cluster, unless another node reports that it already exists.
     async fn bootstrap_with_peers(&self) {
         if let Some(QuorumNode { host, port, .. }) = self.find_cluster().await {
             // With several initial voters, this is the normal path for all but one of them.

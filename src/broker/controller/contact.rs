@@ -137,12 +137,12 @@ impl Controller {
         let majority_responded_at = core.majority_responded_at(now).unwrap_or_default();
         let ids: Vec<NodeId> = core.raft().server_metrics().borrow().membership_config.voter_ids().collect();
 
-        let mut heard = core.leader_contact.lock();
-        heard.record_applied(applied);
+        let mut leader_contact_state = core.leader_contact.lock();
+        leader_contact_state.record_applied(applied);
         QuorumContactTracker {
-            age: now.saturating_sub(heard.last_contact_at.max(majority_responded_at)),
-            metadata_age: now.saturating_sub(heard.complete_at.max(majority_responded_at)),
-            lag: heard.committed_index.saturating_sub(applied),
+            age: now.saturating_sub(leader_contact_state.last_contact_at.max(majority_responded_at)),
+            metadata_age: now.saturating_sub(leader_contact_state.complete_at.max(majority_responded_at)),
+            lag: leader_contact_state.committed_index.saturating_sub(applied),
             voters: ids.into_iter().map(|id| (id, core.peers.silence_of(id))).collect(),
         }
     }

@@ -219,7 +219,7 @@ pub(super) fn snapshot_header(
 }
 
 /// Returns the value of the header record for a snapshot of an empty log.
-pub(super) fn founding_header(now: Timestamp) -> Result<Bytes, ControllerError> {
+pub(super) fn bootstrap_header(now: Timestamp) -> Result<Bytes, ControllerError> {
     encode(&SnapshotHeaderRecord { last_contained_log_timestamp: now, ..Default::default() })
 }
 

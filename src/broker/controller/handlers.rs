@@ -28,36 +28,36 @@ enum SenderRole {
 
 impl Controller {
     /// Checks that the request is meant for this node, and records the sender's address.
-    async fn validate_route(&self, way: &QuorumWay, role: SenderRole) -> Result<(), ErrorCode> {
-        let us = &self.core.node;
-        if way.target_id != us.id || !us.matches_directory(way.target_directory_id) {
-            return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
+    async fn validate_route(&self, route: &QuorumWay, role: SenderRole) -> Result<(), ErrorCode> {
+        let local_node = &self.core.node;
+        if route.target_id != local_node.id || !local_node.matches_directory(route.target_directory_id) {
+            return self.reject(route, ErrorCode::INVALID_VOTER_KEY, "it is meant for another controller or log dir");
         }
         // A stale node may only appear to be the sole voter, because it is still replaying old entries.
         if self.core.is_sole_voter() && !self.core.peers.staleness.is_stale() {
             // Every observer polls the voters when it restarts (`staleness`), so this needs no warning.
-            if self.core.observer(way).is_some() {
-                self.core.identity.record_unknown_sender(way);
+            if self.core.observer(route).is_some() {
+                self.core.identity.record_unknown_sender(route);
                 return Err(ErrorCode::INCONSISTENT_VOTER_SET);
             }
-            return self.reject(way, ErrorCode::INCONSISTENT_VOTER_SET, "this controller is the only voter");
+            return self.reject(route, ErrorCode::INCONSISTENT_VOTER_SET, "this controller is the only voter");
         }
 
-        let known = self.core.voter(way.sender_id);
-        let has_new_dir = known.is_some_and(|voter| !voter.matches_directory(way.sender_directory_id));
+        let known = self.core.voter(route.sender_id);
+        let has_new_dir = known.is_some_and(|voter| !voter.matches_directory(route.sender_directory_id));
         // Until a new node has replayed its own admission, its membership may predate the leader's log dir.
         if has_new_dir && self.core.is_member() {
             // A candidate may be replaying entries that list its lost log dir as a voter. A leader has won an election.
-            let has_rejoined = role == SenderRole::Leader && self.core.has_rejoined(way).await;
+            let has_rejoined = role == SenderRole::Leader && self.core.has_rejoined(route).await;
             if !has_rejoined {
                 let reason = "the log directory id of the sender has changed";
-                return self.reject(way, ErrorCode::INVALID_VOTER_KEY, reason);
+                return self.reject(route, ErrorCode::INVALID_VOTER_KEY, reason);
             }
         }
 
         // A fetching node keeps using the address that it connected to.
         if !self.core.peers.fetches_log {
-            self.core.peers.record_address(way.sender_id, &way.sender_host, way.sender_port);
+            self.core.peers.record_address(route.sender_id, &route.sender_host, route.sender_port);
         }
         Ok(())
     }

@@ -99,7 +99,7 @@ type VoterCountAndLogEnd = (i32, Offset);
 
 impl ControllerCore {
     /// Returns this quorum's voter count and applied end offset.
-    pub(super) fn size(&self) -> VoterCountAndLogEnd {
+    pub(super) fn quorum_size(&self) -> VoterCountAndLogEnd {
         let voters = self.raft().server_metrics().borrow().membership_config.voter_ids().count();
         (i32::try_from(voters).unwrap_or(i32::MAX), self.state.end())
     }
@@ -121,9 +121,9 @@ impl ControllerCore {
         node.directory_id = leader.sender_directory_id;
         let Some((_, response)) = self.peers.send_hello_to_all(vec![node]).await.pop() else { return false };
 
-        let (voters, applied_end) = self.size();
+        let (voters, applied_end) = self.quorum_size();
         let own_last_entry = self.raft().data_metrics().borrow().last_log;
-        let has_later_entry = wire::read_ids(&response.last_entry).is_ok_and(|entry| entry > own_last_entry);
+        let has_later_entry = wire::read_optional_id(&response.last_entry).is_ok_and(|entry| entry > own_last_entry);
         response.error_code.is_none()
             && response.directory_id == leader.sender_directory_id
             && response.voters > voters / 2
@@ -139,7 +139,7 @@ impl ControllerCore {
         }
         self.peers.send_hello_to_all(vec![other.clone()]).await.iter().any(|(_, response)| {
             let is_known = voters.iter().any(|voter| voter.directory_id == response.directory_id);
-            !is_known && (1..self.size().0).contains(&response.voters)
+            !is_known && (1..self.quorum_size().0).contains(&response.voters)
         })
     }
 
@@ -229,10 +229,12 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
         };
         let seen = rival.as_ref().map(|rival| (rival.node.clone(), rival.term, term));
 
-        // Act only on a rival seen in two consecutive checks, so that a leader change is not mistaken for one. The
-        // smaller quorum yields, and the lower node ID wins a tie.
+        // Act only on a rival seen in two consecutive checks, because a deposed leader may briefly claim to be active.
+        // The quorum with fewer voters yields. Ties are lost by the shorter log, and then by the higher node ID.
         match &rival {
-            Some(rival) if seen == previously_seen && (rival.size, core.node.id) > (core.size(), rival.node.id) => {
+            Some(rival)
+                if seen == previously_seen && (rival.size, core.node.id) > (core.quorum_size(), rival.node.id) =>
+            {
                 return core.yield_to_rival(rival);
             }
             Some(rival) if seen == previously_seen && seen != logged => {
@@ -246,7 +248,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>) {
             None => {}
         }
 
-        if rival.is_none_or(|rival| rival.size < core.size()) && (term.is_some() || !core.is_sole_voter()) {
+        if rival.is_none_or(|rival| rival.size < core.quorum_size()) && (term.is_some() || !core.is_sole_voter()) {
             core.set_in_doubt(false);
         }
         previously_seen = seen;

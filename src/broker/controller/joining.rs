@@ -113,7 +113,7 @@ impl ControllerCore {
     fn next_node(&self, next: QuorumJoinTarget) -> Option<QuorumNode> {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow();
-        let us = self.node.id;
+        let local_id = self.node.id;
         let known: Vec<QuorumNode> =
             metrics.membership_config.nodes().map(|(_, voter)| self.peers.with_current_address(voter)).collect();
         let leader = || known.iter().find(|voter| Some(voter.id) == metrics.current_leader).cloned();
@@ -123,14 +123,15 @@ impl ControllerCore {
             QuorumJoinTarget::Reported => self.join_state.reported_leader(),
             QuorumJoinTarget::InTurn => None,
         };
-        if let Some(preferred) = preferred.filter(|preferred| preferred.id != us) {
+        if let Some(preferred) = preferred.filter(|preferred| preferred.id != local_id) {
             return Some(preferred);
         }
 
         let voters = known.into_iter().filter(|node| metrics.membership_config.voter_ids().any(|id| id == node.id));
         let candidates =
             self.voters.iter().cloned().chain(self.join_state.bootstrap_servers.iter().cloned()).chain(voters);
-        let candidates: Vec<QuorumNode> = candidates.filter(|voter| voter.id != us && !voter.host.is_empty()).collect();
+        let candidates: Vec<QuorumNode> =
+            candidates.filter(|voter| voter.id != local_id && !voter.host.is_empty()).collect();
 
         let turn = self.join_state.next_node_index.fetch_add(1, Ordering::Relaxed);
         candidates.get(turn % candidates.len().max(1)).cloned()
@@ -299,7 +300,7 @@ impl Controller {
 impl ControllerCore {
     /// Describes this node, its log and its leader.
     fn hello_response(&self, leadership: &QuorumLeadership) -> QuorumHelloResponse {
-        let (voters, log_end_offset) = self.size();
+        let (voters, log_end_offset) = self.quorum_size();
         let last_entry = self.raft().data_metrics().borrow().last_log;
         // A hung write holds the journal lock, so take the lock only if nothing has been applied yet.
         let has_entries =
@@ -331,9 +332,9 @@ impl ControllerCore {
         is_leader: bool,
         response: &mut QuorumHelloResponse,
     ) -> Result<(), ApiError> {
-        let way = &request.way;
-        let id = way.sender_id;
-        let directory_id = way.sender_directory_id;
+        let route = &request.way;
+        let id = route.sender_id;
+        let directory_id = route.sender_directory_id;
 
         if let Some(ours) = &self.cluster_id
             && **ours != *request.cluster_id
@@ -359,14 +360,14 @@ impl ControllerCore {
         if request.joins {
             // The voters of a restored cluster have no addresses in its log yet.
             if self.is_voter(id, directory_id) {
-                self.peers.record_address(id, &way.sender_host, way.sender_port);
+                self.peers.record_address(id, &route.sender_host, route.sender_port);
             }
-            let sender = QuorumNode { id, directory_id, host: way.sender_host.to_string(), port: way.sender_port };
+            let sender = QuorumNode { id, directory_id, host: route.sender_host.to_string(), port: route.sender_port };
             return self.admit_node(sender, request.wants_vote).await;
         }
 
         if is_leader && !self.is_voter(id, directory_id) {
-            self.identity.record_unknown_sender(way);
+            self.identity.record_unknown_sender(route);
         }
         // openraft only notices that a stale node's log has shrunk when it sends entries.
         if is_leader && request.is_stale {

@@ -128,6 +128,7 @@ impl ControllerCore {
         if is_voter.await == Ok(true) && self.active_term().is_some() { Ok(guard) } else { Err(self.not_controller()) }
     }
 
+    /// Adds a node as an observer, waits up to `timeout` for it to catch up, and then promotes it to voter.
     pub(super) fn add_voter(&self, voter: QuorumNode, timeout: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             self.active_term().ok_or_else(|| self.not_controller())?;
@@ -168,6 +169,7 @@ impl ControllerCore {
         caught_up.await.is_ok()
     }
 
+    /// Adds a node as an observer, or updates its entry if it is already a member.
     pub(super) fn add_observer(&self, observer: QuorumNode) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             let _guard = self.begin_change().await?;
@@ -270,12 +272,12 @@ impl Controller {
             let matching = metrics.replication.as_ref().and_then(|all| all.get(id).copied()).flatten();
             let is_us = *id == core.node.id;
             let replica_end = if is_us { Some(log_end) } else { matching.and_then(|id| journal.end_of(id.index)) };
-            let answered = core.peers.follower_contact(*id);
+            let contact_times = core.peers.follower_contact(*id);
             QuorumReplicaStatus {
                 voter: core.peers.with_current_address(voter),
                 log_end_offset: replica_end.unwrap_or(-1),
-                last_fetch: if is_us { now } else { answered.responded_at },
-                last_caught_up: if is_us { now } else { answered.caught_up_at },
+                last_fetch: if is_us { now } else { contact_times.responded_at },
+                last_caught_up: if is_us { now } else { contact_times.caught_up_at },
             }
         };
 

@@ -304,8 +304,8 @@ impl QuorumPeers {
         let responded_at = self.clock.now();
         let responded_at_monotonic = self.clock.monotonic();
 
-        let mut answered = self.follower_contacts.write();
-        let known = answered.entry(id).or_insert(FollowerContactTimes {
+        let mut contacts = self.follower_contacts.write();
+        let known = contacts.entry(id).or_insert(FollowerContactTimes {
             responded_at,
             caught_up_at: -1,
             responded_at_monotonic,

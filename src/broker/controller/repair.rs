@@ -79,7 +79,7 @@ impl MetadataRepairPeerFinder {
                 }
 
                 let has_leader = response.leader_id >= 0 && response.leader_id != self.peers.local_node.id;
-                let last = wire::read_ids(&response.last_entry).unwrap_or_default();
+                let last = wire::read_optional_id(&response.last_entry).unwrap_or_default();
                 // An observer cannot send its copy to the only voter.
                 let has_committed = response.voters > 1 && committed.is_some() && last >= committed;
                 if has_committed || has_leader && response.leader_id == node.id {
@@ -117,11 +117,16 @@ fn unrecoverable_error(damage: &ControllerError, advice: &str) -> ControllerErro
 
 /// Renames the metadata directory and creates a new one without entries. `own_dir` is the directory that contains the
 /// log. Returns the renamed directory's path.
-fn set_aside(fs: &dyn FileSystem, root: &Path, own_dir: &Path, us: &QuorumNode) -> Result<PathBuf, ControllerError> {
+fn set_aside(
+    fs: &dyn FileSystem,
+    root: &Path,
+    own_dir: &Path,
+    local_node: &QuorumNode,
+) -> Result<PathBuf, ControllerError> {
     // Keep the vote, so that this node cannot vote twice in one term. Mark the node as stale, because it loses entries
     // that it may have acknowledged.
-    let saved_vote = vote::read(fs, own_dir, us.id).unwrap_or_default();
-    let mut generations = VoterGenerations::read(fs, own_dir, us)?;
+    let saved_vote = vote::read(fs, own_dir, local_node.id).unwrap_or_default();
+    let mut generations = VoterGenerations::read(fs, own_dir, local_node)?;
     generations.mark_stale();
 
     let clean_shutdown = root.join(CLEAN_SHUTDOWN);

@@ -96,12 +96,12 @@ impl ControllerCore {
         }
 
         let raft = self.raft();
-        let us = self.node.id;
+        let local_id = self.node.id;
         let sole_voter_elected = raft.with_raft_state(move |state| {
             let voters = state.membership_state.effective();
             let is_elected =
-                state.vote_ref().leader_id.voted_for == Some(us) && state.server_state != ServerState::Follower;
-            voters.voter_ids().eq([us]).then_some(is_elected)
+                state.vote_ref().leader_id.voted_for == Some(local_id) && state.server_state != ServerState::Follower;
+            voters.voter_ids().eq([local_id]).then_some(is_elected)
         });
         match sole_voter_elected.await.map_err(|error| quorum_stopped_error(&self.store, &error))? {
             None => return Ok(()),

@@ -57,7 +57,7 @@ impl SnapshotId {
 }
 
 /// The ID of the bootstrap snapshot that formatting writes for an empty log.
-pub(super) const FOUNDING: SnapshotId = SnapshotId { offset: 0, epoch: 0 };
+pub(super) const BOOTSTRAP_SNAPSHOT: SnapshotId = SnapshotId { offset: 0, epoch: 0 };
 
 /// The content of a snapshot.
 #[derive(Debug)]
@@ -109,9 +109,9 @@ pub(super) fn encode_bootstrap(
     records: &[MetadataRecord],
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut writer = SnapshotBatchWriter { id: FOUNDING, next_offset: 0, bytes: Vec::new() };
+    let mut writer = SnapshotBatchWriter { id: BOOTSTRAP_SNAPSHOT, next_offset: 0, bytes: Vec::new() };
     let mut batch = writer.new_control_batch();
-    control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::founding_header(now)?, now);
+    control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::bootstrap_header(now)?, now);
     control::put_initial_voters(&mut batch, voters, now)?;
     writer.put(batch)?;
 

@@ -136,7 +136,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
     let mut was_stale = false;
     let mut has_failed = false;
     // The voters that do not know this node's generation yet.
-    let mut uninformed = Vec::new();
+    let mut uninformed_voters = Vec::new();
     loop {
         let is_stale = detector.is_stale();
         if is_stale != std::mem::replace(&mut was_stale, is_stale) {
@@ -156,7 +156,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
 
         if advances && !has_failed {
             has_advanced = true;
-            uninformed = core.other_voters();
+            uninformed_voters = core.other_voters();
             continue;
         }
         if is_stale {
@@ -164,10 +164,10 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
             let policy = core.policy_while_stale().await;
             detector.state.lock().policy_if_stale = policy;
         }
-        uninformed.retain(|voter| core.is_voter(voter.id, voter.directory_id));
-        uninformed = core.poll_voters(uninformed).await.silent_voters;
+        uninformed_voters.retain(|voter| core.is_voter(voter.id, voter.directory_id));
+        uninformed_voters = core.poll_voters(uninformed_voters).await.silent_voters;
 
-        let must_retry = must_advance || has_failed || !uninformed.is_empty();
+        let must_retry = must_advance || has_failed || !uninformed_voters.is_empty();
         tokio::select! {
             biased;
             () = detector.changed.notified() => {}

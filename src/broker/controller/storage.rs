@@ -169,7 +169,7 @@ impl RaftLogStore {
     }
 
     /// If the data directory is in an object store, waits for the upload round that persists the log.
-    async fn until_stored(&self) -> Result<(), RaftStorageError> {
+    async fn wait_for_upload(&self) -> Result<(), RaftStorageError> {
         let Some(remote) = self.0.fs.remote() else { return Ok(()) };
         let _awaited = PendingRaftIoGuard::begin(&self.0);
         let error = match self.0.tasks.unless_begun(remote.stored()).await {
@@ -181,7 +181,7 @@ impl RaftLogStore {
     }
 
     /// If entries were purged for a snapshot that is not on disk yet, waits for that snapshot.
-    async fn until_snapshot_installed(&self) -> Result<(), RaftStorageError> {
+    async fn wait_for_snapshot_install(&self) -> Result<(), RaftStorageError> {
         loop {
             let installed = self.0.snapshot_installed.notified();
             if !self.0.journal.lock().awaits_snapshot() {
@@ -201,7 +201,7 @@ impl RaftLogStore {
         }
     }
 
-    async fn change(
+    async fn run_log_write(
         &self,
         change: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
     ) -> Result<(), RaftStorageError> {
@@ -267,7 +267,7 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
-        self.until_snapshot_installed().await?;
+        self.wait_for_snapshot_install().await?;
 
         let append = move |store: &SharedMetadataLog| {
             let now = store.clock.now();
@@ -288,17 +288,17 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
             }
         };
 
-        self.change(append).await?;
-        self.until_stored().await?;
+        self.run_log_write(append).await?;
+        self.wait_for_upload().await?;
         callback.log_io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate(&mut self, since: LogId) -> Result<(), RaftStorageError> {
-        self.change(move |store| store.journal.lock().truncate(since, store.clock.now())).await
+        self.run_log_write(move |store| store.journal.lock().truncate(since, store.clock.now())).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), RaftStorageError> {
-        self.change(move |store| store.journal.lock().purge(upto, store.clock.now())).await
+        self.run_log_write(move |store| store.journal.lock().purge(upto, store.clock.now())).await
     }
 }

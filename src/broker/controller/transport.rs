@@ -81,6 +81,7 @@ impl QuorumConnections {
         }
     }
 
+    /// Returns a responsive connection to `to`, dialing a new one if necessary.
     async fn connection(&self, to: &QuorumNode) -> Result<Arc<Connection>, String> {
         let slot = self.slot(to);
         let mut slot = slot.lock().await;

@@ -121,6 +121,7 @@ impl MetadataLogVerifier {
         Ok(None)
     }
 
+    /// Checks that a batch follows the previous one in offset and term, and advances past it.
     fn accept_batch(&mut self, batch: &Batch<'_>) -> Result<(), String> {
         if batch.base_offset() != self.end_offset {
             return Err(format!("it has offset {}", batch.base_offset()));

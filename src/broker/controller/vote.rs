@@ -26,7 +26,7 @@ const MAX_LEN: usize = 64 << 10;
 
 /// Reads the vote in `dir`, if any. If this node was the leader, the result is downgraded to an uncommitted vote for
 /// itself.
-pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option<Vote>, ControllerError> {
+pub(super) fn read(fs: &dyn FileSystem, dir: &Path, local_id: NodeId) -> Result<Option<Vote>, ControllerError> {
     let path = dir.join(FILE);
     let bytes = read_file(fs, &path, MAX_LEN).map_err(|error| vote_error(&path, error.to_string()))?;
     let Some(bytes) = bytes else { return Ok(None) };
@@ -40,7 +40,7 @@ pub(super) fn read(fs: &dyn FileSystem, dir: &Path, us: NodeId) -> Result<Option
     let leader = number("leaderId").unwrap_or(-1);
     let voted = number("votedId").unwrap_or(-1);
     Ok(Some(match (leader, voted) {
-        (leader, _) if leader >= 0 && leader != us => Vote::new_committed(term, leader),
+        (leader, _) if leader >= 0 && leader != local_id => Vote::new_committed(term, leader),
         (leader, _) if leader >= 0 => Vote::new(term, leader),
         (_, voted) if voted >= 0 => Vote::new(term, voted),
         _ => undecided(term),

@@ -61,7 +61,7 @@ fn read_id(message: &QuorumEntryId) -> Result<LogId, ControllerError> {
     }
 }
 
-pub(super) fn read_ids(message: &Option<QuorumEntryId>) -> Result<Option<LogId>, ControllerError> {
+pub(super) fn read_optional_id(message: &Option<QuorumEntryId>) -> Result<Option<LogId>, ControllerError> {
     message.as_ref().map(read_id).transpose()
 }
 
@@ -71,7 +71,7 @@ pub(super) fn encode_vote_request(way: QuorumWay, request: &VoteRequest<NodeId>)
 }
 
 pub(super) fn read_vote_request(message: &QuorumVoteRequest) -> Result<VoteRequest<NodeId>, ControllerError> {
-    Ok(VoteRequest { vote: read_vote(&message.vote)?, last_log_id: read_ids(&message.last_entry)? })
+    Ok(VoteRequest { vote: read_vote(&message.vote)?, last_log_id: read_optional_id(&message.last_entry)? })
 }
 
 pub(super) fn encode_vote_response(response: &VoteResponse<NodeId>) -> QuorumVoteResponse {
@@ -87,7 +87,7 @@ pub(super) fn read_vote_response(message: &QuorumVoteResponse) -> Result<VoteRes
     Ok(VoteResponse {
         vote: read_vote(&message.vote)?,
         vote_granted: message.granted,
-        last_log_id: read_ids(&message.last_entry)?,
+        last_log_id: read_optional_id(&message.last_entry)?,
     })
 }
 
@@ -125,7 +125,7 @@ pub(super) fn read_append(
         )));
     }
 
-    let previous = read_ids(&message.previous)?;
+    let previous = read_optional_id(&message.previous)?;
     let mut index = previous.map_or(0, |id| id.index + 1);
     let bytes = &message.entries.0;
     let mut entries = Vec::new();
@@ -138,7 +138,12 @@ pub(super) fn read_append(
         index += 1;
     }
 
-    Ok(AppendEntriesRequest { vote, prev_log_id: previous, leader_commit: read_ids(&message.committed)?, entries })
+    Ok(AppendEntriesRequest {
+        vote,
+        prev_log_id: previous,
+        leader_commit: read_optional_id(&message.committed)?,
+        entries,
+    })
 }
 
 /// Parses an entry from a leader, and decodes all of its records.
@@ -182,7 +187,7 @@ pub(super) fn read_append_response(
 ) -> Result<AppendEntriesResponse<NodeId>, ControllerError> {
     Ok(match message.outcome {
         0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(read_ids(&message.matching)?),
+        1 => AppendEntriesResponse::PartialSuccess(read_optional_id(&message.matching)?),
         2 => AppendEntriesResponse::Conflict,
         3 => AppendEntriesResponse::HigherVote(read_vote(&message.vote)?),
         other => return Err(invalid(format!("the response to an append has the unknown outcome {other}"))),
@@ -219,7 +224,7 @@ pub(super) fn read_snapshot(
         vote: read_vote(&message.vote)?,
         meta: SnapshotMeta {
             last_log_id: Some(read_id(&message.last_entry)?),
-            last_membership: StoredMembership::new(read_ids(&message.voters_entry)?, voters),
+            last_membership: StoredMembership::new(read_optional_id(&message.voters_entry)?, voters),
             snapshot_id: message.name.to_string(),
         },
         offset: u64::try_from(message.position).map_err(|_| invalid_position())?,

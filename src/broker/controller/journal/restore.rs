@@ -48,7 +48,7 @@ impl MetadataLog {
             }
             None if self.log.log_end_offset() == 0 => Ok(RestoredMetadataState::default()),
             // The log dir was just formatted. Its bootstrap snapshot supplies the initial voters and records.
-            Some((snapshot::FOUNDING, content)) if self.log.log_end_offset() == 0 => {
+            Some((snapshot::BOOTSTRAP_SNAPSHOT, content)) if self.log.log_end_offset() == 0 => {
                 let bootstrap_records = content.image.records();
                 Ok(RestoredMetadataState {
                     initial_voters: content.initial_voters,
@@ -57,7 +57,7 @@ impl MetadataLog {
                 })
             }
             // The snapshot from formatting the log dir may still exist.
-            None | Some((snapshot::FOUNDING, _)) if self.begins_with_voters()? => {
+            None | Some((snapshot::BOOTSTRAP_SNAPSHOT, _)) if self.begins_with_voters()? => {
                 self.scan(0)?;
                 Ok(RestoredMetadataState::default())
             }
