@@ -39,9 +39,8 @@ impl MetadataImage {
                     excluded.insert(topic.topic_id);
                     continue;
                 }
-                // Resource type 2 is a topic.
                 MetadataRecord::Config(config)
-                    if config.resource_type == 2
+                    if config.resource_type == ResourceType::Topic as i8
                         && self.topic(&config.resource_name).is_some_and(|topic| excluded.contains(&topic.id)) =>
                 {
                     continue;

@@ -210,8 +210,8 @@ impl<'a> PartitionChangeBuilder<'a> {
         let isr = staying(&self.isr);
         let added = staying(&self.adding);
 
-        let awaited = if added.len() < self.removing.len() { &replicas } else { &added };
-        if !isr.is_empty() && awaited.iter().all(|node| isr.contains(node)) {
+        let must_be_in_sync = if added.len() < self.removing.len() { &replicas } else { &added };
+        if !isr.is_empty() && must_be_in_sync.iter().all(|node| isr.contains(node)) {
             self.replicas = replicas;
             self.isr = isr;
             self.adding.clear();
@@ -231,9 +231,10 @@ impl<'a> PartitionChangeBuilder<'a> {
 
         // The high watermark cannot advance while the ISR is below its minimum, so replicas that leave it keep every
         // committed record (KIP-966), unless they lost data in an unclean shutdown.
-        let lost = if self.may_have_lost_records { self.departing_broker } else { None };
+        let broker_with_loss = if self.may_have_lost_records { self.departing_broker } else { None };
         let mut eligible: Vec<NodeId> = self.previous.isr.iter().chain(&self.previous.eligible).copied().collect();
-        eligible.retain(|node| self.replicas.contains(node) && !self.isr.contains(node) && Some(*node) != lost);
+        eligible
+            .retain(|node| self.replicas.contains(node) && !self.isr.contains(node) && Some(*node) != broker_with_loss);
         eligible.sort_unstable();
         eligible.dedup();
         self.eligible = eligible;
@@ -255,11 +256,11 @@ impl<'a> PartitionChangeBuilder<'a> {
             return ElectionResult { leader: *leader, may_lack_records: false };
         }
 
-        let is_unknown = self.isr.is_empty() && self.eligible.is_empty();
-        let may_elect_last_leader = elr_enabled && is_unknown && self.allows_unclean_election;
+        let has_no_safe_replica = self.isr.is_empty() && self.eligible.is_empty();
+        let may_elect_last_leader = elr_enabled && has_no_safe_replica && self.allows_unclean_election;
         let last_leaders: &[NodeId] = if may_elect_last_leader { &self.previous.last_known_eligible } else { &[] };
         // A sole replica can be elected without comparing logs.
-        let may_elect_any = self.allows_unclean_election || is_unknown && self.replicas.len() == 1;
+        let may_elect_any = self.allows_unclean_election || has_no_safe_replica && self.replicas.len() == 1;
         let any_replica: &[NodeId] = if may_elect_any { &self.replicas } else { &[] };
 
         let mut candidates = self.longest_log_replica.iter().chain(last_leaders).chain(any_replica);

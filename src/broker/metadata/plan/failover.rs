@@ -81,8 +81,8 @@ pub(super) fn leave_isrs_after_data_loss(
     emptied: bool,
 ) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |partition: &PartitionImage| {
-        let is_last = emptied && partition.last_known_eligible.contains(&id);
-        partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
+        let was_last_leader = emptied && partition.last_known_eligible.contains(&id);
+        partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || was_last_leader
     };
     each_change(image, is_affected, move |change| {
         change.departing_broker = Some(id);

@@ -24,15 +24,15 @@ pub(super) fn place(brokers: &[(NodeId, Option<&str>)], start: usize, count: usi
 /// Chooses `factor` replicas for the partition at position `turn` in the round-robin order, leader first. The followers
 /// shift with each pass over the brokers, so that a failed leader's load is spread out.
 fn replicas(brokers: &[(NodeId, Option<&str>)], racks: usize, turn: usize, factor: usize) -> Vec<NodeId> {
-    let size = brokers.len();
+    let broker_count = brokers.len();
     let first = turn % brokers.len();
     let round = turn / brokers.len();
     let mut chosen = vec![brokers[first]];
 
     // The first pass picks one broker from each other rack, and the second pass fills the remaining slots.
-    let followers = (0..2 * size).map(|step| match size {
+    let followers = (0..2 * broker_count).map(|step| match broker_count {
         1 => brokers[first],
-        _ => brokers[(first + 1 + (round + step) % (size - 1)) % size],
+        _ => brokers[(first + 1 + (round + step) % (broker_count - 1)) % broker_count],
     });
     for follower in followers {
         if chosen.len() >= factor {

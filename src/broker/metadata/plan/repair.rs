@@ -118,6 +118,8 @@ impl CorruptReplicaReports {
         change.isr = without(&partition.isr);
         change.eligible_leader_replicas = without(&partition.eligible);
 
+        // Approve the replacement only for a leader epoch in which the old replica can no longer fetch, so that an
+        // earlier fetch cannot add it to the ISR again.
         let has_left = change.isr.is_none() && change.eligible_leader_replicas.is_none();
         if has_left && partition.leader_epoch > report.max_fetch_epoch {
             return Some((ReplicaRepairAction::Replace(partition.leader_epoch), None));

@@ -70,6 +70,7 @@ pub fn alter_scram(
     (results, records)
 }
 
+/// Validates a change, and returns the record that sets the credential, or deletes it if there is no new one.
 fn record(image: &MetadataImage, change: ScramCredentialChange) -> Result<MetadataRecord, ApiError> {
     let unacceptable = |message: &str| ApiError::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, message);
     let ScramCredentialChange { user, mechanism, new } = change;
