@@ -118,19 +118,19 @@ impl ObjectStoreFs {
     /// [`BucketError`].
     pub fn read(options: BucketOptions) -> Result<Option<ReadOnlyObjectStoreFs>, BucketError> {
         let bucket = ObjectStoreFs::new(options)?;
-        let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state(READER_TIMEOUT))? {
+        let (manifest, note) = match bucket.shared.run_step(bucket.shared.clone().read_state(READER_TIMEOUT))? {
             JournalReadOutcome::Absent => return Ok(None),
-            JournalReadOutcome::Certain(table) => (table, None),
-            JournalReadOutcome::Uncertain(table, WriterEpochOwner { host, time }) => {
+            JournalReadOutcome::Certain(manifest) => (manifest, None),
+            JournalReadOutcome::Uncertain(manifest, WriterEpochOwner { host, time }) => {
                 let note = format!(
                     "a broker on host {host} started a takeover at {time} and has not finished: it may drop the \
                      newest records, if they were not acknowledged"
                 );
-                (table, Some(note))
+                (manifest, Some(note))
             }
         };
 
-        bucket.shared.install_manifest(table);
+        bucket.shared.install_manifest(manifest);
         bucket.finish_startup();
         Ok(Some((bucket, note)))
     }
@@ -150,11 +150,11 @@ impl ObjectStoreFs {
             }
         })?;
 
-        let (JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _)) = reading else {
+        let (JournalReadOutcome::Certain(manifest) | JournalReadOutcome::Uncertain(manifest, _)) = reading else {
             return Ok(None);
         };
 
-        bucket.shared.install_manifest(table);
+        bucket.shared.install_manifest(manifest);
         Ok(Some(bucket))
     }
 

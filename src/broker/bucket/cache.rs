@@ -133,7 +133,7 @@ pub(crate) struct CachedInode {
     /// The file's length as of the last confirmed round.
     pub(crate) stored_len: AtomicU64,
     pub(crate) modified: AtomicI64,
-    pub(crate) has_stored_name: AtomicBool,
+    pub(crate) has_uploadable_name: AtomicBool,
     /// Whether the file's existing bytes have been added to the upload backlog.
     pub(crate) is_counted: AtomicBool,
     /// Whether a local copy exists or is about to be prefetched.
@@ -156,7 +156,7 @@ impl CachedInode {
             len: 0.into(),
             stored_len: 0.into(),
             modified: modified.into(),
-            has_stored_name: false.into(),
+            has_uploadable_name: false.into(),
             is_counted: false.into(),
             is_cached: false.into(),
             was_used: false.into(),
@@ -171,7 +171,7 @@ impl CachedInode {
         let inode = CachedInode::empty(id, file.modified);
         inode.len.store(file.len, Relaxed);
         inode.stored_len.store(file.len, Relaxed);
-        inode.has_stored_name.store(true, Relaxed);
+        inode.has_uploadable_name.store(true, Relaxed);
         inode.is_counted.store(true, Relaxed);
         inode
     }
@@ -189,7 +189,7 @@ impl CachedInode {
     }
 
     /// Returns whether the whole file has been uploaded.
-    pub(crate) fn is_stored(&self) -> bool {
+    pub(crate) fn is_fully_uploaded(&self) -> bool {
         self.stored_len.load(Relaxed) == self.len()
     }
 

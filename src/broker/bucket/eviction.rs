@@ -68,7 +68,7 @@ impl ObjectStoreFsState {
             budget = remaining;
 
             // Smaller files are stored inline in the manifest, so they need no download.
-            if inode.len() >= LIMITS.resting_tail && !inode.is_cached.swap(true, Relaxed) {
+            if inode.len() >= LIMITS.min_idle_tail_bytes && !inode.is_cached.swap(true, Relaxed) {
                 let shared = self.clone();
                 let inode = inode.clone();
                 let other = other.clone();
@@ -110,11 +110,11 @@ impl ObjectStoreFsState {
         // Files in active use may exceed the configured cache size, so that they are not downloaded repeatedly. They
         // are evicted only to stay within the disk limit.
         let recent_since = self.clock.monotonic().saturating_sub(IN_USE_WINDOW).as_micros() as u64;
-        let mut in_use: HashMap<(&str, &str), usize> = HashMap::new();
+        let mut busy_counts: HashMap<(&str, &str), usize> = HashMap::new();
         let mut idle = Vec::new();
         let mut busy = Vec::new();
         for (used_at, name, inode) in cached.iter().rev() {
-            let count = in_use.entry(dir_and_suffix(name)).or_default();
+            let count = busy_counts.entry(dir_and_suffix(name)).or_default();
             if *used_at >= recent_since && inode.was_used.load(Relaxed) && *count < MAX_FILES_IN_USE {
                 *count += 1;
                 busy.push((inode, *used_at));
@@ -142,12 +142,12 @@ impl ObjectStoreFsState {
     pub(crate) fn evict_file(&self, inode: &CachedInode) -> io::Result<()> {
         // A write holds this lock until it has updated the file's length.
         let Some(mut slot) = inode.local_copy.try_lock() else { return Ok(()) };
-        if !inode.has_stored_name.load(Relaxed) {
+        if !inode.has_uploadable_name.load(Relaxed) {
             return Ok(());
         }
         let Some(copy) = slot.as_mut() else { return Ok(()) };
 
-        if inode.is_stored() {
+        if inode.is_fully_uploaded() {
             *slot = None;
             inode.is_cached.store(false, Relaxed);
             inode.was_used.store(false, Relaxed);

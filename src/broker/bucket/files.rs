@@ -28,7 +28,7 @@ pub(crate) enum DataDirEntry {
 }
 
 /// Returns whether a file with this name is uploaded. Machine-specific and temporary files are not.
-pub(crate) fn is_stored(name: &str) -> bool {
+pub(crate) fn is_uploadable(name: &str) -> bool {
     let file = name.rsplit('/').next().unwrap_or(name);
     let is_local = [LOCK, RECOVERY_POINT].contains(&file)
         || file.ends_with(".tmp")
@@ -56,19 +56,19 @@ pub(crate) struct DataDirInodeTable {
 
 impl DataDirInodeTable {
     /// Builds the inode table from a manifest. No file is cached yet.
-    pub(crate) fn from_manifest(table: &DataDirManifest, wake: Arc<Notify>) -> DataDirInodeTable {
+    pub(crate) fn from_manifest(stored: &DataDirManifest, wake: Arc<Notify>) -> DataDirInodeTable {
         let to_entry = |entry: &DataDirManifestEntry| match entry {
             DataDirManifestEntry::Directory => Some(DataDirEntry::Directory),
             DataDirManifestEntry::File(id) => {
-                table.files.get(id).map(|file| DataDirEntry::File(CachedInode::uploaded(*id, file)))
+                stored.files.get(id).map(|file| DataDirEntry::File(CachedInode::uploaded(*id, file)))
             }
         };
 
         DataDirInodeTable {
-            names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), to_entry(entry)?))).collect(),
+            names: stored.names.iter().filter_map(|(name, entry)| Some((name.clone(), to_entry(entry)?))).collect(),
             changed_names: BTreeSet::new(),
             grown_files: BTreeMap::new(),
-            last_id: table.files.keys().max().copied().unwrap_or(0),
+            last_id: stored.files.keys().max().copied().unwrap_or(0),
             pending: PendingUploadChanges::default(),
             started_rounds: 0,
             bytes_in_round: 0,
@@ -112,8 +112,8 @@ impl DataDirInodeTable {
         let replaced = self.remove(name, now);
         match &node {
             DataDirEntry::Directory => self.record_name_change(name, 0, now),
-            DataDirEntry::File(inode) if is_stored(name) => {
-                inode.has_stored_name.store(true, Relaxed);
+            DataDirEntry::File(inode) if is_uploadable(name) => {
+                inode.has_uploadable_name.store(true, Relaxed);
                 // A file's existing bytes join the upload backlog once, when it first gets a name that is uploaded.
                 // Later growth is counted by `record_write`.
                 let bytes = if inode.is_counted.swap(true, Relaxed) { 0 } else { inode.len() };
@@ -130,7 +130,7 @@ impl DataDirInodeTable {
         let node = self.names.remove(name)?;
         let was_stored = match &node {
             DataDirEntry::Directory => true,
-            DataDirEntry::File(inode) => inode.has_stored_name.swap(false, Relaxed),
+            DataDirEntry::File(inode) => inode.has_uploadable_name.swap(false, Relaxed),
         };
         if was_stored {
             self.record_name_change(name, 0, now);
@@ -150,7 +150,7 @@ impl DataDirInodeTable {
     pub(crate) fn record_write(&mut self, inode: &Arc<CachedInode>, len: u64, modified: Timestamp, now: Duration) {
         let before = inode.len.swap(len, Relaxed);
         inode.modified.store(modified, Relaxed);
-        if inode.has_stored_name.load(Relaxed) {
+        if inode.has_uploadable_name.load(Relaxed) {
             self.grown_files.entry(inode.id()).or_insert_with(|| inode.clone());
             self.record_change(len.saturating_sub(before), now);
         }
@@ -197,13 +197,13 @@ impl DataDirInodeTable {
     /// Starts a round. Returns the changes since the last round, and the inodes of the changed files.
     pub(crate) fn begin_round(&mut self) -> (DataDirChangeSet, BTreeMap<FileId, Arc<CachedInode>>) {
         let mut inodes = std::mem::take(&mut self.grown_files);
-        inodes.retain(|_, inode| inode.has_stored_name.load(Relaxed));
+        inodes.retain(|_, inode| inode.has_uploadable_name.load(Relaxed));
 
         let mut names = Vec::with_capacity(self.changed_names.len());
         for name in std::mem::take(&mut self.changed_names) {
             let entry = match self.names.get(&name) {
                 Some(DataDirEntry::Directory) => Some(DataDirManifestEntry::Directory),
-                Some(DataDirEntry::File(inode)) if is_stored(&name) => {
+                Some(DataDirEntry::File(inode)) if is_uploadable(&name) => {
                     inodes.insert(inode.id(), inode.clone());
                     Some(DataDirManifestEntry::File(inode.id()))
                 }

@@ -73,6 +73,7 @@ pub(crate) fn encode(name: JournalObjectName, is_closed: bool, changes: &[DataDi
     out.into()
 }
 
+/// Encodes an edit as a one-byte type tag followed by its fields.
 fn put_change(out: &mut Vec<u8>, change: &DataDirManifestEdit) {
     match change {
         DataDirManifestEdit::Name(name, None) => {

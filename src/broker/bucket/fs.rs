@@ -17,7 +17,7 @@ use strandline_log::fs::{
 
 use crate::bucket::{ObjectStoreFs, ObjectStoreFsState};
 use crate::cache::CachedInode;
-use crate::files::{DataDirEntry, is_stored};
+use crate::files::{DataDirEntry, is_uploadable};
 
 /// The size limit for comparing a renamed file with the file that it replaces.
 const MAX_COMPARED: u64 = 4 << 20;
@@ -56,7 +56,7 @@ impl ObjectStoreFs {
     fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
         let shared = &self.shared;
         // Replacing an uploaded file with an identical temporary file only needs to remove the temporary file.
-        let changes_nothing = !is_stored(from) && is_stored(to) && self.has_same_bytes(from, to);
+        let changes_nothing = !is_uploadable(from) && is_uploadable(to) && self.has_same_bytes(from, to);
 
         let now = shared.clock.monotonic();
         let mut files = shared.files.lock();
@@ -68,7 +68,7 @@ impl ObjectStoreFs {
             }
             (Some(DataDirEntry::Directory), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
             // The file may have no local copy, and the rename would delete its only copy from the store.
-            (Some(DataDirEntry::File(_)), _) if is_stored(from) && !is_stored(to) => {
+            (Some(DataDirEntry::File(_)), _) if is_uploadable(from) && !is_uploadable(to) => {
                 return Err(io::ErrorKind::Unsupported.into());
             }
             _ => {}
@@ -271,7 +271,8 @@ impl ObjectStoreFsState {
         position: u64,
         buffer: &mut [u8],
     ) -> io::Result<usize> {
-        let (start, file) = self.with_copy(inode, name, position, |copy| Ok((copy.start, copy.file()?.clone())))?;
+        let (start, file) =
+            self.with_local_copy(inode, name, position, |copy| Ok((copy.start, copy.file()?.clone())))?;
         file.read_at(position - start, buffer)
     }
 }
@@ -319,19 +320,19 @@ impl BucketFile {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
 
-        let has_stored_name = inode.has_stored_name.load(Relaxed);
+        let has_uploadable_name = inode.has_uploadable_name.load(Relaxed);
         // Throttle compaction and restores, which write new files at disk speed. Producers are already throttled by
         // waiting for their rounds.
-        if has_stored_name && self.mode == OpenMode::Fresh {
+        if has_uploadable_name && self.mode == OpenMode::Fresh {
             shared.wait_for_space()?;
         }
 
-        let rewrites = has_stored_name && position < inode.len();
-        // An upload round assumes that files only grow, so no round may run while existing bytes are overwritten.
+        let rewrites = has_uploadable_name && position < inode.len();
+        // An upload round must not see the bytes that it has captured change, so no round may run during an overwrite.
         let _round_guard = if rewrites { Some(shared.block_on(shared.round_lock.clone().lock_owned())?) } else { None };
         // A rewritten file is uploaded again from its first byte.
         let from = if position < inode.len() { 0 } else { position };
-        shared.with_copy(inode, name, from, |copy| {
+        shared.with_local_copy(inode, name, from, |copy| {
             let local_position = position - copy.start;
             let written = write(copy.file()?.as_ref(), local_position);
             let len = if written.is_ok() { len(inode.len()) } else { inode.len() };
@@ -398,7 +399,7 @@ impl BucketMappedFile {
         let OpenFileHandle { shared, inode, name } = &self.handle;
         // An empty slice at the end of the file still needs a non-empty map.
         let from = position.min(self.len.saturating_sub(1));
-        shared.with_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))
+        shared.with_local_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))
     }
 }
 

@@ -20,7 +20,7 @@ const CONCURRENT_CHUNKS: usize = 32;
 
 impl ObjectStoreFsState {
     /// Runs `work` on a copy of the file `name` that starts at or before position `from`.
-    pub(crate) fn with_copy<T>(
+    pub(crate) fn with_local_copy<T>(
         self: &Arc<Self>,
         inode: &CachedInode,
         name: &str,
@@ -49,7 +49,7 @@ impl ObjectStoreFsState {
     ) -> io::Result<&'a mut DiskCacheFile> {
         if let Some(Err(error)) = slot.as_mut().map(DiskCacheFile::file) {
             // Some systems remove old files from the temporary directory.
-            if error.kind() != io::ErrorKind::NotFound || !inode.is_stored() {
+            if error.kind() != io::ErrorKind::NotFound || !inode.is_fully_uploaded() {
                 return Err(error);
             }
             *slot = None;
@@ -162,8 +162,8 @@ impl ObjectStoreFsState {
             return Ok(false);
         }
         match self.clone().read_state(READER_TIMEOUT).await? {
-            JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _) => {
-                Ok(live.insert(table.chunks()).contains(&chunk.name))
+            JournalReadOutcome::Certain(latest) | JournalReadOutcome::Uncertain(latest, _) => {
+                Ok(live.insert(latest.chunks()).contains(&chunk.name))
             }
             JournalReadOutcome::Absent => Err(BucketErrorKind::Failed("it was deleted during the read".to_owned())),
         }

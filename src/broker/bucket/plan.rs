@@ -20,7 +20,7 @@ pub(crate) struct UploadRoundLimits {
     /// A checkpoint moves a file's tail into a chunk if the tail is at least this large.
     pub(crate) min_tail_bytes: u64,
     /// Replaces `min_tail_bytes` for files that have not grown since the last checkpoint.
-    pub(crate) resting_tail: u64,
+    pub(crate) min_idle_tail_bytes: u64,
     /// The number of journal objects after which the next round writes a checkpoint.
     pub(crate) journal_objects: usize,
     /// A round writes a checkpoint if the file data journaled since the last checkpoint would reach this size.
@@ -31,7 +31,7 @@ pub(crate) const LIMITS: UploadRoundLimits = UploadRoundLimits {
     max_chunk_bytes: 8 << 20,
     min_chunk_growth: 1 << 20,
     min_tail_bytes: 128 << 10,
-    resting_tail: 1 << 10,
+    min_idle_tail_bytes: 1 << 10,
     journal_objects: 256,
     journal_bytes: 32 << 20,
 };
@@ -72,7 +72,7 @@ impl FileRangeToUpload {
 
 /// Returns the ranges that a round uploads. Each file's ranges are in ascending order.
 pub(crate) fn ranges_to_upload(
-    table: &DataDirManifest,
+    manifest: &DataDirManifest,
     change_set: &DataDirChangeSet,
     is_checkpoint: bool,
     limits: &UploadRoundLimits,
@@ -80,7 +80,7 @@ pub(crate) fn ranges_to_upload(
     let mut pieces = Vec::new();
     let mut grown = BTreeSet::new();
     for file in &change_set.files {
-        let stored = table.files.get(&file.id);
+        let stored = manifest.files.get(&file.id);
         if stored.is_some_and(|stored| stored.len == file.len) {
             continue;
         }
@@ -102,9 +102,9 @@ pub(crate) fn ranges_to_upload(
 
     // A checkpoint repeats every inline tail, so also move the large tails of unchanged files into chunks.
     if is_checkpoint {
-        let removed = table.removed_by(change_set.names.iter().map(|(name, entry)| (name, *entry)));
-        for (id, file) in &table.files {
-            let min_tail = if file.has_grown { limits.min_tail_bytes } else { limits.resting_tail };
+        let removed = manifest.removed_by(change_set.names.iter().map(|(name, entry)| (name, *entry)));
+        for (id, file) in &manifest.files {
+            let min_tail = if file.has_grown { limits.min_tail_bytes } else { limits.min_idle_tail_bytes };
             if file.len - file.chunked_len >= min_tail && !grown.contains(id) && !removed.contains(id) {
                 let upload = FilePendingUpload { id: *id, len: file.len, modified: file.modified };
                 pieces.extend(chunks(upload, file.chunked_len, limits));

@@ -63,8 +63,8 @@ impl ObjectStoreFsState {
         garbage: mpsc::UnboundedSender<Vec<ObjectName>>,
     ) -> Result<(), BucketErrorKind> {
         loop {
-            self.until_due(&scheduler).await;
-            let running = self.round_lock.lock().await;
+            self.wait_until_due(&scheduler).await;
+            let round_guard = self.round_lock.lock().await;
 
             // The hook may miss any append after this point, so such an append's request must stay pending for the next
             // round.
@@ -99,7 +99,7 @@ impl ObjectStoreFsState {
                 let confirmed_bytes = std::mem::take(&mut files.bytes_in_round);
                 files.pending.record_confirmed_round(confirmed_bytes, self.clock.monotonic());
             }
-            drop(running);
+            drop(round_guard);
 
             self.progress.send_modify(|progress| progress.confirmed_round = number);
             if is_last {
@@ -119,7 +119,7 @@ impl ObjectStoreFsState {
         }
     }
 
-    async fn until_due(&self, scheduler: &UploadScheduler) {
+    async fn wait_until_due(&self, scheduler: &UploadScheduler) {
         loop {
             let due = {
                 let files = self.files.lock();

@@ -31,7 +31,7 @@ const LIMITS: UploadRoundLimits = UploadRoundLimits {
     max_chunk_bytes: 16,
     min_chunk_growth: 12,
     min_tail_bytes: 10,
-    resting_tail: 4,
+    min_idle_tail_bytes: 4,
     journal_objects: 3,
     journal_bytes: 40,
 };
