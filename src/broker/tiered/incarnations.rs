@@ -303,7 +303,7 @@ impl RemoteSegmentStore {
         if let Some((number, mut state)) = self.newest_state(name).await?.filter(|(_, state)| !state.is_deleted()) {
             state.mark_deleted();
             if !self.create_state(name, number + 1, &state).await? {
-                // Another writer got there first, so request another pass.
+                // The state changed concurrently, so request another pass.
                 return Ok(1);
             }
         }

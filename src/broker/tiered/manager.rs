@@ -299,6 +299,8 @@ impl RemoteLogManager {
             return None;
         }
 
+        // Delay the upload until the segment is old enough or has enough data after it. The lags default to local
+        // retention.
         let lag_bytes = tiering.copy_lag_bytes.or(tiering.local_bytes);
         let lag_ms = tiering.copy_lag_ms.or(tiering.local_ms);
         if lag_bytes.is_none() && lag_ms.is_none() {

@@ -86,6 +86,8 @@ impl RemoteLog<'_> {
         Ok(None)
     }
 
+    /// Reads up to `max_bytes` of batches, starting with the one that contains `offset`. With `min_one`, the first
+    /// batch is returned even if it is larger. Returns `None` if the segment has no such batch.
     async fn read_segment(
         &self,
         segment: &RemoteSegment,
@@ -203,10 +205,12 @@ impl RemoteLog<'_> {
         let may_match = |segment: &&RemoteSegment| segment.max_timestamp >= timestamp && segment.end > start;
         for segment in self.state.segments.iter().filter(may_match) {
             let tail = self.reader.tail(segment).await?;
+            let at_least_one_batch = true;
             let mut offset = tail.offset_before(timestamp).max(segment.start).max(start);
 
             while offset < segment.end
-                && let Some(bytes) = self.read_segment(segment, offset, TIME_SEARCH_READ_BYTES, true).await?
+                && let Some(bytes) =
+                    self.read_segment(segment, offset, TIME_SEARCH_READ_BYTES, at_least_one_batch).await?
             {
                 let from = offset;
                 for batch in batches(&bytes).map_while(Result::ok) {

@@ -370,19 +370,19 @@ impl RemoteTopicCatalog {
         incarnations: &[TopicIncarnation],
     ) -> Result<Vec<String>, RemoteTopicLookupError> {
         let cluster_id = &incarnation.name.cluster_id;
-        let mut later = incarnation;
+        let mut descendant = incarnation;
         let mut shared_ends = BTreeMap::new();
         let mut notes = Vec::new();
 
         // Bound the loop, because a corrupt store may contain a cycle.
         for _ in 0..incarnations.len() {
-            let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(later)) else { break };
-            for (index, (_, state)) in &later.states {
+            let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(descendant)) else { break };
+            for (index, (_, state)) in &descendant.states {
                 if let Some(end) = state.ancestor().and_then(|ancestor| ancestor.end) {
                     shared_ends.entry(*index).and_modify(|known: &mut Offset| *known = end.min(*known)).or_insert(end);
                 }
             }
-            later = origin;
+            descendant = origin;
 
             let origin_id = &origin.name.cluster_id;
             if origin_id == cluster_id {
