@@ -208,11 +208,11 @@ fn push_typed_groups(
 
         let mut is_good = vec![true; rows.len()];
         let mut overflowed = Vec::new();
-        for bad in finished.bad_values {
-            is_good[bad.row] = false;
-            match bad.reason.to_string() {
-                reason if reason == OVERFLOW => overflowed.push(rows[bad.row]),
-                reason => groups.push(Group::Bad(rows[bad.row], reason)),
+        for bad_value in finished.bad_values {
+            is_good[bad_value.row] = false;
+            match bad_value.reason.to_string() {
+                reason if reason == OVERFLOW => overflowed.push(rows[bad_value.row]),
+                reason => groups.push(Group::Bad(rows[bad_value.row], reason)),
             }
         }
 

@@ -183,7 +183,7 @@ impl SchemaBuilder {
             if self.plans.is_empty() {
                 let indexes = schema.message_indexes.clone();
                 let parsed = schema.parsed.clone();
-                self.plan(PLAIN_KEY, &indexes, RegisteredSchema { id: 0, parsed });
+                self.find_or_compile_plan(PLAIN_KEY, &indexes, RegisteredSchema { id: 0, parsed });
             }
             let read = data.and_then(|data| self.read_cells(0, data));
             return read.map_err(|reason| plain::explained(value, reason, form == ColumnForm::Key));
@@ -202,7 +202,7 @@ impl SchemaBuilder {
             }
             Err(reason) => return Err(format!("{reason}. {PLAIN_ADVICE}")),
         };
-        let (index, data) = match self.last_plan(key, framed)? {
+        let (index, data) = match self.reuse_last_plan(key, framed)? {
             Some(known) => known,
             None => {
                 let schema = self.schema(&key)?;
@@ -210,15 +210,15 @@ impl SchemaBuilder {
                     ParsedSchema::Protobuf(_) => framed.message()?,
                     _ => (&[][..], framed.data),
                 };
-                (self.plan(key, indexes, schema), data)
+                (self.find_or_compile_plan(key, indexes, schema), data)
             }
         };
         self.last_plan_index = Some(index);
         let plan = &mut self.plans[index];
         let read = plan.read.as_ref().map_err(Clone::clone)?;
-        if let Read::Json(how) = read {
+        if let Read::Json(conversion) = read {
             // Fast path: decode the JSON directly if it needs no rewriting or checks.
-            if let (AsJson::Value(preparer), Part::Json(json)) = (how, &mut self.part)
+            if let (AsJson::Value(preparer), Part::Json(json)) = (conversion, &mut self.part)
                 && preparer.keeps_plain()
                 && self.byte_columns.is_empty()
                 && json.push_plain(framed.data)
@@ -226,7 +226,7 @@ impl SchemaBuilder {
                 self.rows += 1;
                 return Ok(());
             }
-            let object = how.object(&plan.schema, framed, &mut self.changes)?;
+            let object = conversion.object(&plan.schema, framed, &mut self.changes)?;
             return self.read_json(object.as_deref(), Some(index));
         }
         self.read_cells(index, data)
@@ -243,7 +243,7 @@ impl SchemaBuilder {
         let read = plan.read.as_ref().map_err(Clone::clone)?;
         let row = self.rows - self.rows_before_part;
         match read.decode(&plan.schema, data, cells, row) {
-            Ok(grown) => self.cell_bytes += grown,
+            Ok(added_bytes) => self.cell_bytes += added_bytes,
             Err(reason) => {
                 // Discard the partially decoded row.
                 for cells in cells.iter_mut() {
@@ -260,7 +260,7 @@ impl SchemaBuilder {
 
     /// Returns the previous value's plan index and this value's payload, if both values use the same schema.
     #[inline]
-    fn last_plan<'a>(
+    fn reuse_last_plan<'a>(
         &self,
         key: SchemaKey,
         framed: FramedPayload<'a>,
@@ -319,7 +319,7 @@ impl SchemaBuilder {
 
     /// Returns the index of the decoding plan for a schema and its Protobuf message `indexes`, compiling it on first
     /// use.
-    fn plan(&mut self, key: SchemaKey, indexes: &[u8], schema: RegisteredSchema) -> usize {
+    fn find_or_compile_plan(&mut self, key: SchemaKey, indexes: &[u8], schema: RegisteredSchema) -> usize {
         if let Some(index) = self.by_key.get(&(key, indexes.to_vec())) {
             return *index;
         }
@@ -414,7 +414,7 @@ impl SchemaBuilder {
                     if let MismatchReason::Field(misfit) = &bad.reason {
                         // A field that no schema declares may have had its type inferred from other records.
                         self.needs_wider_types |= !misfit.is_unreadable;
-                        self.overflows.extend(self.overflow_of(misfit));
+                        self.overflows.extend(self.overflowed_column_path(misfit));
                     }
                     let reason = MismatchReason::Value(bad.reason.to_string());
                     self.bad_values.push(BadValue { row: first_row + bad.row, bytes: bad.bytes, reason });
@@ -440,7 +440,7 @@ impl SchemaBuilder {
 
     /// Returns the path of a JSON field's column, if the value is valid under its schema but overflows the column's
     /// type.
-    fn overflow_of(&self, misfit: &TypeMismatch) -> Option<Path> {
+    fn overflowed_column_path(&self, misfit: &TypeMismatch) -> Option<Path> {
         if misfit.is_unreadable {
             return None;
         }

@@ -182,19 +182,20 @@ pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType 
 /// another fix.
 pub fn declaration(columns: &[Field], format: SchemaType) -> String {
     fn fields(all: &mut dyn Iterator<Item = &Field>, is_protobuf: bool) -> String {
-        let field =
-            |column: &Field| format!("{:?}: {}", column.name(), spelled(&merged(column.data_type()), is_protobuf));
+        let field = |column: &Field| {
+            format!("{:?}: {}", column.name(), pyarrow_expression(&merged(column.data_type()), is_protobuf))
+        };
         format!("{{{}}}", all.map(field).collect::<Vec<_>>().join(", "))
     }
 
     /// Returns the `pyarrow` expression that constructs `kind`, such as `pa.list_(pa.int64())`.
-    fn spelled(kind: &DataType, is_protobuf: bool) -> String {
+    fn pyarrow_expression(kind: &DataType, is_protobuf: bool) -> String {
         use DataType::*;
         let unit = |unit: &TimeUnit| format!("{:?}", unit.to_string().replace('µ', "u"));
         let (name, arguments) = match &flat(kind) {
             Boolean => ("bool_".to_owned(), String::new()),
             Struct(children) => ("struct".to_owned(), fields(&mut children.iter().map(AsRef::as_ref), is_protobuf)),
-            List(item) => ("list_".to_owned(), spelled(item.data_type(), is_protobuf)),
+            List(item) => ("list_".to_owned(), pyarrow_expression(item.data_type(), is_protobuf)),
             Date32 | Date64 if is_protobuf => ("timestamp".to_owned(), "\"us\", \"UTC\"".to_owned()),
             Timestamp(time_unit, zone) => {
                 ("timestamp".to_owned(), unit(time_unit) + if zone.is_some() { ", \"UTC\"" } else { "" })
@@ -210,9 +211,10 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
             }
             kind if kind.is_binary() => ("binary".to_owned(), String::new()),
             kind => match pair_of(kind) {
-                Some((key, value)) => {
-                    ("map_".to_owned(), format!("{}, {}", spelled(key, is_protobuf), spelled(value, is_protobuf)))
-                }
+                Some((key, value)) => (
+                    "map_".to_owned(),
+                    format!("{}, {}", pyarrow_expression(key, is_protobuf), pyarrow_expression(value, is_protobuf)),
+                ),
                 None => ("string".to_owned(), String::new()),
             },
         };

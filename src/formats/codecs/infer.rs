@@ -59,22 +59,13 @@ pub struct Sample<'a> {
 impl<'a> Sample<'a> {
     /// Creates an empty sample.
     pub fn new(schemas: &'a Arc<ValueSchemas>) -> Sample<'a> {
-        let mut found = BTreeMap::new();
+        let mut seen_schemas = BTreeMap::new();
         if let Some(plain) = schemas.plain() {
             let message = BTreeMap::from([(plain.message_indexes.clone(), (plain.parsed.clone(), None))]);
-            found.insert(PLAIN_KEY, (Some(plain.parsed.clone()), message));
+            seen_schemas.insert(PLAIN_KEY, (Some(plain.parsed.clone()), message));
         }
         let (objects, changes, marks) = Default::default();
-        Sample {
-            schemas,
-            latest: None,
-            seen_schemas: found,
-            objects,
-            changes,
-            marks,
-            declared: None,
-            first_error: None,
-        }
+        Sample { schemas, latest: None, seen_schemas, objects, changes, marks, declared: None, first_error: None }
     }
 
     /// Adds a record's value. `header` is the record header that may contain the schema ID.
@@ -222,22 +213,22 @@ fn has_numbers_as_times(own: &DataType, column: &DataType) -> bool {
     }
 }
 
-/// Widens `fields` until they can store every value that `each` yields. If `has_text_times` returns true, a time may
-/// have more fractional digits than its schema declares.
+/// Widens `fields` until they can store every value that `for_each_value` yields. If `has_text_times` returns true, a
+/// time may have more fractional digits than its schema declares.
 fn widen_to_fit<E: From<Error>>(
     schemas: &Arc<ValueSchemas>,
     mut fields: Fields,
     has_text_times: impl Fn(&Fields) -> bool,
-    each: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
+    for_each_value: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
 ) -> Result<Fields, E> {
     // Try finer units first, then switch to `wider` permanently. `wider` can replace nanoseconds with a coarser unit,
     // so alternating between the two might never terminate.
-    let mut refines = true;
+    let mut tries_finer_units = true;
     loop {
         let new_builder = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
         let mut builder = new_builder();
         let mut overflows = HashSet::new();
-        each(&mut |data, header| {
+        for_each_value(&mut |data, header| {
             builder.push_with(Some(data), header);
             if builder.size() >= PIECE {
                 overflows.extend(std::mem::replace(&mut builder, new_builder()).finish()?.overflows);
@@ -246,8 +237,9 @@ fn widen_to_fit<E: From<Error>>(
         })?;
         overflows.extend(builder.finish()?.overflows);
 
-        refines = refines && widened(&fields, &overflows, &finer) != fields && has_text_times(&fields);
-        match widened(&fields, &overflows, if refines { &finer } else { &wider }) {
+        tries_finer_units =
+            tries_finer_units && widened(&fields, &overflows, &finer) != fields && has_text_times(&fields);
+        match widened(&fields, &overflows, if tries_finer_units { &finer } else { &wider }) {
             wider if wider == fields => return Ok(fields),
             wider => fields = wider,
         }
@@ -265,15 +257,17 @@ impl Sample<'_> {
         Ok(self.latest.is_some() || !self.seen_schemas.is_empty() || counts_changes && self.declared.is_some())
     }
 
-    /// Returns the columns for a table of `rows` rows, with types wide enough for every value that `each` yields.
+    /// Returns the columns for a table of `rows` rows, with types wide enough for every value that `for_each_value`
+    /// yields.
     ///
     /// # Errors
-    /// Returns [`Error::Invalid`] if there are records but none has a schema, and propagates errors from `each`.
+    /// Returns [`Error::Invalid`] if there are records but none has a schema, and propagates errors from
+    /// `for_each_value`.
     pub fn finish<E: From<Error>>(
         mut self,
         topic: &str,
         rows: u64,
-        each: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
+        for_each_value: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
     ) -> Result<Schema, E> {
         let schemas = self.schemas;
         let form = self.schemas.form();
@@ -309,7 +303,7 @@ impl Sample<'_> {
         // The latest version can have a smaller ID than older versions if another subject registered it first.
         let is_latest_used =
             latest.as_ref().is_some_and(|version| self.seen_schemas.contains_key(&SchemaKey::Id(version.id)));
-        let used = versions.clone().count() + usize::from(is_latest_used);
+        let used_version_count = versions.clone().count() + usize::from(is_latest_used);
         let versions = versions.chain(latest.as_ref().map(|version| &*version.parsed));
         let json_schemas: Option<Vec<_>> =
             versions.map(|parsed| if let ParsedSchema::Json(schema) = parsed { Some(schema) } else { None }).collect();
@@ -321,9 +315,9 @@ impl Sample<'_> {
                 json_schemas.iter().flatten().map(|schema| DataType::Struct(json_schema::columns(schema)));
             json_schemas.is_some() && !declared_rows.any(|declared_row| has_numbers_as_times(&declared_row, &row))
         };
-        let fields = widen_to_fit(schemas, fields, has_text_times, each)?;
+        let fields = widen_to_fit(schemas, fields, has_text_times, for_each_value)?;
         Ok(Schema::new(match json_schemas {
-            Some(json_schemas) => self.marks.annotate(&fields, &json_schemas, used),
+            Some(json_schemas) => self.marks.annotate(&fields, &json_schemas, used_version_count),
             None => fields,
         }))
     }

@@ -184,28 +184,28 @@ impl Column {
         match (json.peek()?, &mut self.cells) {
             (b'-' | b'0'..=b'9', Cells::Integers(cells, _)) => match json.short_integer() {
                 Some(number) => cells.push(number),
-                None => return self.read_other(json, notes),
+                None => return self.read_with_conversion(json, notes),
             },
             (b'"', Cells::Texts(bytes, ends)) => {
                 let start = json.position();
                 json.text(bytes)?;
                 let text = json.since(start);
                 if !is_ascii(text) && simdutf8::basic::from_utf8(text).is_err() {
-                    return self.misfit(text, json, notes);
+                    return self.push_mismatch(text, json, notes);
                 }
                 ends.push(i32::try_from(bytes.len()).ok()?);
             }
             (b'-' | b'0'..=b'9', Cells::Doubles(cells, double, _)) => {
                 let text = json.number()?;
-                let Some(number) = double(text) else { return self.misfit(text, json, notes) };
+                let Some(number) = double(text) else { return self.push_mismatch(text, json, notes) };
                 cells.push(number);
             }
             (b'n', _) => return json.literal(b"null").and_then(|()| self.null(notes)),
             (b't', Cells::Booleans(cells)) => json.literal(b"true").map(|()| cells.append(true))?,
             (b'f', Cells::Booleans(cells)) => json.literal(b"false").map(|()| cells.append(false))?,
             (b'{', Cells::Objects(object)) => object.read(json, self.rows, notes)?,
-            (b'[', Cells::Lists(..)) | (b'{', Cells::Maps(..)) => return self.read_parts(json, notes),
-            _ => return self.read_other(json, notes),
+            (b'[', Cells::Lists(..)) | (b'{', Cells::Maps(..)) => return self.read_list_or_map(json, notes),
+            _ => return self.read_with_conversion(json, notes),
         }
 
         self.rows += 1;
@@ -214,7 +214,7 @@ impl Column {
 
     /// Reads the items of a list, or the entries of a map.
     #[inline(never)]
-    fn read_parts(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
+    fn read_list_or_map(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
         let start = json.position();
         let misfit_count = notes.mismatches.len();
         let (mut keys, items, ends, close) = match &mut self.cells {
@@ -231,7 +231,7 @@ impl Column {
         while has_more {
             if let Some(keys) = &mut keys {
                 json.before_name()?;
-                keys.read_other(json, notes)?;
+                keys.read_with_conversion(json, notes)?;
                 json.after_name()?;
             }
             items.read(json, notes)?;
@@ -242,7 +242,7 @@ impl Column {
         if matches!(self.kind, DataType::FixedSizeList(_, size) if items.rows - first_item != size as usize) {
             items.truncate(first_item);
             notes.mismatches.truncate(misfit_count);
-            return self.misfit(json.since(start), json, notes);
+            return self.push_mismatch(json.since(start), json, notes);
         }
 
         ends.push(i32::try_from(items.rows).ok()?);
@@ -252,10 +252,10 @@ impl Column {
 
     /// The slow path, for a value that needs conversion or does not match the column's type.
     #[inline(never)]
-    fn read_other(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
+    fn read_with_conversion(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
         let value = json.skip()?;
         if self.convert(value, notes).is_none() {
-            return self.misfit(value, json, notes);
+            return self.push_mismatch(value, json, notes);
         }
 
         notes.has_loose_values |= is_loose(value, &self.kind);
@@ -296,7 +296,7 @@ impl Column {
 
     /// Appends a null for a value that does not match the column's type, and records the mismatch.
     #[cold]
-    fn misfit(&mut self, value: &[u8], json: &Reader<'_>, notes: &mut Notes) -> Option<()> {
+    fn push_mismatch(&mut self, value: &[u8], json: &Reader<'_>, notes: &mut Notes) -> Option<()> {
         let is_unreadable = is_unreadable(value);
         let problem = match &self.kind {
             _ if str::from_utf8(value).is_err() => "UTF-8: pass errors='null' to skip only this field".to_owned(),
@@ -391,9 +391,9 @@ pub(crate) fn is_unreadable(value: &[u8]) -> bool {
 }
 
 impl Object {
-    /// Creates the builders for an object's `fields`. `prefix` is the object's dotted path. With `notes_others`, JSON
-    /// fields without a column are reported.
-    pub(crate) fn new(fields: &Fields, prefix: &str, rules: Rules, notes_others: bool) -> Object {
+    /// Creates the builders for an object's `fields`. `prefix` precedes their names in messages. With
+    /// `reports_unknown_fields`, JSON fields without a column are reported.
+    pub(crate) fn new(fields: &Fields, prefix: &str, rules: Rules, reports_unknown_fields: bool) -> Object {
         let columns = fields.iter().map(|field| Column::new(field, &format!("{prefix}{}", field.name()), rules));
         let has_aliases = fields.iter().any(|field| model::names(field).is_some());
         let default = |(index, field): (usize, &FieldRef)| Some((index, model::default_json(field)?.to_owned()));
@@ -408,7 +408,7 @@ impl Object {
             defaults: fields.iter().enumerate().filter_map(default).collect(),
             predicted_fields: Vec::new(),
             prefix: prefix.to_owned(),
-            reports_unknown_fields: notes_others,
+            reports_unknown_fields,
             required: (0..fields.len()).filter(|index| !fields[*index].is_nullable()).collect(),
         }
     }
@@ -419,17 +419,19 @@ impl Object {
         let start = json.position();
         json.closes(b'{')?;
 
-        let mut filled = 0;
-        let mut guess = 0;
+        let mut filled_count = 0;
+        let mut expected_index = 0;
         for position in 0.. {
             let name_start = json.position();
             // Fast path: objects usually repeat the previous object's names in order, so compare the raw bytes first.
             let column = match self.predicted_fields.get(position) {
-                Some((lead, column)) if (column.is_some() || !self.reports_unknown_fields) && json.lead(lead) => {
+                Some((name_bytes, column))
+                    if (column.is_some() || !self.reports_unknown_fields) && json.lead(name_bytes) =>
+                {
                     *column
                 }
                 _ if json.closes(b'}')? || position > 0 && !json.more(b'}')? => break,
-                _ => self.read_name(json, name_start, position, guess, notes)?,
+                _ => self.read_name(json, name_start, position, expected_index, notes)?,
             };
             let Some(Target { index, alias_rank: rank }) = column else {
                 json.skip()?;
@@ -445,16 +447,16 @@ impl Object {
                     continue;
                 }
                 discard_duplicate(column, row, start, notes);
-                filled -= 1;
+                filled_count -= 1;
             }
 
             column.alias_rank = rank;
             column.read(json, notes)?;
-            filled += 1;
-            guess = index + 1;
+            filled_count += 1;
+            expected_index = index + 1;
         }
 
-        if filled < self.columns.len() {
+        if filled_count < self.columns.len() {
             for (index, default) in &self.defaults {
                 let column = &mut self.columns[*index];
                 // A default that does not match its column's type becomes null, and is not reported as an error in the
@@ -480,16 +482,16 @@ impl Object {
         json: &mut Reader<'_>,
         name_start: usize,
         position: usize,
-        guess: usize,
+        expected_index: usize,
         notes: &mut Notes,
     ) -> Option<Option<Target>> {
         let name = json.name()?;
-        let mut column = self.find(&name, guess);
+        let mut column = self.find(&name, expected_index);
         // A name with invalid UTF-8 or a NUL byte is sanitized in its column's name, so retry with that form.
         if column.is_none() && (self.reports_unknown_fields || !name.is_ascii() || name.contains(&0)) {
             let is_utf8 = str::from_utf8(&name).is_ok();
             let name = raw::lossy(name);
-            column = self.find(column_name(&name).as_bytes(), guess);
+            column = self.find(column_name(&name).as_bytes(), expected_index);
             if column.is_some() && !is_utf8 {
                 notes.warnings.insert(format!(
                     "the name of field {}{name} is not UTF-8, and of names that look the same only the last is read: \
@@ -505,8 +507,8 @@ impl Object {
         if position == self.predicted_fields.len() && position < MAX_EXPECTED {
             self.predicted_fields.push(Default::default());
         }
-        if let Some((lead, target)) = self.predicted_fields.get_mut(position) {
-            lead.set(json.since(name_start));
+        if let Some((name_bytes, target)) = self.predicted_fields.get_mut(position) {
+            name_bytes.set(json.since(name_start));
             *target = column;
         }
         Some(column)

@@ -275,18 +275,18 @@ fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
         _ => TimeUnit::Millisecond,
     };
 
-    let is_short = kind.primitive_width()? == 4;
+    let is_32_bit = kind.primitive_width()? == 4;
     let per_second = per_second(unit);
     Some(fallible(move |row, out| {
-        let number = if is_short { data.buffer::<i32>(0)[row].into() } else { data.buffer::<i64>(0)[row] };
-        let nanos = 1_000_000_000 / per_second;
-        let parts = (number.div_euclid(per_second), (number.rem_euclid(per_second) * nanos) as u32);
+        let number = if is_32_bit { data.buffer::<i32>(0)[row].into() } else { data.buffer::<i64>(0)[row] };
+        let nanos_per_unit = 1_000_000_000 / per_second;
+        let parts = (number.div_euclid(per_second), (number.rem_euclid(per_second) * nanos_per_unit) as u32);
 
         let written = match &kind {
             DataType::Date32 => time::date(number, out),
             DataType::Time32(_) | DataType::Time64(_) => time::time_of_day(parts, style, out),
             DataType::Duration(_) => {
-                time::duration(i128::from(number) * i128::from(nanos), style, out);
+                time::duration(i128::from(number) * i128::from(nanos_per_unit), style, out);
                 Some(())
             }
             kind => time::moment(parts, matches!(kind, DataType::Timestamp(_, Some(_))), style, out),

@@ -63,21 +63,21 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     let bits = 8 * kind.primitive_width()?.min(8);
     let utc = "+00:00".parse::<Tz>().ok()?;
 
-    let (mut first, mut last) = if kind.is_unsigned_integer() {
+    let (mut min, mut max) = if kind.is_unsigned_integer() {
         (0, (1i128 << bits) - 1)
     } else {
         (-(1i128 << (bits - 1)), (1i128 << (bits - 1)) - 1)
     };
     if rules.has_schema && kind.is_temporal() {
         let range = range_of(kind);
-        first = first.max((*range.start()).into());
-        last = last.min((*range.end()).into());
+        min = min.max((*range.start()).into());
+        max = max.min((*range.end()).into());
     }
 
     let integer =
-        move |text: &[u8]| number::integer(text).filter(|value| (first..=last).contains(value)).map(i256::from_i128);
+        move |text: &[u8]| number::integer(text).filter(|value| (min..=max).contains(value)).map(i256::from_i128);
     // A temporal type that was inferred from strings rejects numbers, because their unit is unknown.
-    let since_1970 = move |text: &[u8]| {
+    let parse_epoch_number = move |text: &[u8]| {
         if rules.origin == SchemaOrigin::No || rules.has_schema { integer(text) } else { None }
     };
 
@@ -99,8 +99,8 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
                 move |text: &[u8]| i256::from_string(&NumberParts::parse(text)?.scaled(scale.into(), digits.into())?);
             Parse::new(decimal, move |text| decimal(text.as_bytes()))
         }
-        Timestamp(unit, _) => Parse::new(since_1970, move |text| moment::timestamp(text, unit, &utc)),
-        Date32 => Parse::new(since_1970, move |text| moment::days(text, &utc)),
+        Timestamp(unit, _) => Parse::new(parse_epoch_number, move |text| moment::timestamp(text, unit, &utc)),
+        Date32 => Parse::new(parse_epoch_number, move |text| moment::days(text, &utc)),
         Date64 => Parse::new(integer, move |text| moment::timestamp(text, TimeUnit::Millisecond, &utc)),
         Time32(unit) | Time64(unit) => Parse::new(integer, move |text| moment::time_of_day(text, unit)),
         Duration(unit) => Parse::new(integer, move |text| moment::duration(text, unit)),

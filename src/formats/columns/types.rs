@@ -150,19 +150,24 @@ pub type Path = Vec<usize>;
 
 /// Returns the fields with `wider` applied to the columns at these paths.
 pub fn widened(fields: &Fields, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> Fields {
-    fn at(kind: &DataType, path: &mut Path, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> DataType {
+    fn widen_at(
+        kind: &DataType,
+        path: &mut Path,
+        paths: &HashSet<Path>,
+        wider: &dyn Fn(&DataType) -> DataType,
+    ) -> DataType {
         if paths.contains(path) {
             return wider(kind);
         }
         with_children(kind, |index, child| {
             path.push(index);
-            let kind = at(child.data_type(), path, paths, wider);
+            let kind = widen_at(child.data_type(), path, paths, wider);
             path.pop();
             kind
         })
     }
     let fields = fields.iter().enumerate();
-    fields.map(|(index, field)| retyped(field, at(field.data_type(), &mut vec![index], paths, wider))).collect()
+    fields.map(|(index, field)| retyped(field, widen_at(field.data_type(), &mut vec![index], paths, wider))).collect()
 }
 
 /// Returns a map from field name to index.

@@ -58,12 +58,12 @@ impl Encoder {
     }
 }
 
-/// Builds a container file from encoded records. `mark` is the sync marker: any 16 bytes that do not occur in the
+/// Builds a container file from encoded records. `sync_marker` is any 16 bytes that do not occur in the
 /// records.
 pub(super) fn file(
     schema: &str,
     metadata: &[(&str, String)],
-    mark: [u8; 16],
+    sync_marker: [u8; 16],
     records: usize,
     content: &Encoder,
 ) -> Vec<u8> {
@@ -74,12 +74,12 @@ pub(super) fn file(
         out.text(name);
         out.text(value);
     });
-    out.0.extend_from_slice(&mark);
+    out.0.extend_from_slice(&sync_marker);
 
     if records > 0 {
         out.long(records as i64);
         out.bytes(&content.0);
-        out.0.extend_from_slice(&mark);
+        out.0.extend_from_slice(&sync_marker);
     }
     out.0
 }

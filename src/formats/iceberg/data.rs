@@ -51,7 +51,7 @@ pub struct DataWriter {
 
 impl DataWriter {
     /// Creates a writer for `schema` that produces files of about `file_bytes` bytes.
-    pub fn new(schema: Schema, by: Partitioning, file_bytes: usize) -> DataWriter {
+    pub fn new(schema: Schema, partitioning: Partitioning, file_bytes: usize) -> DataWriter {
         let mut properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::try_new(1).unwrap_or_default()))
             .set_statistics_enabled(EnabledStatistics::Chunk)
@@ -76,7 +76,7 @@ impl DataWriter {
         DataWriter {
             arrow: schema.to_arrow(),
             schema,
-            partitioning: by,
+            partitioning,
             target_file_bytes: file_bytes,
             options,
             open_files: Vec::new(),
@@ -284,10 +284,10 @@ pub fn rows_before(
     file: Bytes,
     limits: &RowLimits,
     schema: Schema,
-    by: Partitioning,
-    full: usize,
+    partitioning: Partitioning,
+    file_bytes: usize,
 ) -> Result<Vec<WrittenDataFile>, IcebergError> {
-    rewrite(vec![file], DataWriter::new(schema, by, full), |batch| {
+    rewrite(vec![file], DataWriter::new(schema, partitioning, file_bytes), |batch| {
         let partitions = batch.column_by_name("partition").and_then(|column| column.as_primitive_opt::<Int32Type>());
         let offsets = batch.column_by_name("offset").and_then(|column| column.as_primitive_opt::<Int64Type>());
         let missing = || ArrowError::SchemaError("a data file lacks the column partition or offset".to_owned());
@@ -360,14 +360,14 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
             // Parquet encodes numeric bounds the same way as Iceberg, except for decimals.
             let kind = column.column_descr().physical_type();
             let converted_type = column.column_descr().converted_type();
-            let is_plain = match kind {
+            let has_iceberg_encoding = match kind {
                 Physical::INT32 | Physical::INT64 | Physical::FLOAT | Physical::DOUBLE | Physical::BOOLEAN => {
                     converted_type != ConvertedType::DECIMAL
                 }
                 Physical::BYTE_ARRAY => converted_type == ConvertedType::UTF8,
                 _ => false,
             };
-            let bounds = if is_plain && !is_repeated {
+            let bounds = if has_iceberg_encoding && !is_repeated {
                 statistics.and_then(|stats| Some((stats.min_bytes_opt()?.to_vec(), stats.max_bytes_opt()?.to_vec())))
             } else {
                 None

@@ -188,18 +188,23 @@ fn write_map<'a, T>(
 
 /// Encodes a manifest. Also returns its manifest list entry, with the path, snapshot ID and sequence numbers unset.
 ///
-/// `mark` is the Avro sync marker: any 16 bytes that do not occur in the file.
-pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, mark: [u8; 16]) -> (Vec<u8>, Manifest) {
+/// The Avro `sync_marker` is any 16 bytes that do not occur in the file.
+pub fn write_manifest(
+    entries: &[Entry],
+    schema: &Schema,
+    spec: &PartitionSpec,
+    sync_marker: [u8; 16],
+) -> (Vec<u8>, Manifest) {
     let mut out = Encoder::default();
     let mut manifest = Manifest { spec_id: spec.spec_id, ..Manifest::default() };
     let mut has_null = false;
-    let mut limits = None::<(i32, i32)>;
+    let mut partition_bounds = None::<(i32, i32)>;
 
     for entry in entries {
         let file = &entry.file;
         out.long(entry.status as i64);
-        // The sequence number is written twice: as the data sequence number and as the file sequence number.
         out.optional(entry.snapshot_id, Encoder::long);
+        // The sequence number is written twice: as the data sequence number and as the file sequence number.
         out.optional(entry.sequence_number, Encoder::long);
         out.optional(entry.sequence_number, Encoder::long);
         // Content type 0 is a data file, as opposed to a delete file.
@@ -227,12 +232,13 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
         match file.partition {
             None => has_null = true,
             Some(value) => {
-                limits = Some(limits.map_or((value, value), |(low, high)| (low.min(value), high.max(value))));
+                partition_bounds =
+                    Some(partition_bounds.map_or((value, value), |(low, high)| (low.min(value), high.max(value))));
             }
         }
     }
 
-    manifest.partitions = (!spec.fields.is_empty()).then_some((has_null, limits));
+    manifest.partitions = (!spec.fields.is_empty()).then_some((has_null, partition_bounds));
     let fields = serde_json::to_value(&spec.fields).unwrap_or_default();
     let metadata = [
         ("schema", json!(schema).to_string()),
@@ -242,7 +248,7 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
         ("format-version", "2".to_owned()),
         ("content", "data".to_owned()),
     ];
-    let bytes = file(&entry_schema(spec).to_string(), &metadata, mark, entries.len(), &out);
+    let bytes = file(&entry_schema(spec).to_string(), &metadata, sync_marker, entries.len(), &out);
     manifest.length = bytes.len() as i64;
     (bytes, manifest)
 }
@@ -301,7 +307,7 @@ pub fn write_list(
     snapshot: i64,
     parent: Option<i64>,
     sequence: i64,
-    mark: [u8; 16],
+    sync_marker: [u8; 16],
 ) -> Vec<u8> {
     let mut out = Encoder::default();
     for manifest in manifests {
@@ -315,13 +321,13 @@ pub fn write_list(
         out.long(manifest.snapshot_id);
         manifest.file_counts.iter().for_each(|count| out.long(i64::from(*count)));
         manifest.row_counts.iter().for_each(|count| out.long(*count));
-        out.optional(manifest.partitions, |out, (has_null, limits)| {
-            out.list([(has_null, limits)].into_iter(), |out, (has_null, limits)| {
+        out.optional(manifest.partitions, |out, (has_null, bounds)| {
+            out.list([(has_null, bounds)].into_iter(), |out, (has_null, bounds)| {
                 out.boolean(has_null);
                 // This is `contains_nan`. Partition values are integers, so they are never NaN.
                 out.optional(Some(false), Encoder::boolean);
-                out.optional(limits, |out, (low, _)| out.bytes(&low.to_le_bytes()));
-                out.optional(limits, |out, (_, high)| out.bytes(&high.to_le_bytes()));
+                out.optional(bounds, |out, (low, _)| out.bytes(&low.to_le_bytes()));
+                out.optional(bounds, |out, (_, high)| out.bytes(&high.to_le_bytes()));
             });
         });
     }
@@ -332,7 +338,7 @@ pub fn write_list(
         ("sequence-number", sequence.to_string()),
         ("format-version", "2".to_owned()),
     ];
-    file(&list_schema().to_string(), &metadata, mark, manifests.len(), &out)
+    file(&list_schema().to_string(), &metadata, sync_marker, manifests.len(), &out)
 }
 
 /// Decodes a manifest list written by [`write_list`].

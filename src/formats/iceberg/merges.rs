@@ -14,10 +14,10 @@ pub const MIN_FILES_TO_MERGE: usize = 8;
 /// The indexes and sizes of the files in each partition and size class.
 type SizeClasses = BTreeMap<(Option<i32>, u32), Vec<(usize, i64)>>;
 
-/// Returns groups of file indexes. Each group can be merged into one file of at most about `full` bytes.
-pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, full: i64) -> Vec<Vec<usize>> {
+/// Returns groups of file indexes. Each group can be merged into one file of at most about `target_bytes` bytes.
+pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, target_bytes: i64) -> Vec<Vec<usize>> {
     let mut size_classes = SizeClasses::new();
-    for (index, file) in files.enumerate().filter(|(_, file)| file.bytes < full / 2) {
+    for (index, file) in files.enumerate().filter(|(_, file)| file.bytes < target_bytes / 2) {
         // Each size class is eight times as large as the previous one.
         let class = u64::try_from(file.bytes).unwrap_or(0).max(1).ilog2() / MIN_FILES_TO_MERGE.ilog2();
         size_classes.entry((file.partition, class)).or_default().push((index, file.bytes));
@@ -28,7 +28,7 @@ pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, full: i64) -> Vec<Vec
         let mut group = Vec::new();
         let mut size = 0;
         for (index, bytes) in files {
-            if size + bytes > full {
+            if size + bytes > target_bytes {
                 groups.push(std::mem::take(&mut group));
                 size = 0;
             }

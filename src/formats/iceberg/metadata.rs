@@ -219,10 +219,10 @@ impl TableMetadata {
         location: String,
         schema: Schema,
         last_column_id: i32,
-        by: Partitioning,
+        partitioning: Partitioning,
         now: Timestamp,
     ) -> TableMetadata {
-        let spec = by.spec(0);
+        let spec = partitioning.spec(0);
         TableMetadata {
             format_version: 2,
             table_uuid: Uuid(uuid).hyphenated(),

@@ -33,20 +33,20 @@ pub fn stage(name: &str, own: &TableMetadata) -> Value {
 
 /// Returns the commit that creates an empty table with the UUID assigned at staging. Field IDs are preserved.
 /// An ID of -1 refers to the schema, partition spec or sort order that was added last.
-pub fn create(own: &TableMetadata, uuid: &str) -> Value {
+pub fn create(local: &TableMetadata, uuid: &str) -> Value {
     json!({
         "requirements": [{"type": "assert-create"}],
         "updates": [
             {"action": "assign-uuid", "uuid": uuid},
-            {"action": "upgrade-format-version", "format-version": own.format_version},
-            {"action": "add-schema", "schema": own.schema(), "last-column-id": own.last_column_id},
+            {"action": "upgrade-format-version", "format-version": local.format_version},
+            {"action": "add-schema", "schema": local.schema(), "last-column-id": local.last_column_id},
             {"action": "set-current-schema", "schema-id": -1},
-            {"action": "add-spec", "spec": own.spec()},
+            {"action": "add-spec", "spec": local.spec()},
             {"action": "set-default-spec", "spec-id": -1},
             {"action": "add-sort-order", "sort-order": {"order-id": 0, "fields": []}},
             {"action": "set-default-sort-order", "sort-order-id": -1},
-            {"action": "set-location", "location": own.location},
-            {"action": "set-properties", "updates": own.properties},
+            {"action": "set-location", "location": local.location},
+            {"action": "set-properties", "updates": local.properties},
         ],
     })
 }
@@ -68,7 +68,7 @@ pub enum TableOwner<'a> {
 /// Determines who owns `copy`. `replaced` is the directory name of a cluster whose tables count as this cluster's own.
 ///
 /// A table's location ends with `<cluster>/<topic>-<topic id>`, plus `-dlq` for the dead-letter table.
-pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option<&str>) -> TableOwner<'a> {
+pub fn origin<'a>(local: &TableMetadata, copy: &'a TableMetadata, replaced: Option<&str>) -> TableOwner<'a> {
     /// The length of a topic ID, including the preceding dash.
     const ID: usize = 23;
 
@@ -82,14 +82,14 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
         Some((cluster, (topic, name != directory), id))
     }
 
-    let Some((own, copy)) = parts(&own.location).zip(parts(&copy.location)) else { return TableOwner::Other };
-    let (own_cluster, own_table, _) = own;
+    let Some((local, copy)) = parts(&local.location).zip(parts(&copy.location)) else { return TableOwner::Other };
+    let (local_cluster, local_table, _) = local;
     let (copy_cluster, copy_table, _) = copy;
-    let is_same_cluster = copy_cluster == own_cluster || Some(copy_cluster) == replaced;
-    let is_same_name = copy_table == own_table;
+    let is_same_cluster = copy_cluster == local_cluster || Some(copy_cluster) == replaced;
+    let is_same_name = copy_table == local_table;
     match (is_same_cluster, is_same_name) {
         // The copy is this very table, so there is no conflict to resolve.
-        _ if own == copy => TableOwner::Other,
+        _ if local == copy => TableOwner::Other,
         (true, true) => TableOwner::EarlierTopic,
         (true, false) => TableOwner::OtherTopic,
         (false, true) => TableOwner::OtherCluster(copy_cluster),
@@ -101,8 +101,8 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
 ///
 /// # Errors
 /// Fails if `copy` is a different table, or if another application has changed it.
-pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, TableConflict> {
-    if own.location != copy.location {
+pub fn update(local: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, TableConflict> {
+    if local.location != copy.location {
         return Err(TableConflict(format!(
             "the external catalog has another table with this name, in {}",
             copy.location
@@ -111,10 +111,11 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
 
     // Some catalogs use -1 for "no snapshot".
     let current = copy.current_snapshot_id.filter(|id| *id != -1);
-    let is_ours = |id: i64| own.snapshots.iter().any(|snapshot| snapshot.snapshot_id == id);
+    let is_ours = |id: i64| local.snapshots.iter().any(|snapshot| snapshot.snapshot_id == id);
     // A copy that lags far behind may point to a snapshot that has since expired here, which is not a conflict.
-    let is_older = own.snapshots.first().is_some_and(|first| first.sequence_number > copy.last_sequence_number);
-    if let Some(id) = current.filter(|id| !is_ours(*id) && !is_older) {
+    let predates_local_history =
+        local.snapshots.first().is_some_and(|first| first.sequence_number > copy.last_sequence_number);
+    if let Some(id) = current.filter(|id| !is_ours(*id) && !predates_local_history) {
         return Err(TableConflict(format!(
             "another program has changed the table there: its snapshot {id} is not one of the topic's"
         )));
@@ -122,15 +123,15 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
 
     let mut updates = Vec::new();
     let without_id = |schema: Schema| Schema { id: 0, ..schema };
-    if without_id(own.schema()) != without_id(copy.schema()) {
-        let schema = own.schema();
-        updates.push(json!({"action": "add-schema", "schema": schema, "last-column-id": own.last_column_id}));
+    if without_id(local.schema()) != without_id(copy.schema()) {
+        let schema = local.schema();
+        updates.push(json!({"action": "add-schema", "schema": schema, "last-column-id": local.last_column_id}));
         updates.push(json!({"action": "set-current-schema", "schema-id": -1}));
     }
 
     // Catalogs reject snapshots that are older than the table's last update.
     let mut time = copy.last_updated_ms;
-    for snapshot in own.snapshots.iter().filter(|snapshot| snapshot.sequence_number > copy.last_sequence_number) {
+    for snapshot in local.snapshots.iter().filter(|snapshot| snapshot.sequence_number > copy.last_sequence_number) {
         time = snapshot.timestamp_ms.max(time + 1);
         let mut entry = json!(snapshot);
         entry["timestamp-ms"] = time.into();
@@ -141,7 +142,7 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
         updates.push(json!({"action": "add-snapshot", "snapshot": entry}));
     }
 
-    if let Some(id) = own.current_snapshot_id.filter(|id| Some(*id) != current) {
+    if let Some(id) = local.current_snapshot_id.filter(|id| Some(*id) != current) {
         updates.push(json!({"action": "set-snapshot-ref", "ref-name": "main", "type": "branch", "snapshot-id": id}));
     }
 
@@ -151,10 +152,10 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
         updates.push(json!({"action": "remove-snapshots", "snapshot-ids": expired}));
     }
 
-    if updates.is_empty() && own.properties.get(OFFSETS) == copy.properties.get(OFFSETS) {
+    if updates.is_empty() && local.properties.get(OFFSETS) == copy.properties.get(OFFSETS) {
         return Ok(None);
     }
-    updates.push(json!({"action": "set-properties", "updates": own.properties}));
+    updates.push(json!({"action": "set-properties", "updates": local.properties}));
     let requirement = json!({"type": "assert-ref-snapshot-id", "ref": "main", "snapshot-id": current});
     Ok(Some(json!({"requirements": [requirement], "updates": updates})))
 }

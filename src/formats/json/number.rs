@@ -176,24 +176,24 @@ pub fn exact(text: &[u8]) -> Option<f64> {
 /// Returns whether `value`, the double nearest to `text`, preserves the digits of `text`.
 fn keeps_digits(text: &[u8], value: f64) -> bool {
     let is_digit = |byte: &&u8| byte.is_ascii_digit();
-    let sign = usize::from(text.starts_with(b"-"));
-    let whole = sign + text[sign..].iter().take_while(is_digit).count();
-    let point = usize::from(text.get(whole) == Some(&b'.'));
-    let decimals = text[whole + point..].iter().take_while(is_digit).count();
+    let sign_len = usize::from(text.starts_with(b"-"));
+    let whole_end = sign_len + text[sign_len..].iter().take_while(is_digit).count();
+    let point_len = usize::from(text.get(whole_end) == Some(&b'.'));
+    let decimals = text[whole_end + point_len..].iter().take_while(is_digit).count();
 
     // A fixed-point number with few decimals, or with a long whole part, must print back exactly.
-    if point == 1 && whole + point + decimals == text.len() && (decimals <= 6 || whole > 15) {
+    if point_len == 1 && whole_end + point_len + decimals == text.len() && (decimals <= 6 || whole_end > 15) {
         return decimals < 1_100 && format!("{value:.decimals$}").as_bytes() == text;
     }
 
     // Leading zeros are not significant.
-    let zeros = if text[sign] == b'0' {
-        1 + text[whole + point..].iter().take_while(|digit| **digit == b'0').count()
+    let zeros = if text[sign_len] == b'0' {
+        1 + text[whole_end + point_len..].iter().take_while(|digit| **digit == b'0').count()
     } else {
         0
     };
     // A printed double has up to 17 significant digits, so accept that many.
-    if (whole - sign + decimals).saturating_sub(zeros) <= 17 {
+    if (whole_end - sign_len + decimals).saturating_sub(zeros) <= 17 {
         return true;
     }
 

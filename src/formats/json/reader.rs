@@ -224,9 +224,9 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     pub fn short_integer(&mut self) -> Option<i64> {
         let rest = self.rest();
-        let sign = usize::from(rest.first() == Some(&b'-'));
-        let digits = Digits::scan(&rest[sign..]);
-        let mut end = sign + digits.count;
+        let sign_len = usize::from(rest.first() == Some(&b'-'));
+        let digits = Digits::scan(&rest[sign_len..]);
+        let mut end = sign_len + digits.count;
         let mut number = digits.number();
 
         while let Some(digit @ 0..=9) = rest.get(end).map(|byte| byte.wrapping_sub(b'0')) {
@@ -235,10 +235,10 @@ impl<'a> Reader<'a> {
         }
 
         // 18 digits cannot overflow. A leading zero is valid only in `0` itself, which also excludes `-0`.
-        let is_usual = (1..=18).contains(&(end - sign)) && ((end == 1) | (rest[sign] != b'0'));
-        (is_usual && matches!(rest.get(end), Some(b',' | b'}' | b']'))).then(|| {
+        let is_plain_integer = (1..=18).contains(&(end - sign_len)) && ((end == 1) | (rest[sign_len] != b'0'));
+        (is_plain_integer && matches!(rest.get(end), Some(b',' | b'}' | b']'))).then(|| {
             self.position += end;
-            if sign == 1 { -number } else { number }
+            if sign_len == 1 { -number } else { number }
         })
     }
 
@@ -390,22 +390,22 @@ impl<'a> Reader<'a> {
     #[inline(never)]
     fn skip_nested(&mut self) -> Option<()> {
         // The stack of open brackets uses one bit per level, set for an object. The first 64 levels need no allocation.
-        let mut open = 0u64;
+        let mut open_brackets = 0u64;
         let mut depth = 0usize;
-        let mut outer = Vec::new();
-        let closing_bracket = |open: u64| if open & 1 == 1 { b'}' } else { b']' };
+        let mut spilled_brackets = Vec::new();
+        let closing_bracket = |open_brackets: u64| if open_brackets & 1 == 1 { b'}' } else { b']' };
 
         loop {
             let mut has_more = match self.peek()? {
                 first @ (b'{' | b'[') => {
                     if depth > 0 && depth.is_multiple_of(64) {
-                        outer.push(open);
+                        spilled_brackets.push(open_brackets);
                     }
-                    open = open << 1 | u64::from(first == b'{');
+                    open_brackets = open_brackets << 1 | u64::from(first == b'{');
                     depth += 1;
-                    self.open(closing_bracket(open))?
+                    self.open(closing_bracket(open_brackets))?
                 }
-                first => self.skip_single(first).and_then(|()| self.more(closing_bracket(open)))?,
+                first => self.skip_single(first).and_then(|()| self.more(closing_bracket(open_brackets)))?,
             };
 
             while !has_more {
@@ -413,11 +413,11 @@ impl<'a> Reader<'a> {
                 if depth == 0 {
                     return Some(());
                 }
-                open = if depth.is_multiple_of(64) { outer.pop()? } else { open >> 1 };
-                has_more = self.more(closing_bracket(open))?;
+                open_brackets = if depth.is_multiple_of(64) { spilled_brackets.pop()? } else { open_brackets >> 1 };
+                has_more = self.more(closing_bracket(open_brackets))?;
             }
 
-            if open & 1 == 1 {
+            if open_brackets & 1 == 1 {
                 self.before_name()?;
                 self.skip_string()?;
                 self.after_name()?;

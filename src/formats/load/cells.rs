@@ -164,9 +164,13 @@ impl Seen {
         }
     }
 
-    /// Returns the column's type. `given` is the decimal separator that the user specified, and `file` is the one
+    /// Returns the column's type. The decimal separator is `user_separator` if specified; `file_separator` is the one
     /// inferred from the other columns. Returns `None` if the type depends on a separator that is unknown.
-    pub(crate) fn kind(&self, given: Option<DecimalSeparator>, file: Option<DecimalSeparator>) -> Option<Type> {
+    pub(crate) fn kind(
+        &self,
+        user_separator: Option<DecimalSeparator>,
+        file_separator: Option<DecimalSeparator>,
+    ) -> Option<Type> {
         let is_boolean = self.not_booleans == 0;
         if self.cell_count == 0
             || (self.text_count > 0 && !is_boolean)
@@ -178,14 +182,14 @@ impl Seen {
             return Some(Type::Boolean);
         }
 
-        match given {
+        match user_separator {
             Some(DecimalSeparator::Point) if self.rules_out_point => return Some(Type::Text),
             Some(DecimalSeparator::Comma) if self.rules_out_comma => return Some(Type::Text),
-            Some(given) => return Some(Type::Number(given)),
+            Some(user_separator) => return Some(Type::Number(user_separator)),
             None => {}
         }
 
-        match self.decimal().or(file) {
+        match self.decimal().or(file_separator) {
             Some(decimal) => Some(Type::Number(decimal)),
             None if self.ambiguous_number.is_none() => Some(Type::Number(DecimalSeparator::Point)),
             None => None,

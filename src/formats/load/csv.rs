@@ -124,11 +124,11 @@ impl<R: Read> Rows<R> {
             [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared, b'\r' | b'\n', ..] => Some(*declared),
             _ => None,
         };
-        let mut taken = 0;
+        let mut removed_lines = 0;
         if declared.is_some() {
             let end = beginning.iter().position(|byte| *byte == b'\n').map_or(beginning.len(), |end| end + 1);
             beginning.drain(..end);
-            taken = 1;
+            removed_lines = 1;
         }
 
         let separator = match separator.or(declared) {
@@ -136,7 +136,7 @@ impl<R: Read> Rows<R> {
             None => find_separator(&beginning)?,
         };
 
-        let width = split(&beginning, separator).map_or(1, |split| split.width);
+        let width = score_separator(&beginning, separator).map_or(1, |split| split.width);
         let trim = if is_spaced(&beginning, separator) { csv::Trim::All } else { csv::Trim::None };
         let reader = csv::ReaderBuilder::new()
             .delimiter(separator)
@@ -149,7 +149,7 @@ impl<R: Read> Rows<R> {
             reader,
             separator,
             width,
-            removed_lines: taken,
+            removed_lines,
             record: csv::StringRecord::new(),
             line: 0,
             next_line: 0,
@@ -234,7 +234,8 @@ struct Split {
 
 /// Detects the separator from a sample of the start of the file.
 fn find_separator(beginning: &[u8]) -> Result<u8, String> {
-    let mut splits: Vec<Split> = SEPARATORS.iter().filter_map(|separator| split(beginning, *separator)).collect();
+    let mut splits: Vec<Split> =
+        SEPARATORS.iter().filter_map(|separator| score_separator(beginning, *separator)).collect();
     splits.sort_by_key(|split| Reverse(split.score));
     match &splits[..] {
         [] => Ok(b','),
@@ -248,10 +249,10 @@ fn find_separator(beginning: &[u8]) -> Result<u8, String> {
 }
 
 /// Scores how well `separator` splits a sample of the file. Returns `None` if no row has several cells.
-fn split(beginning: &[u8], separator: u8) -> Option<Split> {
+fn score_separator(beginning: &[u8], separator: u8) -> Option<Split> {
     // The last line may be incomplete.
-    let is_cut = beginning.len() as u64 == SAMPLE_BYTES;
-    let end = if is_cut { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
+    let is_truncated = beginning.len() as u64 == SAMPLE_BYTES;
+    let end = if is_truncated { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
     let text = Unpadded::new(&beginning[..end], separator);
     let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
 
@@ -289,7 +290,7 @@ impl Csv {
     pub fn inspect(source: Box<dyn Read + '_>, options: &CsvOptions) -> Result<Csv, InputError> {
         let mut rows = Rows::new(source, options.separator)?;
         let mut notices = Vec::new();
-        let (header_names, above) = header(&mut rows, options.header, &mut notices)?;
+        let (header_names, rows_above_records) = header(&mut rows, options.header, &mut notices)?;
 
         let as_field = |name: &String| field_name(name, &header_names, &options.fields).to_owned();
         let names: Vec<String> = header_names.iter().map(as_field).collect();
@@ -300,10 +301,9 @@ impl Csv {
             return Err(InputError(format!("it has no column {unknown:?}: its columns are {}", names.join(", "))));
         }
 
-        let Survey { columns: mut seen, odd_rows: odd, row_count: count } =
-            survey(&mut rows, &names, options, &mut notices)?;
+        let Survey { columns: mut seen, odd_rows, row_count } = survey(&mut rows, &names, options, &mut notices)?;
         add_row_notices(&rows, &mut notices);
-        let skipped_rows = skip_non_data_rows(odd, count, &names, &mut seen, options, &mut notices);
+        let skipped_rows = skip_non_data_rows(odd_rows, row_count, &names, &mut seen, options, &mut notices);
 
         let file_decimal = file_decimal(&seen);
         let mut columns = Vec::new();
@@ -318,15 +318,7 @@ impl Csv {
             columns[key] = None;
         }
 
-        Ok(Csv {
-            separator: rows.separator,
-            rows_above_records: above,
-            key,
-            columns,
-            skipped_rows,
-            row_count: count,
-            notices,
-        })
+        Ok(Csv { separator: rows.separator, rows_above_records, key, columns, skipped_rows, row_count, notices })
     }
 
     /// Returns the number of records.
@@ -412,45 +404,45 @@ fn write_boolean(value: Option<bool>, json: &mut Vec<u8>) {
 }
 
 /// Reads the header. Returns the column names (empty for unnamed columns), and the number of non-empty rows before the
-/// first record. `given` is the header's line number, or 0 if there is no header.
+/// first record. `header_line` is the header's line number, or 0 if there is no header.
 fn header<R: Read>(
     rows: &mut Rows<R>,
-    given: Option<u64>,
+    header_line: Option<u64>,
     notices: &mut Vec<String>,
 ) -> Result<(Vec<String>, usize), String> {
-    let mut above = 0;
+    let mut rows_above = 0;
     while rows.next()? {
         if let Some(fence) = Fence::opening(&rows.record)
-            && given != Some(rows.line)
+            && header_line != Some(rows.line)
         {
             notices.push(format!("line {} opens a Markdown code block: it is not sent", rows.line));
             rows.fence = Some(fence);
-            above += 1;
+            rows_above += 1;
             continue;
         }
 
-        if given == Some(0) {
+        if header_line == Some(0) {
             let names = (1..=rows.record.len()).map(|number| format!("column{number}")).collect();
             rows.repeats_row = true;
-            return Ok((names, above));
+            return Ok((names, rows_above));
         }
 
-        above += 1;
+        rows_above += 1;
         let line = rows.line;
         let mut cells = rows.cells();
-        if given.is_some_and(|given| line < given) {
+        if header_line.is_some_and(|header_line| line < header_line) {
             continue;
         }
 
         let first = cells.next().unwrap_or_default();
-        if given.is_none() && rows.width > 1 && !first.is_empty() && cells.all(str::is_empty) {
+        if header_line.is_none() && rows.width > 1 && !first.is_empty() && cells.all(str::is_empty) {
             notices.push(format!("line {line} ({first:?}) is above the header: it is not sent"));
             continue;
         }
 
         let is_number =
             |cell: &str| DecimalSeparator::Point.number(cell).or(DecimalSeparator::Comma.number(cell)).is_some();
-        if given.is_none() && rows.cells().all(is_number) {
+        if header_line.is_none() && rows.cells().all(is_number) {
             return Err(format!(
                 "line {line} has numbers instead of column names: set --header to the header line, or to 0 if there \
                  is none"
@@ -468,7 +460,7 @@ fn header<R: Read>(
         if let Some((_, name)) = duplicate {
             return Err(format!("line {line} has two columns with the name {name:?}: rename one of them"));
         }
-        return Ok((names, above));
+        return Ok((names, rows_above));
     }
     Err("it has no header line".to_owned())
 }
@@ -491,8 +483,8 @@ fn survey<R: Read>(
     notices: &mut Vec<String>,
 ) -> Result<Survey, String> {
     let mut seen = vec![Seen::default(); names.len()];
-    let mut odd = OddRows::default();
-    let mut count = 0;
+    let mut odd_rows = OddRows::default();
+    let mut row_count = 0;
     rows.columns = names.len();
 
     // Delay each row until it is known to be above the footer, because footer rows may contain anything.
@@ -535,17 +527,17 @@ fn survey<R: Read>(
                          to the header line"
                 ));
             }
-            is_odd |= seen[index].observe(cell, count, rows.line);
-            odd.sums.add(index, cell, 1.0);
+            is_odd |= seen[index].observe(cell, row_count, rows.line);
+            odd_rows.sums.add(index, cell, 1.0);
         }
 
-        if is_odd || (count == 0 && rows.cells().all(|cell| cell.is_empty() || is_missing(cell))) {
-            odd.add(count, rows.line, rows.cells().take(names.len()));
+        if is_odd || (row_count == 0 && rows.cells().all(|cell| cell.is_empty() || is_missing(cell))) {
+            odd_rows.add(row_count, rows.line, rows.cells().take(names.len()));
         }
-        count += 1;
+        row_count += 1;
     }
 
-    Ok(Survey { columns: seen, odd_rows: odd, row_count: count })
+    Ok(Survey { columns: seen, odd_rows, row_count })
 }
 
 /// Reports the stray quotation marks and empty rows that the reader passed.
@@ -640,7 +632,7 @@ fn typed_column(
         return Some((name, Type::Text));
     }
 
-    let unclear = || {
+    let fall_back_to_text = || {
         let cell = seen.ambiguous_number.as_deref().unwrap_or_default();
         let read = |decimal: DecimalSeparator| decimal.number(cell).unwrap_or_default();
         let point = read(DecimalSeparator::Point);
@@ -657,7 +649,7 @@ fn typed_column(
         Some(Type::Text) if options.declared_number_fields.contains(&name) => {
             Type::Number(options.decimal.or(file_decimal).unwrap_or(DecimalSeparator::Point))
         }
-        kind => kind.unwrap_or_else(unclear),
+        kind => kind.unwrap_or_else(fall_back_to_text),
     };
 
     if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.first_outlier()) {

@@ -110,7 +110,7 @@ impl OddRows {
     /// Returns two lists: the unit and total rows to skip, and the trailing outlier rows that are sent anyway. Each row
     /// is paired with the column that made it an outlier. `is_odd` returns whether a cell is a word in a mostly numeric
     /// column.
-    pub(crate) fn skipped(self, count: u64, is_odd: impl Fn(usize, &str) -> bool) -> [Vec<(OddRow, usize)>; 2] {
+    pub(crate) fn skipped(self, row_count: u64, is_odd: impl Fn(usize, &str) -> bool) -> [Vec<(OddRow, usize)>; 2] {
         let OddRows { first, last, mut sums } = self;
         let label_column = |row: &OddRow| {
             // Total and unit rows start with a word. An ID, such as `C536379`, does not count, and has a digit in every
@@ -145,7 +145,7 @@ impl OddRows {
         let mut sent = Vec::new();
         for (row, rows_after) in last.into_iter().rev().zip(0..) {
             let Some(column) = label_column(&row) else { break };
-            let is_trailing = row.row + rows_after + 1 == count;
+            let is_trailing = row.row + rows_after + 1 == row_count;
             if !is_trailing {
                 break;
             }

@@ -247,13 +247,13 @@ impl RegistryImage {
         &self,
         subject: &Subject,
         number: Number,
-        deleted: bool,
+        includes_deleted: bool,
     ) -> Result<(i32, &Version), RegistryApiError> {
-        let is_known = self.versions(subject).any(|(_, version)| deleted || !version.is_deleted);
+        let is_known = self.versions(subject).any(|(_, version)| includes_deleted || !version.is_deleted);
         if !is_known {
             return Err(RegistryApiError::no_subject(subject));
         }
-        let mut versions = self.versions(subject).filter(|(_, version)| deleted || !version.is_deleted);
+        let mut versions = self.versions(subject).filter(|(_, version)| includes_deleted || !version.is_deleted);
         match number {
             None => versions.next_back().ok_or_else(|| RegistryApiError::no_subject(subject)),
             Some(number) => {
@@ -290,20 +290,21 @@ impl RegistryImage {
         &self,
         subject: &Subject,
         wanted: &[(String, String)],
-        shown: &VersionFilter,
+        filter: &VersionFilter,
     ) -> Result<RegistryResponse, RegistryApiError> {
         // Report a missing subject with its own error code.
-        self.version(subject, None, shown.includes_deleted)?;
-        let has = |version: &Version| {
+        self.version(subject, None, filter.includes_deleted)?;
+        let has_properties = |version: &Version| {
             let properties = version.definition.metadata.as_ref().and_then(|metadata| metadata.get("properties"));
             wanted.iter().all(|(key, value)| {
                 properties.and_then(|properties| properties.get(key)).and_then(Value::as_str) == Some(value)
             })
         };
-        let mut found = self.versions(subject).filter(|(_, version)| is_shown(version, shown) && has(version));
+        let mut found =
+            self.versions(subject).filter(|(_, version)| is_shown(version, filter) && has_properties(version));
         let (number, version) =
             found.next_back().ok_or_else(|| RegistryApiError::no_schema("with these properties"))?;
-        Ok(RegistryResponse::Json(self.version_json(subject, number, version, &shown.format)))
+        Ok(RegistryResponse::Json(self.version_json(subject, number, version, &filter.format)))
     }
 
     /// Looks up a schema by ID, and returns its context and definition.
@@ -331,7 +332,7 @@ impl RegistryImage {
         &self,
         subject: &Subject,
         number: Number,
-        shown: &VersionFilter,
+        filter: &VersionFilter,
     ) -> Result<RegistryResponse, RegistryApiError> {
         let includes_deleted = true;
         let (number, _) = self.version(subject, number, includes_deleted)?;
@@ -340,7 +341,7 @@ impl RegistryImage {
             .subjects
             .iter()
             .flat_map(|(subject, versions)| versions.values().map(move |version| (subject, version)))
-            .filter(|(_, version)| shown.includes_deleted || !version.is_deleted)
+            .filter(|(_, version)| filter.includes_deleted || !version.is_deleted)
             .filter(|(subject, version)| {
                 version.definition.references.iter().any(|reference| referred(reference, subject) == target)
             })

@@ -72,7 +72,8 @@ fn avro_name(schema: &AvroSchema, data: &[u8]) -> Result<Option<String>, &'stati
     Ok(schema.kind(*branch).named().map(|named| named.name.to_string()))
 }
 
-/// Returns a JSON value's record name: the title of the one alternative that it matches, or else the schema's title.
+/// Returns a JSON value's record name: the schema's title, or the title of the matching alternative if the schema is a
+/// choice of event types. Fails unless exactly one such alternative matches.
 fn json_name(schema: &JsonSchema, data: &[u8]) -> Result<Option<String>, &'static str> {
     let root = schema.root();
     let branches = ["oneOf", "anyOf"].into_iter().find_map(|keyword| root.value[keyword].as_array());

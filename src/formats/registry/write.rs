@@ -109,9 +109,9 @@ impl RegistryImage {
     /// Plans the registration of a schema. If the subject already has an equivalent version, returns that version
     /// instead.
     fn register(&self, subject: &Subject, posted: &PostedSchema) -> Result<WritePlan, RegistryApiError> {
-        let import = if self.mode(subject) == Mode::Import { posted.id } else { None };
+        let import_id = if self.mode(subject) == Mode::Import { posted.id } else { None };
         // Registering an existing schema succeeds even in read-only mode, so that a producer can restart.
-        if import.is_none()
+        if import_id.is_none()
             && let Some((number, version)) = self.find_equivalent(subject, posted, SearchPurpose::Registration)?
             && posted.id.is_none_or(|id| id == version.id)
         {
@@ -119,7 +119,7 @@ impl RegistryImage {
         }
 
         self.check_writable(subject)?;
-        if let Some(id) = import {
+        if let Some(id) = import_id {
             return self.import(subject, posted, id);
         }
         match (self.mode(subject), posted.id) {

@@ -66,9 +66,9 @@ impl<'a> Compiler<'a> {
         }
     }
 
-    /// Returns the view that encodes `column` as type `id`. `all` is the [`merged`] type of all values at this
+    /// Returns the view that encodes `column` as type `id`. `merged_type` is the [`merged`] type of all values at this
     /// position.
-    pub(crate) fn compile(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
+    pub(crate) fn compile(&mut self, id: TypeId, column: &DataType, merged_type: &DataType) -> Result<View, Misfit> {
         use DataType::*;
 
         let schema = self.schema;
@@ -77,16 +77,16 @@ impl<'a> Compiler<'a> {
         let logical = Logical::of_avro(avro_type);
 
         let misfit = || {
-            let meanings = branches(schema, id).filter_map(|branch| schema.get(branch).logical());
-            let meaning: String = meanings.flat_map(|name| [" with ", name]).collect();
-            Misfit::Type(format!("the column is {column}, but the schema has {}{meaning}", schema.described(id)))
+            let logical_names = branches(schema, id).filter_map(|branch| schema.get(branch).logical());
+            let logical_suffix: String = logical_names.flat_map(|name| [" with ", name]).collect();
+            Misfit::Type(format!("the column is {column}, but the schema has {}{logical_suffix}", schema.described(id)))
         };
 
         let is_text = column.is_string();
         let is_binary = column.is_binary();
         let fits = match (&avro_type.kind, logical, &column) {
-            (.., Union(kinds, _)) => return self.compile_mixed(id, kinds, all),
-            (Kind::Union(branches), ..) => return self.union(id, branches, &column, all)?.ok_or_else(misfit),
+            (.., Union(kinds, _)) => return self.compile_mixed(id, kinds, merged_type),
+            (Kind::Union(branches), ..) => return self.union(id, branches, &column, merged_type)?.ok_or_else(misfit),
             (Kind::Null, _, Null) | (Kind::Boolean, _, Boolean) => true,
             (_, Some(Logical::Date), Date32 | Date64 | Timestamp(_, None)) => true,
             (_, Some(Logical::Time(_)), Time32(_) | Time64(_)) => true,
@@ -106,18 +106,18 @@ impl<'a> Compiler<'a> {
             (Kind::String, _, FixedSizeBinary(16)) if avro_type.logical() == Some("uuid") => {
                 return Ok(View::Text(column.clone()));
             }
-            (Kind::String, ..) if is_binary && *all != Utf8 => return Ok(View::Utf8),
+            (Kind::String, ..) if is_binary && *merged_type != Utf8 => return Ok(View::Utf8),
             (Kind::String | Kind::Enum(_), ..) => is_text,
             (Kind::Bytes, ..) => is_text || is_binary,
             (Kind::Fixed(_), ..) => is_binary,
-            (Kind::Record(record), _, Struct(fields)) => return self.record(record, fields, all, false),
+            (Kind::Record(record), _, Struct(fields)) => return self.record(record, fields, merged_type, false),
             (Kind::Array(items), ..) => {
                 let item = item_of(&column).ok_or_else(misfit)?;
-                let all = merged_part(all, None, item.data_type());
+                let merged_type = merged_part(merged_type, None, item.data_type());
                 return Ok(View::List(Box::new(self.compile_nested(
                     *items,
                     item.data_type(),
-                    written_as(item, &all),
+                    written_as(item, &merged_type),
                 )?)));
             }
             (Kind::Map(values), ..) => {
@@ -151,55 +151,56 @@ impl<'a> Compiler<'a> {
 
     /// Compiles each type in a mixed-type column. The column matches if any of its types does; rows of the other types
     /// fail.
-    fn compile_mixed(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<View, Misfit> {
+    fn compile_mixed(&mut self, id: TypeId, kinds: &UnionFields, merged_type: &DataType) -> Result<View, Misfit> {
         let mut views = Vec::new();
         let mut fits = false;
         let mut first_misfit = None;
 
         // If the column also contains non-decimal numbers, they can match the field without a new schema version, so
         // its decimals must be converted to the field's type.
-        let converted_decimals = self.converts_decimals;
-        let converted_zones = self.converts_zones;
+        let saved_converts_decimals = self.converts_decimals;
+        let saved_converts_zones = self.converts_zones;
         self.converts_decimals |=
             kinds.iter().any(|(_, field)| field.data_type().is_numeric() && !field.data_type().is_decimal());
         self.converts_zones |= kinds.iter().any(|(_, field)| matches!(field.data_type(), DataType::Timestamp(_, None)));
 
-        for (number, kind) in kinds.iter() {
+        for (type_id, kind) in kinds.iter() {
             if kind.name() == NAN && is_nullable(self.schema, id) {
-                views.push((number, View::Null));
+                views.push((type_id, View::Null));
                 continue;
             }
-            let view = self.compile_nested(id, kind.data_type(), written_as(kind, all));
+            let view = self.compile_nested(id, kind.data_type(), written_as(kind, merged_type));
             fits |= view.is_ok() && !kind.data_type().is_null();
             match view {
-                Ok(view) => views.push((number, view)),
+                Ok(view) => views.push((type_id, view)),
                 Err(misfit) => {
                     first_misfit.get_or_insert(misfit);
-                    views.push((number, View::Nothing));
+                    views.push((type_id, View::Nothing));
                 }
             }
         }
-        self.converts_decimals = converted_decimals;
-        self.converts_zones = converted_zones;
+        self.converts_decimals = saved_converts_decimals;
+        self.converts_zones = saved_converts_zones;
 
         if fits {
             return Ok(View::Kinds(views));
         }
         match first_misfit {
             // No type matched, so try writing the numbers as text.
-            Some(_) if has_mixed_numbers(kinds, all) => self.compile_mixed(id, kinds, &DataType::Utf8),
+            Some(_) if has_mixed_numbers(kinds, merged_type) => self.compile_mixed(id, kinds, &DataType::Utf8),
             misfit => misfit.map_or(Ok(View::Kinds(views)), Err),
         }
     }
 
-    /// Returns the view that encodes `column` as a union, or `None` if no branch can store it. `whole` is the merged
-    /// type of all values at this position. If a branch fits only after schema changes, those changes are recorded.
+    /// Returns the view that encodes `column` as a union, or `None` if no branch can store it. `merged_type` is the
+    /// merged type of all values at this position. If a branch fits only after schema changes, those changes are
+    /// recorded.
     fn union(
         &mut self,
         id: TypeId,
         branch_ids: &[TypeId],
         column: &DataType,
-        whole: &DataType,
+        merged_type: &DataType,
     ) -> Result<Option<View>, Misfit> {
         let schema = self.schema;
         let null_index = branch_ids.iter().position(|branch| matches!(schema.kind(*branch), Kind::Null));
@@ -232,8 +233,10 @@ impl<'a> Compiler<'a> {
             // Try each branch with a scratch compiler, so that the schema changes of rejected branches are discarded.
             let mut compiler = Compiler { changes: Vec::new(), ..*self };
             let view = match (schema.kind(*branch), column) {
-                (Kind::Record(record), DataType::Struct(fields)) => compiler.record(record, fields, whole, has_choice),
-                _ => compiler.compile(*branch, column, whole),
+                (Kind::Record(record), DataType::Struct(fields)) => {
+                    compiler.record(record, fields, merged_type, has_choice)
+                }
+                _ => compiler.compile(*branch, column, merged_type),
             };
             match view {
                 Ok(view) if compiler.changes.is_empty() => fitting.push((index, view)),
@@ -248,7 +251,7 @@ impl<'a> Compiler<'a> {
         // A mixed-type column can write a decimal to the union's string branch without losing digits, so discard every
         // candidate except the decimal branches.
         if column.is_decimal()
-            && *whole == DataType::Utf8
+            && *merged_type == DataType::Utf8
             && branch_ids.iter().any(|branch| matches!(schema.kind(*branch), Kind::String))
         {
             fitting.retain(|(index, _)| {
@@ -284,18 +287,19 @@ impl<'a> Compiler<'a> {
     ) -> Result<View, Misfit> {
         let schema = self.schema;
         let name = &record.named.name;
-        let mut by_name: HashMap<&String, usize> = columns.iter().map(|column| column.name()).zip(0..).collect();
+        let mut unmatched_columns: HashMap<&String, usize> =
+            columns.iter().map(|column| column.name()).zip(0..).collect();
         let mut fields = Vec::new();
 
         let merged_column =
             |column: &FieldRef| retyped(column, merged_part(all, Some(column.name()), column.data_type()));
         // With this view, only the rows that lack the key match this record.
-        let only_absent = |column: &FieldRef| {
+        let absent_rows_view = |column: &FieldRef| {
             if has_choice && absent_id(column.data_type()).is_some() { Some(View::Kinds(Vec::new())) } else { None }
         };
 
         for field in &record.fields {
-            let Some(index) = by_name.remove(&field.name) else {
+            let Some(index) = unmatched_columns.remove(&field.name) else {
                 let default = field.default.as_ref().unwrap_or(&Value::Null);
                 let mut remaining = MAX_DEFAULT;
                 if let Err(problem) = put_default(schema, field.schema, default, &mut Vec::new(), &mut remaining) {
@@ -328,7 +332,7 @@ impl<'a> Compiler<'a> {
                 view = self.compile_nested(field.schema, &DataType::Null, &DataType::Null);
             }
 
-            match view.or_else(|misfit| only_absent(column).ok_or(misfit)) {
+            match view.or_else(|misfit| absent_rows_view(column).ok_or(misfit)) {
                 Ok(view) => {
                     // Restore the NaN that pandas converted to null if the float field is not nullable.
                     let gets_nan =
@@ -349,10 +353,10 @@ impl<'a> Compiler<'a> {
             }
         }
 
-        // The columns that remain in `by_name` have no field yet.
-        for column in columns.iter().filter(|column| by_name.contains_key(column.name())) {
-            if let Some(view) = only_absent(column) {
-                fields.push(Member { name: column.name().clone(), index: by_name[column.name()], view });
+        // The columns that remain in `unmatched_columns` have no field yet.
+        for column in columns.iter().filter(|column| unmatched_columns.contains_key(column.name())) {
+            if let Some(view) = absent_rows_view(column) {
+                fields.push(Member { name: column.name().clone(), index: unmatched_columns[column.name()], view });
                 continue;
             }
             let reason = format!("record {name} has no field {:?}", column.name());

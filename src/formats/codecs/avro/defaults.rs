@@ -4,7 +4,7 @@ use serde_json::Value;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
 use crate::EncodeResult;
-use crate::avro::wire::{long, run};
+use crate::avro::wire::{long, put_length_prefixed};
 
 /// Encodes a field's default value. `remaining` limits how many more nested values may be written.
 pub(crate) fn put_default(
@@ -38,7 +38,7 @@ pub(crate) fn put_default(
             out.extend((number.as_f64().unwrap_or_default() as f32).to_le_bytes());
         }
         (Kind::Double, Value::Number(number)) => out.extend(number.as_f64().unwrap_or_default().to_le_bytes()),
-        (Kind::String, Value::String(text)) => run(out, text.as_bytes()),
+        (Kind::String, Value::String(text)) => put_length_prefixed(out, text.as_bytes()),
         (Kind::Enum(enum_type), Value::String(text)) => {
             let index = enum_type
                 .symbols
@@ -56,7 +56,7 @@ pub(crate) fn put_default(
             match kind {
                 Kind::Fixed(fixed) if fixed.size != bytes.len() => return Err(invalid()),
                 Kind::Fixed(_) => out.extend(bytes),
-                _ => run(out, &bytes),
+                _ => put_length_prefixed(out, &bytes),
             }
         }
         // Each item of an array or map is written as a block of one. A count of 0 ends the sequence.
@@ -70,7 +70,7 @@ pub(crate) fn put_default(
         (Kind::Map(kind), Value::Object(items)) => {
             for (key, item) in items {
                 long(out, 1);
-                run(out, key.as_bytes());
+                put_length_prefixed(out, key.as_bytes());
                 put_default(schema, *kind, item, out, remaining)?;
             }
             out.push(0);

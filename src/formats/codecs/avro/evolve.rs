@@ -23,8 +23,8 @@ pub(crate) fn changed(
     let text = schema.text();
     let mut root = Document::parse(text.as_bytes())?.root().clone();
 
-    let taken = &mut HashSet::new();
-    let mut replaces = None;
+    let used_names = &mut HashSet::new();
+    let mut replace_reason = None;
     let mut seen = HashSet::new();
     for Change { record, column, is_new, reason } in changes {
         // The same record type may be used by several columns, or by dicts of several shapes.
@@ -32,7 +32,7 @@ pub(crate) fn changed(
             continue;
         }
 
-        let fields = definition(&mut root, "", record).and_then(|record| record["fields"].as_array_mut());
+        let fields = find_record_definition(&mut root, "", record).and_then(|record| record["fields"].as_array_mut());
         let fields =
             fields.ok_or_else(|| format!("{reason}, and it is defined in a referenced schema: update that schema"))?;
 
@@ -41,7 +41,7 @@ pub(crate) fn changed(
         while text.contains(&format!("\"{path}_{}", column.name())) {
             path.push('_');
         }
-        let new_field = generate_fields([column.as_ref()].into_iter(), &path, taken)?[0].take();
+        let new_field = generate_fields([column.as_ref()].into_iter(), &path, used_names)?[0].take();
 
         match fields.iter_mut().find(|field| field["name"] == *column.name()) {
             None => fields.push(new_field),
@@ -52,14 +52,14 @@ pub(crate) fn changed(
                 if !is_promoted && !widen_null(&mut field["type"], &new_field["type"]) {
                     field["type"] = new_field["type"].clone();
                     field["default"] = Value::Null;
-                    replaces.get_or_insert_with(|| reason.clone());
+                    replace_reason.get_or_insert_with(|| reason.clone());
                 }
             }
             Some(_) => {}
         }
     }
 
-    Ok((root.to_string(), replaces))
+    Ok((root.to_string(), replace_reason))
 }
 
 /// Widens the null type in a non-record schema to the type in `new`. Returns the new schema text, or `None` if there is
@@ -98,13 +98,13 @@ fn promote(known: &mut Value, column: &DataType) -> bool {
 }
 
 /// Finds the definition of the record named `wanted` in a schema's JSON.
-fn definition<'a>(value: &'a mut Value, namespace: &str, wanted: &Name) -> Option<&'a mut Value> {
+fn find_record_definition<'a>(value: &'a mut Value, namespace: &str, wanted: &Name) -> Option<&'a mut Value> {
     if let Value::Array(branches) = value {
-        return branches.iter_mut().find_map(|branch| definition(branch, namespace, wanted));
+        return branches.iter_mut().find_map(|branch| find_record_definition(branch, namespace, wanted));
     }
     if !value["fields"].is_array() {
         let inner = value.as_object_mut()?.iter_mut().find(|(key, _)| matches!(key.as_str(), "items" | "values"));
-        return definition(inner?.1, namespace, wanted);
+        return find_record_definition(inner?.1, namespace, wanted);
     }
 
     let name = Name::new(value["name"].as_str()?, value["namespace"].as_str().unwrap_or(namespace));
@@ -114,7 +114,7 @@ fn definition<'a>(value: &'a mut Value, namespace: &str, wanted: &Name) -> Optio
     value["fields"]
         .as_array_mut()?
         .iter_mut()
-        .find_map(|field| definition(field.get_mut("type")?, &name.namespace, wanted))
+        .find_map(|field| find_record_definition(field.get_mut("type")?, &name.namespace, wanted))
 }
 
 fn or_null(kind: Value) -> Value {

@@ -67,8 +67,8 @@ impl<'a, 's> Input<'a, 's> {
         usize::try_from(self.long()?).ok().filter(|index| *index < count).ok_or("it has an unknown branch or symbol")
     }
 
-    /// Calls `each` for every item of an array or map, charging `width` bytes per item to the budget.
-    pub(crate) fn blocks(&mut self, width: usize, mut each: impl FnMut(&mut Self) -> Decoded) -> Decoded {
+    /// Calls `read_item` for every item of an array or map, charging `item_bytes` bytes per item to the budget.
+    pub(crate) fn blocks(&mut self, item_bytes: usize, mut read_item: impl FnMut(&mut Self) -> Decoded) -> Decoded {
         loop {
             let count = self.long()?;
             if count < 0 {
@@ -83,10 +83,10 @@ impl<'a, 's> Input<'a, 's> {
             // Items such as nulls take no bytes, so a tiny input can claim a huge count. Charge before looping.
             self.budget.charge_work(count.saturating_sub(self.bytes.rest().len()).saturating_mul(STEP))?;
             self.budget.charge_work(count)?;
-            self.budget.charge_growth(count.saturating_mul(width))?;
+            self.budget.charge_growth(count.saturating_mul(item_bytes))?;
 
             for _ in 0..count {
-                each(self)?;
+                read_item(self)?;
             }
         }
     }

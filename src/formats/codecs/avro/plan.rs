@@ -167,20 +167,20 @@ pub(crate) fn whole(
     let root = schema.root();
     // A union with several non-null branches has one column per branch. Otherwise, a record's fields become the
     // columns, and any other type goes in the `value` column.
-    let is_choice = branches(schema, root).count() > 1;
+    let has_several_branches = branches(schema, root).count() > 1;
 
     let mut compile_top = |id: TypeId| {
         let kind = schema.kind(id);
         let column = match (targets.branch(kind), kind) {
             (_, Kind::Null) => return Ok(Top::Skip(id)),
-            (None, Kind::Record(_)) if !is_choice => {
+            (None, Kind::Record(_)) if !has_several_branches => {
                 return record(schema, id, &targets, cells, unmapped_fields).map(Top::Record);
             }
-            (None, _) if !is_choice => targets.field(VALUE),
+            (None, _) if !has_several_branches => targets.field(VALUE),
             (column, _) => column,
         };
         let Some(index) = column else {
-            unmapped_fields.push(if is_choice { branch_names(kind).0 } else { VALUE }.to_owned());
+            unmapped_fields.push(if has_several_branches { branch_names(kind).0 } else { VALUE }.to_owned());
             return Ok(Top::Skip(id));
         };
         Ok(Top::Column(index, compile(schema, id, &mut cells[index])?))
@@ -208,7 +208,7 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
     };
 
     let union = id;
-    let is_choice = branches(schema, id).count() > 1;
+    let has_several_branches = branches(schema, id).count() > 1;
     let mut compile_branch = |id: TypeId| match (schema.kind(id), &branch_columns, &mut cells.store) {
         (Kind::Null, ..) => Ok(Read::Null),
         (kind, Some(targets), Store::Struct(columns)) => {
@@ -216,9 +216,9 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
             Ok(Read::Branch(index, Box::new(compile(schema, id, &mut columns[index])?)))
         }
         // Keep the JSON quotes, so that the string "1" differs from the number 1.
-        (_, _, Store::Text(_)) if is_choice => Ok(Read::JsonBranch(union, id)),
-        _ if is_choice => Err(MISFIT),
-        _ => single(schema, id, cells),
+        (_, _, Store::Text(_)) if has_several_branches => Ok(Read::JsonBranch(union, id)),
+        _ if has_several_branches => Err(MISFIT),
+        _ => compile_non_union(schema, id, cells),
     };
 
     let Kind::Union(branch_ids) = schema.kind(id) else { return compile_branch(id) };
@@ -230,7 +230,7 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
 
 /// Compiles a type that is neither null nor a union. An integer without a logical type is assumed to be in the column's
 /// time unit.
-fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
+fn compile_non_union(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     let avro_type = schema.get(id);
     let kind = cells.kind().clone();
     let logical = Logical::of_avro(avro_type);
@@ -316,9 +316,9 @@ pub(crate) fn record(
     let Kind::Record(record) = schema.kind(id) else { return Err("its schema is not a record") };
     let targets = targets.for_fields(record.fields.iter().map(|field| field.name.as_str()));
     // Each writer field is either `Ok` with its column and plan, or `Err` with the type to skip.
-    let mut written = Vec::with_capacity(record.fields.len());
+    let mut writer_fields = Vec::with_capacity(record.fields.len());
     for field in &record.fields {
-        written.push(match targets.field(&field.name) {
+        writer_fields.push(match targets.field(&field.name) {
             Some(index) => Ok((index, compile(schema, field.schema, &mut columns[index])?)),
             None => {
                 unmapped_fields.push(field.name.clone());
@@ -326,5 +326,5 @@ pub(crate) fn record(
             }
         });
     }
-    Ok(Fields { missing: targets.missing(written.iter().flatten().map(|(index, _)| *index)), writer_fields: written })
+    Ok(Fields { missing: targets.missing(writer_fields.iter().flatten().map(|(index, _)| *index)), writer_fields })
 }

@@ -35,7 +35,7 @@ use crate::decoded::VALUE;
 use crate::{Error, check_can_register};
 
 /// Finds or registers the schema for `columns`, each paired with its index in the table, and returns the row encoder.
-/// Set `alone` to write a single column as the whole value instead of as a record field.
+/// Set `is_whole_value` to write a single column as the whole value instead of as a record field.
 ///
 /// # Errors
 /// Returns [`Error::Registry`] if a registry request fails, or [`Error::Invalid`] if Avro cannot represent a column.
@@ -43,9 +43,9 @@ pub async fn avro_rows(
     registry: &RegistryClient,
     topic: &str,
     columns: &[(usize, &Field)],
-    alone: bool,
+    is_whole_value: bool,
 ) -> Result<DeclaredRows, Error> {
-    let attempt = |decimals| find(registry, topic, columns, alone, decimals);
+    let attempt = |decimals| find_or_register(registry, topic, columns, is_whole_value, decimals);
     // Prefer to keep decimals exact. Convert them to the field's numeric type only if that attempt is rejected.
     match attempt(Decimals::Keep).await {
         Err(Error::Invalid(_) | Error::Registry(RegistryError::Refused { .. }))
@@ -66,11 +66,11 @@ enum Decimals {
 
 /// Returns a row encoder for the subject's latest schema if the columns match it. Otherwise, registers a version that
 /// is evolved from that schema, or generated from the columns. See [`avro_rows`] for the parameters.
-async fn find(
+async fn find_or_register(
     registry: &RegistryClient,
     topic: &str,
     columns: &[(usize, &Field)],
-    alone: bool,
+    is_whole_value: bool,
     decimals: Decimals,
 ) -> Result<DeclaredRows, Error> {
     let converts_decimals = decimals == Decimals::Convert;
@@ -81,8 +81,8 @@ async fn find(
     // A scan returns non-record values in a column named `value`.
     let is_single = |latest: &LatestVersion| matches!(&*latest.parsed, ParsedSchema::Avro(schema) if is_single(schema));
     let is_value_column = matches!(fields[..], [only] if only.name() == VALUE);
-    let alone = alone || is_value_column && latest.as_ref().is_some_and(is_single);
-    let kind = match (&fields[..], alone) {
+    let is_whole_value = is_whole_value || is_value_column && latest.as_ref().is_some_and(is_single);
+    let row_type = match (&fields[..], is_whole_value) {
         ([field], true) => field.data_type().clone(),
         _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
     };
@@ -92,20 +92,21 @@ async fn find(
         let writes_null = is_optional && !matches!(view, View::Kinds(_));
         let declared = DeclaredSchema::inferred(parsed, SchemaType::Avro, None)?;
         declared.set_id(id);
-        Ok(DeclaredRows::from_view(Arc::new(declared), columns, view, alone).writing_null(writes_null))
+        Ok(DeclaredRows::from_view(Arc::new(declared), columns, view, is_whole_value).writing_null(writes_null))
     };
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
 
-    let all = merged(&kind);
+    let merged_type = merged(&row_type);
     let merged_fields = fields.iter().map(|field| merged_field(field)).collect::<Vec<_>>();
-    let generate =
-        |name: &Name| generate_schema(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
+    let generate = |name: &Name| {
+        generate_schema(&merged_fields.iter().collect::<Vec<_>>(), name, is_whole_value).map_err(Error::Invalid)
+    };
 
     let mut replaces = None;
     let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Avro(schema))) => {
             let mut compiler = Compiler::new(schema, converts_decimals);
-            let (text, replace_reason) = match compiler.compile(schema.root(), &kind, &all) {
+            let (text, replace_reason) = match compiler.compile(schema.root(), &row_type, &merged_type) {
                 Ok(view) if compiler.changes.is_empty() => {
                     return declared_rows(latest.parsed.clone(), latest.id, view);
                 }
@@ -117,7 +118,7 @@ async fn find(
                     check_can_register(registry, &subject, &reason)?;
                     let root_name = schema.kind(schema.root()).named().map(|named| named.name.clone());
                     let generated = generate(&root_name.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
-                    let wider = if alone { widened(schema, generated.clone()) } else { None };
+                    let wider = if is_whole_value { widened(schema, generated.clone()) } else { None };
                     wider.map_or_else(|| (generated.to_string(), Some(reason)), |text| (text, None))
                 }
                 Err(Misfit::Field(reason)) => return Err(invalid(reason)),
@@ -136,7 +137,7 @@ async fn find(
     // Verify that the columns match the new schema before registering it.
     let ParsedSchema::Avro(schema) = &parsed else { return Err(invalid("its schema is not Avro".to_owned())) };
     let mut compiler = Compiler::new(schema, converts_decimals);
-    let view = compiler.compile(schema.root(), &kind, &all);
+    let view = compiler.compile(schema.root(), &row_type, &merged_type);
     let view = view.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
     if let Some(change) = compiler.changes.pop() {
         return Err(invalid(replaces.unwrap_or(change.reason)));
@@ -161,7 +162,7 @@ fn is_single(schema: &AvroSchema) -> bool {
     all().count() <= 1 && all().all(|id| !matches!(schema.kind(id), Kind::Record(_)))
 }
 
-/// Builds the version that follows `latest`. `replaces` is the reason for changing a field's type, if one changes.
+/// Builds the version that follows `latest`. `replace_reason` is set if a field's type changes.
 ///
 /// # Errors
 /// Fails if a field's type changes but the compatibility check, which ignores logical types, finds no difference. The
@@ -169,12 +170,12 @@ fn is_single(schema: &AvroSchema) -> bool {
 fn next_version(
     latest: &LatestVersion,
     text: String,
-    replaces: Option<&str>,
+    replace_reason: Option<&str>,
 ) -> Result<(Definition, ParsedSchema), String> {
     let (definition, parsed) = latest.changed(text)?;
     let roles = SchemaPair { old_label: "the latest version", is_new_reader: true };
     let is_lenient = false;
-    match replaces {
+    match replace_reason {
         Some(reason) if parsed.differences(&latest.parsed, roles, is_lenient).is_empty() => {
             Err(format!("{reason}: cast the column, or register a new version"))
         }

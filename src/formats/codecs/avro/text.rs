@@ -39,9 +39,10 @@ impl Input<'_, '_> {
         let kinds = json_kinds(self.schema.get(id));
         let branches =
             if let (Kind::Union(branches), 1..) = (schema.kind(union), kinds) { branches.as_slice() } else { &[] };
-        let similar = branches.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & kinds != 0);
-        self.budget.charge_work(similar.unwrap_or(branches.len()))?;
-        if similar.is_none() {
+        let ambiguous_branch =
+            branches.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & kinds != 0);
+        self.budget.charge_work(ambiguous_branch.unwrap_or(branches.len()))?;
+        if ambiguous_branch.is_none() {
             return self.json(id, out, depth);
         }
 

@@ -93,7 +93,7 @@ fn grouped<'a>(named: impl Iterator<Item = (String, TypeInSchema<'a>)>) -> Vec<(
 fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let branch_types = types.iter().flat_map(|(schema, id)| branches(schema, *id).map(|branch| (*schema, branch)));
     if types.iter().all(|(schema, id)| branches(schema, *id).count() <= 1) {
-        return without_union(&branch_types.collect::<Vec<_>>(), enclosing);
+        return non_union_column_type(&branch_types.collect::<Vec<_>>(), enclosing);
     }
 
     // Branches of one union that differ only in namespace use their full names.
@@ -115,7 +115,7 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
         let fields = groups.iter().map(|(name, types)| {
             let (schema, branch) = types[0];
             let is_full = ambiguous.contains(branch_names(schema.kind(branch)).0);
-            marked(name, without_union(types, enclosing), BRANCH, if is_full { name } else { "" })
+            marked(name, non_union_column_type(types, enclosing), BRANCH, if is_full { name } else { "" })
         });
         DataType::Struct(fields.collect())
     })
@@ -126,7 +126,7 @@ fn key((schema, id): TypeInSchema<'_>) -> (usize, TypeId) {
 }
 
 /// Returns the common column type of several non-union types, or the string type if they have none.
-fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
+fn non_union_column_type(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let mut items = Vec::new();
     let mut values = Vec::new();
     let mut records = Vec::new();

@@ -9,7 +9,7 @@ pub(crate) fn long(out: &mut Vec<u8>, number: i64) {
     put_varint(out, zigzag(number));
 }
 
-pub(crate) fn run(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     long(out, bytes.len() as i64);
     out.extend_from_slice(bytes);
 }
@@ -22,7 +22,7 @@ pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) 
     let start = (0..bytes.len() - 1).find(|index| !is_extra(*index)).unwrap_or(bytes.len() - 1);
     let significant = &bytes[start..];
     match size {
-        None => run(out, significant),
+        None => put_length_prefixed(out, significant),
         Some(size) if significant.len() <= size => {
             out.extend(std::iter::repeat_n(sign, size - significant.len()));
             out.extend_from_slice(significant);

@@ -360,7 +360,7 @@ impl Changes {
         let document = raw::string(content);
         let content = document.as_ref().map_or(content, |document| document.as_bytes());
         let mut fields = raw::members(content).ok_or("its row is not a JSON object")?;
-        // An event without a new row, such as a MongoDB update, carries its content in the `DETAILS` fields.
+        // An event without a new row, such as a MongoDB update, may carry its content in the `DETAILS` fields.
         if raw::get(&change, "after").is_none() {
             let details = DETAILS.iter().filter_map(|name| Some((Cow::Borrowed(*name), raw::get(&change, name)?)));
             let details: Vec<Member<'_>> = details.filter(|(name, _)| raw::get(&fields, name).is_none()).collect();
@@ -370,7 +370,7 @@ impl Changes {
         let mut out = Vec::with_capacity(content.len() + 64);
         out.push(b'{');
         for (index, (name, value)) in fields.iter().enumerate() {
-            if self.metadata_columns.iter().flatten().any(|own| own == name) {
+            if self.metadata_columns.iter().flatten().any(|column_name| column_name == name) {
                 // This field collides with a metadata column because inference did not see it. Rename it so that it is
                 // reported as omitted.
                 raw::put_name(&mut out, &format!("after.{name}"));

@@ -62,8 +62,18 @@ pub(crate) fn with_metadata_columns(row: &Fields) -> Fields {
 
 /// How to decode a change event into columns.
 pub(crate) enum Plan {
-    Avro { record: TypeId, steps: Vec<Step>, before: Option<Row>, after: Option<Row>, own: MetadataColumns },
-    Protobuf { numbers: Numbers, row: protobuf::plan::Plan, own: MetadataColumns },
+    Avro {
+        record: TypeId,
+        steps: Vec<Step>,
+        before: Option<Row>,
+        after: Option<Row>,
+        metadata_columns: MetadataColumns,
+    },
+    Protobuf {
+        numbers: Numbers,
+        row: protobuf::plan::Plan,
+        metadata_columns: MetadataColumns,
+    },
 }
 
 /// The indexes of the operation and source time columns.
@@ -163,7 +173,7 @@ impl Plan {
         let root = branches(schema, schema.root()).next().ok_or(NO_CHANGE)?;
         let Kind::Record(record) = schema.kind(root) else { return Err(NO_CHANGE) };
 
-        let own = MetadataColumns::find(columns);
+        let metadata_columns = MetadataColumns::find(columns);
         let targets = Targets::new(columns);
         let mut compile_row = |id: TypeId| -> Decoded<Option<Row>> {
             match branches(schema, id).collect::<Vec<_>>()[..] {
@@ -199,7 +209,7 @@ impl Plan {
         if !has_operation || after.is_none() && before.is_none() {
             return Err(NO_CHANGE);
         }
-        Ok(Plan::Avro { record: root, steps, before, after, own })
+        Ok(Plan::Avro { record: root, steps, before, after, metadata_columns })
     }
 
     /// Compiles a Protobuf message.
@@ -216,7 +226,7 @@ impl Plan {
         }
 
         let number = |message: &Message, name: &str| find(message, name).map(|field| field.number.unsigned_abs());
-        let inner = |field: &str| {
+        let message_type_of = |field: &str| {
             let kind = Some(&find(message, field)?.kind).filter(|kind| matches!(kind, FieldType::Named(_)))?;
             if let (full, ResolvedType::Message(inner)) = schema.type_of(kind, name)? {
                 Some((full, inner))
@@ -226,33 +236,32 @@ impl Plan {
         };
 
         let operation = number(message, OPERATION).ok_or(NO_CHANGE)?;
-        let (row_name, row) = inner("after").ok_or(NO_CHANGE)?;
+        let (row_name, row) = message_type_of("after").ok_or(NO_CHANGE)?;
         // Protobuf field numbers start at 1, so 0 stands for a missing field and never matches.
         let [before, after, source] = ["before", "after", "source"].map(|field| number(message, field).unwrap_or(0));
-        let time = inner("source").and_then(|(_, source)| number(source, "ts_ms")).unwrap_or(0);
+        let time = message_type_of("source").and_then(|(_, source)| number(source, "ts_ms")).unwrap_or(0);
 
-        let own = MetadataColumns::find(columns);
+        let metadata_columns = MetadataColumns::find(columns);
         let row = protobuf::plan::Plan::new(schema, row_name, row, &Targets::new(columns), cells, unmapped_fields)?;
-        Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, own })
+        Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, metadata_columns })
     }
 
     /// Decodes a change event into the next row. Returns the number of bytes by which the columns grew.
     pub(crate) fn read(&self, schema: &ParsedSchema, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
-        let grown = match (self, schema) {
-            (Plan::Avro { record, steps, before, after, own }, ParsedSchema::Avro(schema)) => {
+        let added_bytes = match (self, schema) {
+            (Plan::Avro { record, steps, before, after, metadata_columns }, ParsedSchema::Avro(schema)) => {
                 let mut operation = None;
                 let mut time = None;
                 let mut input = avro::Input::new(schema, data);
-                let mut rows = [None; 2];
+                let mut row_starts = [None; 2];
 
                 // A nullable envelope that is null has no fields to read.
                 let steps = if input.branch(schema.root())? == *record { steps.as_slice() } else { &[] };
                 for step in steps {
                     match step {
-                        // The operation decides which row is decoded, and it may come later. Save the position and
-                        // skip.
+                        // The operation, which may come later, decides which row to decode. Save the position.
                         Step::Before(id) | Step::After(id) => {
-                            rows[usize::from(matches!(step, Step::Before(_)))] = Some((input.bytes, *id));
+                            row_starts[usize::from(matches!(step, Step::Before(_)))] = Some((input.bytes, *id));
                             input.skip(*id, 0)?;
                         }
                         Step::Operation(id) => match schema.kind(input.branch(*id)?) {
@@ -269,7 +278,7 @@ impl Plan {
                 }
                 input.end()?;
 
-                let [after_start, before_start] = rows;
+                let [after_start, before_start] = row_starts;
                 // Decode the first non-null row. An update never falls back to `before`, which contains the old values.
                 let before_start = if operation == Some(UPDATE) { None } else { before_start };
                 for (start, row_plan) in [(after_start, after), (before_start, before)] {
@@ -281,10 +290,10 @@ impl Plan {
                     }
                 }
 
-                own.push(operation, time, cells, row, &input.budget)?;
+                metadata_columns.push(operation, time, cells, row, &input.budget)?;
                 input.budget.end()
             }
-            (Plan::Protobuf { numbers, row: plan, own }, ParsedSchema::Protobuf(schema)) => {
+            (Plan::Protobuf { numbers, row: plan, metadata_columns }, ParsedSchema::Protobuf(schema)) => {
                 let ProtobufEnvelope { before, after, operation, time } = ProtobufEnvelope::read(data, numbers)?;
 
                 let input = protobuf::Input::new(schema, data);
@@ -292,7 +301,7 @@ impl Plan {
                 if let Some(bytes) = content {
                     input.message(bytes, plan, cells, row, 0)?;
                 }
-                own.push(operation, time, cells, row, &input.budget)?;
+                metadata_columns.push(operation, time, cells, row, &input.budget)?;
                 input.budget.end()
             }
             _ => Err(NO_CHANGE),
@@ -300,7 +309,7 @@ impl Plan {
 
         // An event without a row leaves the row's columns unwritten, so fill them with nulls.
         cells.iter_mut().filter(|cells| cells.len() == row).for_each(Cells::push_null);
-        Ok(grown)
+        Ok(added_bytes)
     }
 }
 

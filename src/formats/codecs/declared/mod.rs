@@ -184,9 +184,9 @@ impl DeclaredSchema {
     /// # Errors
     /// Fails if the text is not a valid schema or does not match the declared format.
     pub fn new(declaration: Declaration) -> Result<DeclaredSchema, InvalidDeclaration> {
-        let named = declaration.format.as_deref().map(|format| language("the format", format)).transpose()?;
+        let named_language = declaration.format.as_deref().map(|format| language("the format", format)).transpose()?;
         let detected = language_of(&declaration.text);
-        let kind = named.map_or(detected, |named| named.unwrap_or(SchemaType::Json));
+        let kind = named_language.map_or(detected, |named_language| named_language.unwrap_or(SchemaType::Json));
 
         // Reject a language mismatch. Text detected as Avro may be a JSON Schema, unless it has `fields`: an Avro
         // record would parse as a JSON Schema that accepts anything.
@@ -217,7 +217,7 @@ impl DeclaredSchema {
 
         let declared = DeclaredSchema::compiled(Arc::new(parsed), kind, declaration)?;
         // Formats without a registry have no schema ID, so their prefix is empty.
-        let is_plain_json = named == Some(None);
+        let is_plain_json = named_language == Some(None);
         if is_plain_json || declared.is_plain() {
             declared.prefix.get_or_init(Vec::new);
         }
@@ -422,12 +422,12 @@ impl DeclaredSchema {
     pub fn write(
         &self,
         datum: Datum<'_>,
-        fit: TypeCoercion,
+        coercion: TypeCoercion,
         out: &mut Vec<u8>,
         warnings: &mut FieldWarnings,
     ) -> EncodeResult {
         let start = out.len();
-        write::write(self, datum, fit, out, warnings).map_err(described)?;
+        write::write(self, datum, coercion, out, warnings).map_err(described)?;
         match &*self.parsed {
             // A generated schema needs no validation, because the compiled types enforce all of its constraints.
             ParsedSchema::Json(schema) if self.declaration.defaults.is_none() => Validator::new(schema)

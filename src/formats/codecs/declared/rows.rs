@@ -145,20 +145,20 @@ impl RowWriter<'_> {
         out.clear();
         out.extend_from_slice(declared.prefix());
 
-        let mut found = FieldWarnings::new();
+        let mut row_warnings = FieldWarnings::new();
         match (&self.field_order, self.cells.fields()) {
             // Fast path: the columns were matched to the record's fields in advance.
             (Some((record, order)), Some(columns)) => {
                 let cells = order.iter().map(|index| index.map(|index| &columns[index].1));
-                write::write_row(declared, record, cells, row, out, &mut found).map_err(described)?;
+                write::write_row(declared, record, cells, row, out, &mut row_warnings).map_err(described)?;
             }
-            _ => self.cells.cell(row, |datum| declared.write(datum, TypeCoercion::Exact, out, &mut found))?,
+            _ => self.cells.cell(row, |datum| declared.write(datum, TypeCoercion::Exact, out, &mut row_warnings))?,
         }
 
-        if !found.is_empty() {
-            let mut known = warnings.lock();
-            for (field, warning) in found {
-                known.entry(field).or_insert(warning);
+        if !row_warnings.is_empty() {
+            let mut all_warnings = warnings.lock();
+            for (field, warning) in row_warnings {
+                all_warnings.entry(field).or_insert(warning);
             }
         }
         Ok(Some(&self.out))

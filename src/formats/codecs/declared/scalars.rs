@@ -22,7 +22,7 @@ impl Writer<'_> {
     /// Writes a scalar as the type of `node`, converting it if the coercion mode allows. Returns `None` if the value
     /// does not fit.
     pub(super) fn scalar(&mut self, node: &Node, datum: Datum<'_>) -> Option<()> {
-        let converts = self.coercion == TypeCoercion::Exact;
+        let allows_conversion = self.coercion == TypeCoercion::Exact;
         match (&node.kind, datum) {
             (Type::Text, Datum::Text(_)) | (Type::Null, Datum::Null) | (Type::Bool, Datum::Bool(_))
                 if self.schema_type == Json =>
@@ -33,8 +33,10 @@ impl Writer<'_> {
             (Type::Int(min, max), _) => {
                 let number = match datum {
                     Datum::Int(number) => number,
-                    Datum::Float(number) if converts && number.fract() == 0.0 && number.abs() < 1e30 => number as i128,
-                    Datum::Digits(digits) if converts => number::integer(digits.as_bytes())?,
+                    Datum::Float(number) if allows_conversion && number.fract() == 0.0 && number.abs() < 1e30 => {
+                        number as i128
+                    }
+                    Datum::Digits(digits) if allows_conversion => number::integer(digits.as_bytes())?,
                     _ => return None,
                 };
                 (*min..=*max).contains(&number).then(|| self.integer(node, number))?;
@@ -66,9 +68,9 @@ impl Writer<'_> {
             (Type::Decimal(precision, scale, size), _) => {
                 let digits = match datum {
                     Datum::Digits(digits) => digits.to_owned(),
-                    Datum::Text(digits) if converts => digits.to_owned(),
-                    Datum::Int(number) if converts => number.to_string(),
-                    Datum::Float(number) if converts => format!("{number:e}"),
+                    Datum::Text(digits) if allows_conversion => digits.to_owned(),
+                    Datum::Int(number) if allows_conversion => number.to_string(),
+                    Datum::Float(number) if allows_conversion => format!("{number:e}"),
                     _ => return None,
                 };
 
@@ -81,7 +83,7 @@ impl Writer<'_> {
                 }
             }
             (Type::Bytes(size), Datum::Bytes(bytes)) => self.bytes(*size, bytes)?,
-            _ if !converts => return None,
+            _ if !allows_conversion => return None,
             (Type::Bytes(size), Datum::Uuid(bytes)) => self.bytes(*size, bytes)?,
             // Bytes in JSON are hexadecimal strings.
             (Type::Bytes(size), Datum::Text(text)) if self.is_from_json => {

@@ -218,7 +218,7 @@ fn record(fields: Vec<Field>, others: Option<usize>) -> Type {
 }
 
 /// Returns the fast path for a field, if it has one.
-fn direct(nodes: &[Node], field: &Field, parsed: &ParsedSchema) -> Option<Direct> {
+fn direct_encoding(nodes: &[Node], field: &Field, parsed: &ParsedSchema) -> Option<Direct> {
     let node = &nodes[field.kind];
     let is_null = |id: usize| matches!(nodes[id].kind, Type::Null);
     match (parsed, &node.kind) {
@@ -244,7 +244,7 @@ fn direct(nodes: &[Node], field: &Field, parsed: &ParsedSchema) -> Option<Direct
 fn set_direct(nodes: &mut [Node], parsed: &ParsedSchema) {
     for id in 0..nodes.len() {
         let Type::Record(record) = &nodes[id].kind else { continue };
-        let found: Vec<_> = record.fields.iter().map(|field| direct(nodes, field, parsed)).collect();
+        let found: Vec<_> = record.fields.iter().map(|field| direct_encoding(nodes, field, parsed)).collect();
         if let Type::Record(record) = &mut nodes[id].kind {
             record.fields.iter_mut().zip(found).for_each(|(field, direct)| field.direct = direct);
         }
@@ -395,9 +395,11 @@ impl Compiler {
                 self.add(kind, "a map")
             }
             (_, Some((name, ResolvedType::Message(message)))) => self.message(schema, name, message)?,
-            (_, Some((name, ResolvedType::Enum(own)))) => {
-                let id = self
-                    .add(Type::Enum(own.values.iter().map(|value| (value.name.clone(), value.number)).collect()), name);
+            (_, Some((name, ResolvedType::Enum(enum_type)))) => {
+                let id = self.add(
+                    Type::Enum(enum_type.values.iter().map(|value| (value.name.clone(), value.number)).collect()),
+                    name,
+                );
                 self.nodes[id].scalar = Some(Scalar::Int32);
                 id
             }
@@ -470,10 +472,12 @@ impl Compiler {
             ("string", _) if is_generated => Type::Text,
             ("array", _) if value["prefixItems"].is_null() => Type::List(compile_child(self, &value["items"])?),
             ("object", _) if value["patternProperties"].is_null() => {
-                let others = Some(&value["additionalProperties"]).filter(|additional| **additional != false);
-                let others = others.map(|additional| compile_child(self, additional)).transpose()?;
+                let additional_properties =
+                    Some(&value["additionalProperties"]).filter(|additional| **additional != false);
+                let additional_properties =
+                    additional_properties.map(|additional| compile_child(self, additional)).transpose()?;
                 let Some(properties) = value["properties"].as_object() else {
-                    return Ok(Type::Map(TEXT, others.unwrap_or(ANY)));
+                    return Ok(Type::Map(TEXT, additional_properties.unwrap_or(ANY)));
                 };
 
                 let mut fields = Vec::new();
@@ -492,7 +496,7 @@ impl Compiler {
                         && property["type"].as_str().is_some_and(|type_name| type_name != "null");
                     fields.push(Field { name: name.clone(), kind, missing, omits_null, ..Field::default() });
                 }
-                record(fields, others)
+                record(fields, additional_properties)
             }
             _ => Type::Any,
         })

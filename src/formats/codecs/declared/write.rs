@@ -60,15 +60,15 @@ pub(super) struct Writer<'a> {
     attempts: usize,
 }
 
-/// Encodes `datum` as the schema's root type, and appends it to `out`. `fit` selects the allowed conversions.
+/// Encodes `datum` as the schema's root type, and appends it to `out`. `coercion` selects the allowed conversions.
 pub(super) fn write(
     declared: &DeclaredSchema,
     datum: Datum<'_>,
-    fit: TypeCoercion,
+    coercion: TypeCoercion,
     out: &mut Vec<u8>,
     warnings: &mut FieldWarnings,
 ) -> EncodeResult {
-    let mut writer = Writer::new(declared, fit, out, warnings);
+    let mut writer = Writer::new(declared, coercion, out, warnings);
     writer.written_fields.reserve(32);
     // Confluent's serializers write top-level Avro bytes without a length prefix, like a Protobuf field's payload.
     if writer.schema_type == Avro
@@ -141,7 +141,7 @@ impl<'a> Writer<'a> {
     #[inline]
     fn new(
         declared: &'a DeclaredSchema,
-        fit: TypeCoercion,
+        coercion: TypeCoercion,
         out: &'a mut Vec<u8>,
         warnings: &'a mut FieldWarnings,
     ) -> Writer<'a> {
@@ -150,7 +150,7 @@ impl<'a> Writer<'a> {
             nodes: &declared.types.nodes,
             schema_type: declared.kind,
             out,
-            coercion: fit,
+            coercion,
             is_from_json: false,
             written_fields: Vec::new(),
             suspicious_time: None,
@@ -189,7 +189,7 @@ impl<'a> Writer<'a> {
                     return Err(format!(" contains itself, or is more than {MAX_DEPTH} deep"));
                 }
                 self.depth += 1;
-                let written = self.nested(id, datum);
+                let written = self.write_nested(id, datum);
                 self.depth -= 1;
                 written
             }
@@ -223,7 +223,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a union, wrapper, record, list or map as the type at index `id`.
-    fn nested(&mut self, id: usize, datum: Datum<'_>) -> EncodeResult {
+    fn write_nested(&mut self, id: usize, datum: Datum<'_>) -> EncodeResult {
         match (&self.nodes[id].kind, datum) {
             (Type::Union(branches), _) => self.union(id, branches, datum),
             // A Protobuf wrapper, such as `Int32Value`, stores its value in field 1.
@@ -237,23 +237,25 @@ impl<'a> Writer<'a> {
                 {
                     return Ok(());
                 }
-                self.collection(*b"[]", parts, &mut |this, _, part| this.value(*item, part))
+                self.write_collection(*b"[]", parts, &mut |this, _, part| this.value(*item, part))
             }
             (Type::Any, Datum::List(parts)) => {
-                self.collection(*b"[]", parts, &mut |this, _, part| this.value(ANY, part))
+                self.write_collection(*b"[]", parts, &mut |this, _, part| this.value(ANY, part))
             }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
-                self.collection(*b"{}", parts, &mut |this, key, part| this.entry(datum, *keys, key, *values, part))
+                self.write_collection(*b"{}", parts, &mut |this, key, part| {
+                    this.write_map_entry(datum, *keys, key, *values, part)
+                })
             }
-            (Type::Any, Datum::Map(parts, _)) => {
-                self.collection(*b"{}", parts, &mut |this, key, part| this.entry(datum, TEXT, key, ANY, part))
-            }
+            (Type::Any, Datum::Map(parts, _)) => self.write_collection(*b"{}", parts, &mut |this, key, part| {
+                this.write_map_entry(datum, TEXT, key, ANY, part)
+            }),
             _ => Err(self.misfit(id, datum)),
         }
     }
 
     /// Writes the items of a list or the entries of a map.
-    fn collection(
+    fn write_collection(
         &mut self,
         [open, close]: [u8; 2],
         parts: &dyn CompositeDatum,
@@ -282,9 +284,16 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a map entry. If the map is given as a list, as in pandas and Polars, `value` is a key-value pair.
-    fn entry(&mut self, map: Datum<'_>, keys: usize, key: Datum<'_>, values: usize, value: Datum<'_>) -> EncodeResult {
+    fn write_map_entry(
+        &mut self,
+        map: Datum<'_>,
+        keys: usize,
+        key: Datum<'_>,
+        values: usize,
+        value: Datum<'_>,
+    ) -> EncodeResult {
         let pair = match (map, value) {
-            (Datum::Map(..), _) => return self.key(keys, key).and_then(|()| self.entry_value(values, value)),
+            (Datum::Map(..), _) => return self.write_map_key(keys, key).and_then(|()| self.entry_value(values, value)),
             (_, Datum::List(pair) | Datum::Map(pair, _)) => pair,
             _ => return Err(format!(" is {value}: it must be a key-value pair")),
         };
@@ -293,7 +302,7 @@ impl<'a> Writer<'a> {
         pair.each(&mut |name, part| {
             count += 1;
             match (count, name) {
-                (1, Datum::Null | Datum::Text("key")) => self.key(keys, part),
+                (1, Datum::Null | Datum::Text("key")) => self.write_map_key(keys, part),
                 (2, Datum::Null | Datum::Text("value")) => self.entry_value(values, part),
                 _ => Err(" is not a key-value pair".to_owned()),
             }
@@ -303,7 +312,7 @@ impl<'a> Writer<'a> {
 
     /// Writes a map key. Avro and JSON only allow string keys, so an integer and its decimal string are
     /// interchangeable.
-    fn key(&mut self, id: usize, key: Datum<'_>) -> EncodeResult {
+    fn write_map_key(&mut self, id: usize, key: Datum<'_>) -> EncodeResult {
         let digits;
         let key = match (&self.nodes[id].kind, key) {
             (Type::Text, Datum::Int(number)) if self.coercion == TypeCoercion::Exact => {
@@ -336,22 +345,23 @@ impl<'a> Writer<'a> {
         let node = &self.nodes[id];
         let tag = u64::from(number) << 3;
         let tag_start = self.out.len();
+        let unused_brackets = [0; 2];
 
         match (&node.kind, datum) {
-            // Length-delimited items cannot be packed, so each has its own tag. Protobuf ignores the brackets, `[0;
-            // 2]`.
+            // Length-delimited items cannot be packed, so each has its own tag.
             (Type::List(item), Datum::List(parts)) if wire_type(&self.nodes[*item]) == BYTES => {
                 if let Some(length) = node.length {
                     self.check_length(length, datum)?;
                 }
-                return self
-                    .collection([0; 2], parts, &mut |this, _, part| this.write_tagged(number, is_group, *item, part));
+                return self.write_collection(unused_brackets, parts, &mut |this, _, part| {
+                    this.write_tagged(number, is_group, *item, part)
+                });
             }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
-                return self.collection([0; 2], parts, &mut |this, key, part| {
+                return self.write_collection(unused_brackets, parts, &mut |this, key, part| {
                     put_varint(this.out, tag | BYTES);
                     let start = this.out.len();
-                    this.entry(datum, *keys, key, *values, part)?;
+                    this.write_map_entry(datum, *keys, key, *values, part)?;
                     this.insert(start, this.out.len() - start);
                     Ok(())
                 });
@@ -385,24 +395,24 @@ impl<'a> Writer<'a> {
         let fields = &record.fields;
         let start = self.out.len();
         let first_written = self.written_fields.len();
-        let mut next = 0;
+        let mut expected_index = 0;
         let mut is_sorted = true;
 
-        let look_up = |name: &str| match record.by_name.get(name).map(|index| &fields[*index].missing) {
+        let field_lookup = |name: &str| match record.by_name.get(name).map(|index| &fields[*index].missing) {
             Some(Missing::Refused) => FieldLookup::Required,
             Some(_) => FieldLookup::Optional,
             None if record.additional_properties.is_some() => FieldLookup::Unnamed,
             None => FieldLookup::Lacking,
         };
 
-        let walked = parts.each_field(&look_up, &mut |name, part| {
+        let fields_result = parts.each_field(&field_lookup, &mut |name, part| {
             let Datum::Text(name) = name else { return Err(format!(" has the name {name}: names must be text")) };
             // Fields usually arrive in schema order, so try the next one before looking up the name.
-            let is_next = fields.get(next).is_some_and(|field| field.name == name);
-            let found = if is_next { Some(next) } else { record.by_name.get(name).copied() };
+            let is_next = fields.get(expected_index).is_some_and(|field| field.name == name);
+            let field_index = if is_next { Some(expected_index) } else { record.by_name.get(name).copied() };
             let field_start = self.out.len();
 
-            let written = match (found, record.additional_properties, part) {
+            let written = match (field_index, record.additional_properties, part) {
                 (Some(index), ..) if self.try_write_direct(&fields[index], part) => Ok(()),
                 (Some(index), ..) => self.field(&fields[index], part, first_written, fields),
                 (None, ..) if record.excluded.iter().any(|excluded_name| excluded_name == name) => return Ok(()),
@@ -415,27 +425,28 @@ impl<'a> Writer<'a> {
             };
             written.map_err(|problem| format!(".{name}{problem}"))?;
 
-            let index = found.unwrap_or(fields.len());
-            is_sorted = is_sorted && found == Some(next);
-            next = index + 1;
+            let index = field_index.unwrap_or(fields.len());
+            is_sorted = is_sorted && field_index == Some(expected_index);
+            expected_index = index + 1;
             self.written_fields.push((index, field_start..self.out.len()));
             Ok(())
         });
 
-        let is_complete = is_sorted && next == fields.len();
-        let sorted = walked.and_then(|()| if is_complete { Ok(()) } else { self.sort(fields, start, first_written) });
+        let is_complete = is_sorted && expected_index == fields.len();
+        let result = fields_result
+            .and_then(|()| if is_complete { Ok(()) } else { self.reorder_fields(fields, start, first_written) });
         self.written_fields.truncate(first_written);
 
         if self.schema_type == Json {
             self.out.pop_if(|last| *last == b',');
             self.out.push(b'}');
         }
-        sorted
+        result
     }
 
     /// Reorders the output after `start` into schema order, and adds the missing fields. `written[first..]` lists the
     /// record's fields.
-    fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
+    fn reorder_fields(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
         let bytes = self.out.split_off(start);
         let mut written = self.written_fields.split_off(first);
         written.sort_unstable_by_key(|(index, range)| (*index, range.start));
@@ -478,9 +489,9 @@ impl<'a> Writer<'a> {
         let Some(direct) = &field.direct else { return false };
         let node = &self.nodes[direct.kind];
         let is_avro = self.schema_type == Avro;
-        let put_lead = |out: &mut Vec<u8>| {
-            if let Some(lead) = direct.value_prefix {
-                put_varint(out, lead);
+        let put_prefix = |out: &mut Vec<u8>| {
+            if let Some(prefix) = direct.value_prefix {
+                put_varint(out, prefix);
             }
         };
 
@@ -490,27 +501,27 @@ impl<'a> Writer<'a> {
                 None => return field.omits_null,
             },
             (Type::Text, Datum::Text(text)) => {
-                put_lead(self.out);
+                put_prefix(self.out);
                 // Avro lengths are zigzag-encoded, which doubles them.
                 put_varint(self.out, (text.len() as u64) << u8::from(is_avro));
                 self.out.extend_from_slice(text.as_bytes());
             }
             (Type::Int(min, max), Datum::Int(number)) if (*min..=*max).contains(&number) => {
-                put_lead(self.out);
+                put_prefix(self.out);
                 self.integer(node, number);
             }
             (Type::Double, Datum::Float(number)) if !number.is_nan() => {
-                put_lead(self.out);
+                put_prefix(self.out);
                 self.out.extend_from_slice(&number.to_le_bytes());
             }
             (Type::Float, Datum::Float(number))
                 if f64::from(number as f32) == number && self.coercion != TypeCoercion::Own =>
             {
-                put_lead(self.out);
+                put_prefix(self.out);
                 self.out.extend_from_slice(&(number as f32).to_le_bytes());
             }
             (Type::Bool, Datum::Bool(is_true)) => {
-                put_lead(self.out);
+                put_prefix(self.out);
                 self.out.push(is_true.into());
             }
             (Type::Temporal(kind), _) if is_avro => {
@@ -527,7 +538,7 @@ impl<'a> Writer<'a> {
                     _ => None,
                 };
                 let Some(number) = number else { return false };
-                put_lead(self.out);
+                put_prefix(self.out);
                 long(self.out, number);
             }
             (&Type::Decimal(precision, scale, None), Datum::Decimal(unscaled, datum_scale))
@@ -537,7 +548,7 @@ impl<'a> Writer<'a> {
                 if i64::from(digits) > precision {
                     return false;
                 }
-                put_lead(self.out);
+                put_prefix(self.out);
                 return put_decimal(&unscaled.to_be_bytes(), None, self.out).is_ok();
             }
             _ => return false,

@@ -157,9 +157,9 @@ impl Marks {
         }
     }
 
-    /// Returns `columns` with their marks added. `schemas` ends with the newest schema, and only its first `used`
+    /// Returns `columns` with their marks added. `schemas` ends with the newest schema, and only its first `used_count`
     /// entries are used by sampled records.
-    pub(crate) fn annotate(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
+    pub(crate) fn annotate(&self, columns: &Fields, schemas: &[&JsonSchema], used_count: usize) -> Fields {
         let mut text_columns = HashSet::new();
         for schema in schemas {
             match described(schema) {
@@ -187,7 +187,8 @@ impl Marks {
         };
 
         // A version that no record uses yet must not change how the declared strings of older versions are read.
-        let newest = schemas[..used].last().filter(|schema| !has_inferred(schema.root().value)).or(schemas.last());
+        let newest =
+            schemas[..used_count].last().filter(|schema| !has_inferred(schema.root().value)).or(schemas.last());
         let places = newest.map(|schema| places_by_name(schema, columns, is_single(schema))).unwrap_or_default();
         let put_mark = |column: &FieldRef| match mark(column.name(), column.data_type()) {
             Some(mark) => with_key(&with_key(column, KEY, mark.name()), PLACES, &places[column.name()].to_string()),

@@ -43,7 +43,8 @@ pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
     // The keyword counts how often the property has been widened. At the limit, the empty schema accepts any value,
     // which stops the stream of new versions.
     let versions = property[INFERRED].as_u64()?;
-    let mut wider = Some(either(property.clone(), &of_kinds(column))).filter(|wider| wider != property)?;
+    let mut wider =
+        Some(covering_schema(property.clone(), &schema_covering_unions(column))).filter(|wider| wider != property)?;
     if versions >= MAX_VERSIONS {
         return Some(json!({}));
     }
@@ -64,20 +65,21 @@ pub(super) fn mark(property: &mut Value, versions: u64) {
 }
 
 /// Returns the schema for a column, using the narrowest schema that covers the members of each union.
-fn of_kinds(column: &Field) -> Value {
+fn schema_covering_unions(column: &Field) -> Value {
     let mut schema = value_schema(column);
     match column.data_type() {
         DataType::Union(kinds, _) => {
             let present = kinds.iter().filter(|(_, kind)| kind.name() != TEXT);
-            return present.fold(json!({"type": "null"}), |all, (_, kind)| either(all, &of_kinds(kind)));
+            return present
+                .fold(json!({"type": "null"}), |all, (_, kind)| covering_schema(all, &schema_covering_unions(kind)));
         }
         // DuckDB returns durations as intervals. Treat an interval as null here, because widening the property to a
         // plain string would make scans return the earlier durations as strings too.
         DataType::Interval(_) => return json!({"type": "null"}),
         DataType::Struct(fields) => {
-            fields.iter().for_each(|field| schema["properties"][field.name()] = of_kinds(field))
+            fields.iter().for_each(|field| schema["properties"][field.name()] = schema_covering_unions(field))
         }
-        DataType::List(item) | DataType::LargeList(item) => schema["items"] = of_kinds(item),
+        DataType::List(item) | DataType::LargeList(item) => schema["items"] = schema_covering_unions(item),
         _ => {}
     }
     schema
@@ -85,10 +87,10 @@ fn of_kinds(column: &Field) -> Value {
 
 /// Returns a schema that accepts the values of both schemas. Both were generated from columns, so each lists at most
 /// one type, followed by null.
-fn either(mut known: Value, generated: &Value) -> Value {
+fn covering_schema(mut known: Value, generated: &Value) -> Value {
     let [known_type, generated_type] =
         [&known, generated].map(|schema| schema["type"][0].as_str().or(schema["type"].as_str()));
-    let widen = |part: &mut Value, generated: &Value| *part = either(part.take(), generated);
+    let widen = |part: &mut Value, generated: &Value| *part = covering_schema(part.take(), generated);
 
     match (known_type, generated_type) {
         (None, _) | (_, Some("null")) => {}

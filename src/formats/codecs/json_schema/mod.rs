@@ -161,11 +161,11 @@ fn is_string_schema(object: &Map<String, Value>) -> bool {
 
 /// Returns whether the schema describes non-object values, which map to a single column.
 pub(crate) fn is_single(schema: &JsonSchema) -> bool {
-    allows_other(schema, schema.root(), &mut 1000, 0)
+    allows_non_object(schema, schema.root(), &mut 1000, 0)
 }
 
 /// Returns whether a schema declares a type other than object or null, including through `anyOf`, `oneOf` or `$ref`.
-fn allows_other(schema: &JsonSchema, node: Node<'_>, remaining: &mut usize, depth: usize) -> bool {
+fn allows_non_object(schema: &JsonSchema, node: Node<'_>, remaining: &mut usize, depth: usize) -> bool {
     *remaining = remaining.saturating_sub(1);
     match node.value.get("type") {
         // References can be cyclic, so the search is bounded.
@@ -181,7 +181,7 @@ fn allows_other(schema: &JsonSchema, node: Node<'_>, remaining: &mut usize, dept
                 .and_then(|reference| schema.resolve(reference, node.document));
             let choices = ["anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value.get(keyword)?.as_array());
             let mut inner = choices.flatten().map(|value| Node { value, ..node }).chain(target);
-            inner.any(|inner| allows_other(schema, inner, remaining, depth + 1))
+            inner.any(|inner| allows_non_object(schema, inner, remaining, depth + 1))
         }
     }
 }
@@ -189,16 +189,18 @@ fn allows_other(schema: &JsonSchema, node: Node<'_>, remaining: &mut usize, dept
 /// The addresses of the enclosing schemas.
 type Schemas = EnclosingTypes<usize>;
 
-fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataType {
+fn kind_of(schema: &JsonSchema, node: Node<'_>, enclosing: &mut Schemas) -> DataType {
     let Some(object) = node.value.as_object() else { return DataType::Utf8 };
     if let Some(kind) = object.get(EXACT).and_then(Value::as_str).and_then(exact_type) {
         return kind;
     }
     match object.get("type") {
         _ if is_string_schema(object) => STRING,
-        Some(Value::String(name)) if !matches!(name.as_str(), "object" | "array") => named(schema, node, name, around),
-        _ => around.column(std::ptr::from_ref(node.value) as usize, size(object), |around| {
-            parent(schema, node, object, around)
+        Some(Value::String(name)) if !matches!(name.as_str(), "object" | "array") => {
+            column_type_for_name(schema, node, name, enclosing)
+        }
+        _ => enclosing.column(std::ptr::from_ref(node.value) as usize, size(object), |enclosing| {
+            composite_column_type(schema, node, object, enclosing)
         }),
     }
 }
@@ -243,30 +245,36 @@ pub fn is_inferred(field: &Field) -> bool {
 }
 
 /// Returns the column type for a schema that may contain subschemas.
-fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, around: &mut Schemas) -> DataType {
+fn composite_column_type(
+    schema: &JsonSchema,
+    node: Node<'_>,
+    object: &Map<String, Value>,
+    enclosing: &mut Schemas,
+) -> DataType {
     if let Some(reference) = object.get("$ref").and_then(Value::as_str) {
         return schema
             .resolve(reference, node.document)
-            .map_or(DataType::Utf8, |target| kind_of(schema, target, around));
+            .map_or(DataType::Utf8, |target| kind_of(schema, target, enclosing));
     }
 
     for (keyword, is_all_of) in [("allOf", true), ("anyOf", false), ("oneOf", false)] {
         let Some(Value::Array(schemas)) = object.get(keyword) else { continue };
-        let own_properties = properties(schema, node, around).map(DataType::Struct);
-        let kinds = schemas.iter().map(|value| kind_of(schema, Node { value, ..node }, around)).chain(own_properties);
+        let own_properties = properties(schema, node, enclosing).map(DataType::Struct);
+        let kinds =
+            schemas.iter().map(|value| kind_of(schema, Node { value, ..node }, enclosing)).chain(own_properties);
         return kinds
             .reduce(|one, other| combined(&resolved(&one), &resolved(&other), is_all_of))
             .unwrap_or(DataType::Utf8);
     }
 
     match object.get("type") {
-        Some(Value::String(name)) => named(schema, node, name, around),
+        Some(Value::String(name)) => column_type_for_name(schema, node, name, enclosing),
         Some(Value::Array(names)) => {
             let names: std::collections::BTreeSet<&str> = names.iter().filter_map(Value::as_str).collect();
-            let kinds = names.into_iter().map(|name| named(schema, node, name, around));
+            let kinds = names.into_iter().map(|name| column_type_for_name(schema, node, name, enclosing));
             kinds.reduce(|one, other| joined(&one, &other)).unwrap_or(DataType::Utf8)
         }
-        _ => properties(schema, node, around).map_or(DataType::Utf8, |fields| {
+        _ => properties(schema, node, enclosing).map_or(DataType::Utf8, |fields| {
             // Without a `type` keyword, non-object values are valid too. A marker field records that.
             let mark = marked(UNTYPED, DataType::Null, UNTYPED, "");
             DataType::Struct(fields.iter().cloned().chain([mark]).collect())
@@ -275,23 +283,28 @@ fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, arou
 }
 
 /// Returns the column type for the JSON Schema type `name`.
-fn named(schema: &JsonSchema, node: Node<'_>, name: &str, around: &mut Schemas) -> DataType {
+fn column_type_for_name(schema: &JsonSchema, node: Node<'_>, name: &str, enclosing: &mut Schemas) -> DataType {
     match name {
         "null" => DataType::Null,
         "integer" => DataType::Int64,
         "number" => DataType::Float64,
         "boolean" => DataType::Boolean,
         "string" => STRING,
-        "object" if node.value[EXACT] == MAP && node.value["properties"].is_null() => around.inside(1, |around| {
-            map(DataType::Utf8, kind_of(schema, Node { value: &node.value["additionalProperties"], ..node }, around))
-        }),
-        // A value without a fixed structure gets `Utf8`, and is stored as JSON text.
+        "object" if node.value[EXACT] == MAP && node.value["properties"].is_null() => {
+            enclosing.inside(1, |enclosing| {
+                map(
+                    DataType::Utf8,
+                    kind_of(schema, Node { value: &node.value["additionalProperties"], ..node }, enclosing),
+                )
+            })
+        }
         "object" if allows_no_property(node.value) => fieldless(DataType::Utf8),
-        "object" => properties(schema, node, around).map_or(DataType::Utf8, DataType::Struct),
+        // An object without declared properties is stored as JSON text.
+        "object" => properties(schema, node, enclosing).map_or(DataType::Utf8, DataType::Struct),
         "array" => match node.value.get("items") {
             Some(value) if value.is_object() => {
                 let all = node.value["prefixItems"].as_array().into_iter().flatten().chain([value]);
-                let kinds = all.map(|value| kind_of(schema, Node { value, ..node }, around));
+                let kinds = all.map(|value| kind_of(schema, Node { value, ..node }, enclosing));
                 list(kinds.fold(DataType::Null, |one, other| joined(&one, &other)))
             }
             _ => DataType::Utf8,
@@ -316,10 +329,10 @@ fn combined(one: &DataType, other: &DataType, all: bool) -> DataType {
 }
 
 /// Returns an object schema's fields, or `None` if it declares no properties.
-fn properties(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> Option<Fields> {
+fn properties(schema: &JsonSchema, node: Node<'_>, enclosing: &mut Schemas) -> Option<Fields> {
     let properties = node.value.get("properties")?.as_object().filter(|properties| !properties.is_empty())?;
     let fields = properties.iter().map(|(name, value)| {
-        let kind = kind_of(schema, Node { value, ..node }, around);
+        let kind = kind_of(schema, Node { value, ..node }, enclosing);
         // Keep an empty inferred dict as a struct: later dicts may add fields, and a stream or pipeline cannot add
         // fields to a string column.
         field(&column_name(name), if value[inferred::INFERRED].is_u64() { with_empty_structs(&kind) } else { kind })

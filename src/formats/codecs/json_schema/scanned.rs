@@ -85,15 +85,15 @@ pub(crate) fn declares_value(schema: &JsonSchema) -> bool {
 }
 
 /// The positions in a value where a string may stand for a JSON value of any type.
-enum Texts<'a> {
+enum JsonTextPositions<'a> {
     /// The schemas for this position, and whether its strings are known to come from a scan.
     Here(Vec<Node<'a>>, bool),
-    Object(HashMap<String, Texts<'a>>),
+    Object(HashMap<String, JsonTextPositions<'a>>),
     /// The items of a list, or the values of a map.
-    Each(Box<Texts<'a>>),
+    Each(Box<JsonTextPositions<'a>>),
 }
 
-impl<'a> Texts<'a> {
+impl<'a> JsonTextPositions<'a> {
     /// Returns the positions in a column, if there are any. `kind` is the [`described`] type of the schemas in `nodes`.
     /// `scanned` lists the positions at which a scan returned JSON, where `true` means all of them.
     fn for_column(
@@ -102,25 +102,31 @@ impl<'a> Texts<'a> {
         kind: &DataType,
         column: &Field,
         scanned: &Value,
-    ) -> Option<Texts<'a>> {
+    ) -> Option<JsonTextPositions<'a>> {
         let marked = Mark::from_column(column).map(|_| scanned_places(column).unwrap_or(Value::Bool(true)));
         let scanned = marked.as_ref().unwrap_or(scanned);
 
         // A boolean applies to every nested position.
-        let part = |child| if scanned.is_boolean() { scanned } else { child };
-        let each = |keywords: &[&str], kind: &DataType, column: &Field| {
+        let scanned_child = |child| if scanned.is_boolean() { scanned } else { child };
+        let item_positions = |keywords: &[&str], kind: &DataType, column: &Field| {
             let get = |part: &'a Value| {
                 let listed = |value: &'a Value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
                 keywords.iter().filter_map(|keyword| part.get(*keyword)).flat_map(listed).collect()
             };
-            let texts = Texts::for_column(schema, &|| within(schema, &nodes(), &get), kind, column, part(&scanned[0]))?;
-            Some(Texts::Each(Box::new(texts)))
+            let texts = JsonTextPositions::for_column(
+                schema,
+                &|| within(schema, &nodes(), &get),
+                kind,
+                column,
+                scanned_child(&scanned[0]),
+            )?;
+            Some(JsonTextPositions::Each(Box::new(texts)))
         };
-        let last = |entries: &Field| children(entries.data_type()).pop();
+        let value_field = |entries: &Field| children(entries.data_type()).pop();
 
         match (kind, &flat(column.data_type())) {
             (_, column_type) if column_type.is_string() => (is_any(kind) && column.extension_type_name() != Some(JSON))
-                .then(|| Texts::Here(nodes(), *scanned == true)),
+                .then(|| JsonTextPositions::Here(nodes(), *scanned == true)),
             (DataType::Struct(known), DataType::Struct(columns)) => {
                 let indexes = by_name(known);
                 let nodes = nodes();
@@ -129,23 +135,25 @@ impl<'a> Texts<'a> {
                     let index = *indexes.get(column.name().as_str())?;
                     let property_nodes =
                         || within(schema, &nodes, &|part| part["properties"].get(name).into_iter().collect());
-                    let texts = Texts::for_column(
+                    let texts = JsonTextPositions::for_column(
                         schema,
                         &property_nodes,
                         known[index].data_type(),
                         column,
-                        part(&scanned[name]),
+                        scanned_child(&scanned[name]),
                     )?;
                     Some((name.clone(), texts))
                 });
                 let places: HashMap<_, _> = places.collect();
-                (!places.is_empty()).then_some(Texts::Object(places))
+                (!places.is_empty()).then_some(JsonTextPositions::Object(places))
             }
-            (DataType::Map(known, _), DataType::Map(column_type, _)) => {
-                each(&["additionalProperties"], last(known)?.data_type(), last(column_type)?.as_ref())
-            }
+            (DataType::Map(known, _), DataType::Map(column_type, _)) => item_positions(
+                &["additionalProperties"],
+                value_field(known)?.data_type(),
+                value_field(column_type)?.as_ref(),
+            ),
             (DataType::List(known), column_type) => {
-                each(&["items", "prefixItems"], known.data_type(), item_of(column_type)?)
+                item_positions(&["items", "prefixItems"], known.data_type(), item_of(column_type)?)
             }
             _ => None,
         }
@@ -162,7 +170,7 @@ fn within<'a>(schema: &'a JsonSchema, nodes: &[Node<'a>], get: &dyn Fn(&'a Value
 pub(crate) struct Restorer<'a> {
     root: Node<'a>,
     layout: RowLayout,
-    texts: Option<Texts<'a>>,
+    texts: Option<JsonTextPositions<'a>>,
     /// Whether the `value` column has the JSON extension type, so that its strings need no unquoting.
     has_json_value: bool,
 }
@@ -178,8 +186,13 @@ impl<'a> Restorer<'a> {
             _ => Field::new("", DataType::Struct(columns.iter().map(|column| (*column).clone()).collect()), true),
         };
         let root = schema.root();
-        let texts =
-            Texts::for_column(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == RowLayout::Single));
+        let texts = JsonTextPositions::for_column(
+            schema,
+            &|| vec![root],
+            &described(schema),
+            &row,
+            &Value::Bool(top == RowLayout::Single),
+        );
         let has_json_value =
             columns.iter().any(|field| field.name() == VALUE && field.extension_type_name() == Some(JSON));
         let is_needed = texts.is_some() || matches!(top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
@@ -194,7 +207,7 @@ impl<'a> Restorer<'a> {
         let may_be_whole = matches!(self.layout, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
         let members = if may_be_whole { raw::members(json) } else { None };
         let Some(mut members) = members else {
-            put(self.texts.as_ref(), VALUE, json, context, out);
+            put_restored(self.texts.as_ref(), VALUE, json, context, out);
             return Ok(());
         };
 
@@ -243,9 +256,15 @@ fn json_in(value: &[u8]) -> Option<Cow<'_, str>> {
 
 /// Writes a value, replacing the strings at the positions in `texts` with the JSON they contain. `name` is the property
 /// name.
-fn put<'a>(texts: Option<&Texts<'a>>, name: &str, json: &[u8], context: &mut Context<'_, 'a>, out: &mut Vec<u8>) {
+fn put_restored<'a>(
+    texts: Option<&JsonTextPositions<'a>>,
+    name: &str,
+    json: &[u8],
+    context: &mut Context<'_, 'a>,
+    out: &mut Vec<u8>,
+) {
     match texts {
-        Some(Texts::Here(nodes, is_scanned)) => {
+        Some(JsonTextPositions::Here(nodes, is_scanned)) => {
             let mut allows = |json: &[u8]| nodes.iter().any(|node| context.0.check(*node, json).is_ok());
             if let Some(text) = json_in(json).filter(|text| allows(text.as_bytes())) {
                 // Unquote only if the string is known to be JSON from a scan, or is invalid as a string.
@@ -264,11 +283,11 @@ fn put<'a>(texts: Option<&Texts<'a>>, name: &str, json: &[u8], context: &mut Con
             if let Some(members) = raw::members(json) {
                 return put_members(texts, name, members, context, out);
             }
-            if let (Texts::Each(inner), Some(items)) = (inner, raw::items(json)) {
+            if let (JsonTextPositions::Each(inner), Some(items)) = (inner, raw::items(json)) {
                 out.push(b'[');
                 for (index, item) in items.into_iter().enumerate() {
                     out.extend((index > 0).then_some(b','));
-                    put(Some(inner), name, item, context, out);
+                    put_restored(Some(inner), name, item, context, out);
                 }
                 return out.push(b']');
             }
@@ -279,11 +298,11 @@ fn put<'a>(texts: Option<&Texts<'a>>, name: &str, json: &[u8], context: &mut Con
     out.extend_from_slice(json);
 }
 
-/// Writes an object's members, restoring embedded JSON at the positions in `texts`. `around` is the name of the
+/// Writes an object's members, restoring embedded JSON at the positions in `texts`. `parent_name` is the name of the
 /// enclosing property, for warnings.
 fn put_members<'a>(
-    texts: Option<&Texts<'a>>,
-    around: &str,
+    texts: Option<&JsonTextPositions<'a>>,
+    parent_name: &str,
     members: Vec<raw::Member<'_>>,
     context: &mut Context<'_, 'a>,
     out: &mut Vec<u8>,
@@ -292,8 +311,8 @@ fn put_members<'a>(
     for (name, value) in members {
         raw::put_name(out, &name);
         match texts {
-            Some(Texts::Object(places)) => put(places.get(&*name), &name, value, context, out),
-            Some(Texts::Each(inner)) => put(Some(inner), around, value, context, out),
+            Some(JsonTextPositions::Object(places)) => put_restored(places.get(&*name), &name, value, context, out),
+            Some(JsonTextPositions::Each(inner)) => put_restored(Some(inner), parent_name, value, context, out),
             _ => out.extend_from_slice(value),
         }
     }

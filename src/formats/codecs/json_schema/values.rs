@@ -80,17 +80,18 @@ struct Needs<'a> {
 }
 
 impl Preparer {
-    /// Creates a preparer for values of `schema`. If `alone` is set, the whole value goes in the column with that name.
-    pub(crate) fn new(schema: &JsonSchema, alone: Option<&'static str>) -> Preparer {
+    /// Creates a preparer for values of `schema`. If `whole_value_field` is set, the whole value goes in the column
+    /// with that name.
+    pub(crate) fn new(schema: &JsonSchema, whole_value_field: Option<&'static str>) -> Preparer {
         let mut new = Preparer {
             root: Expected::Typed,
-            whole_value_field: alone,
+            whole_value_field,
             for_table: false,
             may_need_quotes: false,
             untyped: HashSet::new(),
         };
-        new.root = match (described(schema), alone) {
-            (kind, Some(name)) => new.expected(&kind, name),
+        new.root = match (described(schema), whole_value_field) {
+            (kind, Some(name)) => new.handling_for(&kind, name),
             (DataType::Struct(fields), None) => Expected::Object(new.fields(&fields, ""), false),
             _ => Expected::Typed,
         };
@@ -99,7 +100,7 @@ impl Preparer {
 
     /// Returns the handling that values of type `kind` need before decoding, where `Typed` means none. `name` is the
     /// field's dotted path.
-    fn expected(&mut self, kind: &DataType, name: &str) -> Expected {
+    fn handling_for(&mut self, kind: &DataType, name: &str) -> Expected {
         match kind {
             kind if *kind == STRING => Expected::String,
             DataType::Utf8 => {
@@ -115,19 +116,18 @@ impl Preparer {
                     fields => Expected::Object(fields, is_untyped),
                 }
             }
-            DataType::List(item) => match self.expected(item.data_type(), name) {
+            DataType::List(item) => match self.handling_for(item.data_type(), name) {
                 Expected::Typed => Expected::Typed,
                 item => Expected::List(Box::new(item)),
             },
-            kind => {
-                pair_of(kind).map_or(Expected::Typed, |(_, value)| Expected::Map(Box::new(self.expected(value, name))))
-            }
+            kind => pair_of(kind)
+                .map_or(Expected::Typed, |(_, value)| Expected::Map(Box::new(self.handling_for(value, name)))),
         }
     }
 
     fn fields(&mut self, fields: &Fields, prefix: &str) -> HashMap<String, Expected> {
         let each = fields.iter().map(|field| {
-            (field.name().clone(), self.expected(field.data_type(), &format!("{prefix}{}", field.name())))
+            (field.name().clone(), self.handling_for(field.data_type(), &format!("{prefix}{}", field.name())))
         });
         each.filter(|(_, expected)| !matches!(expected, Expected::Typed)).collect()
     }
@@ -175,12 +175,12 @@ impl Preparer {
     pub(crate) fn object<'a>(&self, schema: &JsonSchema, data: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
         let json = strandline_columns::data(data).trim_ascii();
         let check = || Validator::new(schema).check(schema.root(), json);
-        let (root, alone) = match self.whole_value_field {
+        let (root, wrapper_field) = match self.whole_value_field {
             // A valid top-level value that is not an object goes in the `value` column.
             None if !json.starts_with(b"{") && json != b"null" && check().is_ok() => {
                 (if self.for_table { &Expected::Typed } else { &Expected::Any }, Some(VALUE))
             }
-            alone => (&self.root, alone),
+            wrapper_field => (&self.root, wrapper_field),
         };
 
         let mut needs = Needs::default();
@@ -190,11 +190,11 @@ impl Preparer {
             check()?;
         }
 
-        if needs.quoted.is_empty() && alone.is_none() {
+        if needs.quoted.is_empty() && wrapper_field.is_none() {
             return Ok(Cow::Borrowed(data));
         }
 
-        let mut out = alone.map(|name| format!("{{\"{name}\":").into_bytes()).unwrap_or_default();
+        let mut out = wrapper_field.map(|name| format!("{{\"{name}\":").into_bytes()).unwrap_or_default();
         let mut copied = 0;
         for part in needs.quoted {
             // Each part is a subslice of `json`, so the pointer difference is its offset.
@@ -204,7 +204,7 @@ impl Preparer {
             copied = start + part.len();
         }
         out.extend_from_slice(&json[copied..]);
-        out.extend(alone.map(|_| b'}'));
+        out.extend(wrapper_field.map(|_| b'}'));
 
         Ok(Cow::Owned(out))
     }

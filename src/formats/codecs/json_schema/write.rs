@@ -81,32 +81,33 @@ pub async fn framing(
     let title = record_name(topic);
     let subject = settings.value_subjects.subject(topic, &title);
     let latest = registry.latest_version(&subject).await?;
-    let known = latest
-        .as_ref()
-        .and_then(|version| if let ParsedSchema::Json(known) = &*version.parsed { Some(known) } else { None });
+    let latest_schema = latest.as_ref().and_then(|version| {
+        if let ParsedSchema::Json(latest_schema) = &*version.parsed { Some(latest_schema) } else { None }
+    });
     let layout = if alone {
         RowLayout::Alone
     } else {
-        known.map_or(RowLayout::Object, |known| RowLayout::for_columns(known, columns))
+        latest_schema.map_or(RowLayout::Object, |latest_schema| RowLayout::for_columns(latest_schema, columns))
     };
 
     let wider = |column: &&Field| {
-        let known = known?;
+        let latest_schema = latest_schema?;
         if !settings.auto_register || is_empty(column) {
             return None;
         }
-        let root = known.root().value;
+        let root = latest_schema.root().value;
         Some((root, widened(&root["properties"][column.name()], column)?))
     };
     let wider: Vec<_> = columns.iter().map(wider).collect();
     let depends_on_versions =
-        wider.iter().any(Option::is_some) || columns.iter().any(|column| is_first_inferred(column, known));
+        wider.iter().any(Option::is_some) || columns.iter().any(|column| is_first_inferred(column, latest_schema));
     // The compatibility level matters only if a property is widened here or may be widened later.
-    let is_fixed = depends_on_versions && rejects_widening(registry, topic).await;
+    let is_widening_rejected = depends_on_versions && rejects_widening(registry, topic).await;
 
     let mut changes = Vec::new();
-    let (described, is_loose) = describe_columns(columns, known, wider, is_fixed, &mut changes);
-    let generated = with_header(&row_schema(columns, &described, known, layout), title);
+    let (described, has_unreliable_mismatch) =
+        describe_columns(columns, latest_schema, wider, is_widening_rejected, &mut changes);
+    let generated = with_header(&row_schema(columns, &described, latest_schema, layout), title);
     let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json)?;
 
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
@@ -116,33 +117,33 @@ pub async fn framing(
 
         let roles = SchemaPair { old_label: "the latest version", is_new_reader: false };
         let is_lenient = false;
-        let needs_rows =
+        let needs_row_validation =
             |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, layout).is_some();
         // Validate each row only if the column types alone do not guarantee that it matches the schema.
-        let is_checked = is_loose
-            || matches!(&*reader, ParsedSchema::Json(reader) if needs_rows(reader))
+        let validates_rows = has_unreliable_mismatch
+            || matches!(&*reader, ParsedSchema::Json(reader) if needs_row_validation(reader))
             || !reader.differences(&schema, roles, is_lenient).is_empty();
         let warning = if let ParsedSchema::Json(reader) = &*reader { warning(reader, columns, layout) } else { None };
-        Framing { prefix, validation_schema: is_checked.then_some(reader), layout, warning }
+        Framing { prefix, validation_schema: validates_rows.then_some(reader), layout, warning }
     };
 
     let mut next = (Definition::new(SchemaType::Json, generated.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
-    if let Some((latest, known)) = latest.as_ref().zip(known) {
+    if let Some((latest, latest_schema)) = latest.as_ref().zip(latest_schema) {
         // No row is written as an object, so required properties do not need columns.
         if layout == RowLayout::Either && columns.len() == 1 {
             return Ok(framing_for(latest.id, latest.parsed.clone()));
         }
 
         misfit = "its values have a different type".to_owned();
-        if compare(known, known.root(), &generated, &mut changes).map_err(invalid)? {
+        if compare(latest_schema, latest_schema.root(), &generated, &mut changes).map_err(invalid)? {
             // Without registration, keep a null type unchanged: rows that contain only nulls still match it.
             changes.retain(|(_, name, _)| name.is_some() || settings.auto_register);
             let Some((_, name, _)) = changes.first() else { return Ok(framing_for(latest.id, latest.parsed.clone())) };
             if let Some(name) = name {
                 misfit = format!("it does not allow the property {name:?} with the type of its column");
             }
-            next = latest.changed(known.edited(&edits(changes))).map_err(|error| invalid(error.0))?;
+            next = latest.changed(latest_schema.edited(&edits(changes))).map_err(|error| invalid(error.0))?;
         }
     }
 
@@ -157,51 +158,58 @@ fn is_first_inferred(column: &Field, known: Option<&JsonSchema>) -> bool {
     known.is_none() && is_from_dicts(column) && is_inferred(column)
 }
 
-/// Returns the columns as the schema should describe them, and whether an unreliable type does not match `known`.
+/// Returns the columns as the schema should describe them, and whether an unreliable type does not match
+/// `latest_schema`.
 ///
 /// For each column that needs a wider property, `wider` contains the root schema and that property. These edits are
-/// added to `changes`, unless the subject rejects widening (`is_fixed`).
+/// added to `changes`, unless the subject rejects widening (`is_widening_rejected`).
 fn describe_columns<'a>(
     columns: &[&Field],
-    known: Option<&JsonSchema>,
+    latest_schema: Option<&JsonSchema>,
     wider: Vec<Option<(&'a Value, Value)>>,
-    is_fixed: bool,
+    is_widening_rejected: bool,
     changes: &mut Vec<Change<'a>>,
 ) -> (Vec<Field>, bool) {
     let mut fields = Vec::with_capacity(columns.len());
-    let mut is_loose = false;
+    let mut has_unreliable_mismatch = false;
 
     for (column, wider) in columns.iter().zip(wider) {
-        let mut field = if is_fixed && is_first_inferred(column, known) { any(column) } else { described(column) };
-        if known.is_none() {
+        let mut field = if is_widening_rejected && is_first_inferred(column, latest_schema) {
+            any(column)
+        } else {
+            described(column)
+        };
+        if latest_schema.is_none() {
             field.set_data_type(for_new_field(column, field.data_type().clone()));
         }
 
-        if !is_fixed && let Some((root, wider)) = wider {
+        if !is_widening_rejected && let Some((root, wider)) = wider {
             changes.push((root, Some(column.name().clone()), wider));
             fields.push(any(&field));
             continue;
         }
 
         // The type of an all-null or inferred column is not reliable.
-        let is_vague = is_empty(column) || is_inferred(column);
-        let misfits = |known: &JsonSchema| {
-            let property = inner(&parts(known, known.root()), |part| &part["properties"][column.name()]);
-            property.is_some_and(|node| compare(known, node, &value_schema(&field), &mut Vec::new()) != Ok(true))
+        let is_unreliable = is_empty(column) || is_inferred(column);
+        let misfits = |latest_schema: &JsonSchema| {
+            let property =
+                inner(&parts(latest_schema, latest_schema.root()), |part| &part["properties"][column.name()]);
+            property
+                .is_some_and(|node| compare(latest_schema, node, &value_schema(&field), &mut Vec::new()) != Ok(true))
         };
-        let is_any = is_vague && known.is_some_and(misfits);
-        is_loose |= is_any;
-        fields.push(if is_any { any(&field) } else { field });
+        let accepts_any = is_unreliable && latest_schema.is_some_and(misfits);
+        has_unreliable_mismatch |= accepts_any;
+        fields.push(if accepts_any { any(&field) } else { field });
     }
 
-    (fields, is_loose)
+    (fields, has_unreliable_mismatch)
 }
 
 /// Returns the schema of a row whose `columns` are `described` by [`describe_columns`].
-fn row_schema(columns: &[&Field], described: &[Field], known: Option<&JsonSchema>, top: RowLayout) -> Value {
+fn row_schema(columns: &[&Field], described: &[Field], latest_schema: Option<&JsonSchema>, layout: RowLayout) -> Value {
     let mut generated = match described {
-        [column] if top.is_alone() => value_schema(column),
-        _ if top == RowLayout::Either && !known.is_some_and(declares_value) => {
+        [column] if layout.is_alone() => value_schema(column),
+        _ if layout == RowLayout::Either && !latest_schema.is_some_and(declares_value) => {
             object(described.iter().filter(|column| column.name() != VALUE))
         }
         _ => object(described.iter()),
@@ -225,8 +233,8 @@ fn with_header(schema: &Value, title: String) -> Value {
 }
 
 /// Computes [`Framing::warning`].
-fn warning(schema: &JsonSchema, columns: &[&Field], top: RowLayout) -> Option<String> {
-    let restored = places_by_name(schema, &columns.iter().copied().cloned().collect(), top.is_alone());
+fn warning(schema: &JsonSchema, columns: &[&Field], layout: RowLayout) -> Option<String> {
+    let restored = places_by_name(schema, &columns.iter().copied().cloned().collect(), layout.is_alone());
 
     // A mixed-type column is only validated, and validation does not check how its strings will be interpreted.
     let mixed_column_warning = |column: &Field| {

@@ -57,7 +57,7 @@ pub(crate) fn extended(
     is_result: bool,
 ) -> Result<String, String> {
     let mut file = schema.written().clone();
-    let mut added = Added { syntax: file.syntax.clone(), is_result, imports: Vec::new() };
+    let mut additions = Added { syntax: file.syntax.clone(), is_result, imports: Vec::new() };
     let (name, _) = schema.message_at(path).ok_or("its schema has no message")?;
 
     let owned =
@@ -86,7 +86,7 @@ pub(crate) fn extended(
         match (find(&mut file.messages, &file.package, &scope), new_columns.first()) {
             (Some(message), _) => {
                 let earlier = earlier(history, &scope, (scope == name).then_some(path));
-                add_fields(message, &new_columns, &earlier, &mut added)?;
+                add_fields(message, &new_columns, &earlier, &mut additions)?;
             }
             (None, Some((name, _))) => {
                 return Err(format!(
@@ -97,7 +97,7 @@ pub(crate) fn extended(
         }
     }
 
-    for path in added.imports {
+    for path in additions.imports {
         if !file.imports.iter().any(|import| import.path == path) {
             file.imports.push(Import { path: path.to_owned(), kind: None });
         }
@@ -130,7 +130,7 @@ fn add_fields(
     message: &mut Message,
     columns: &Columns<'_>,
     earlier: &[&Message],
-    added: &mut Added,
+    additions: &mut Added,
 ) -> Result<(), String> {
     let mut by_json_name: HashMap<String, String> =
         message.fields.iter().flat_map(|field| json_names(field).map(|name| (name, field.name.clone()))).collect();
@@ -155,8 +155,8 @@ fn add_fields(
         }
 
         mark(message, name, kind);
-        let (label, kind) = field_type(message, name, kind, added)?;
-        let (label, options) = match (&added.syntax, label, &kind) {
+        let (label, kind) = field_type(message, name, kind, additions)?;
+        let (label, options) = match (&additions.syntax, label, &kind) {
             (Syntax::Proto2, None, FieldType::Named(_)) => (Some(Label::Optional), Vec::new()),
             // Editions have no `optional` label, and the file may default to implicit presence.
             (Syntax::Edition(_), Some(Label::Optional), _) => (
@@ -172,7 +172,7 @@ fn add_fields(
             None => message.fields.push(field),
             Some(existing) if (existing.label, &existing.kind) == (field.label, &field.kind) => {}
             Some(existing) => {
-                // The placeholder's type changes, so retire its number: old records use it with the old type.
+                // A field number must keep its type across versions, so retire the placeholder's number.
                 message.reserved.push((existing.number, existing.number));
                 *existing = field;
             }
@@ -185,8 +185,8 @@ fn add_fields(
 /// Returns a field number above those of `message` and its `earlier` versions, outside their reserved ranges.
 fn next_field_number(message: &Message, earlier: &[&Message]) -> Result<i32, &'static str> {
     let versions = || earlier.iter().copied().chain([message]);
-    // Protobuf itself reserves the numbers 19000 to 19999.
     let highest = versions().flat_map(|version| &version.fields).map(|field| field.number).max().unwrap_or(0);
+    // Protobuf itself reserves the numbers 19000 to 19999.
     let reserved = || {
         versions()
             .flat_map(|version| version.reserved.iter().chain(&version.extension_ranges))
@@ -214,7 +214,7 @@ fn field_type(
     message: &mut Message,
     column: &str,
     kind: &DataType,
-    added: &mut Added,
+    additions: &mut Added,
 ) -> Result<(Option<Label>, FieldType), String> {
     use DataType::*;
     let scalar = |scalar| Ok((Some(Label::Optional), FieldType::Scalar(scalar)));
@@ -231,15 +231,15 @@ fn field_type(
         Null | Utf8 | LargeUtf8 | Utf8View => scalar(Scalar::String),
         Binary | LargeBinary | BinaryView | FixedSizeBinary(_) => scalar(Scalar::Bytes),
         Timestamp(..) => {
-            added.imports.push("google/protobuf/timestamp.proto");
+            additions.imports.push("google/protobuf/timestamp.proto");
             well_known("Timestamp")
         }
         Duration(_) => {
-            added.imports.push("google/protobuf/duration.proto");
+            additions.imports.push("google/protobuf/duration.proto");
             well_known("Duration")
         }
         List(item) | LargeList(item) | ListView(item) | LargeListView(item) | FixedSizeList(item, _) => {
-            match field_type(message, column, item.data_type(), added)? {
+            match field_type(message, column, item.data_type(), additions)? {
                 (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => Err(format!(
                     "column {column:?} contains nested lists, which Protobuf does not support: wrap each inner list \
                      in a struct"
@@ -249,11 +249,11 @@ fn field_type(
         }
         kind @ Map(..) => {
             let (key, value) = pair_of(&kind).ok_or_else(|| format!("column {column:?} is a map without pairs"))?;
-            let key = field_type(message, column, key, added)?.1;
+            let key = field_type(message, column, key, additions)?.1;
             let FieldType::Scalar(key) = key else {
                 return Err(format!("column {column:?} is a map whose keys are neither strings nor numbers"));
             };
-            match field_type(message, column, value, added)? {
+            match field_type(message, column, value, additions)? {
                 (Some(Label::Repeated), _) | (_, FieldType::Map(..)) => Err(format!(
                     "column {column:?} contains lists in a map, which Protobuf does not support: wrap each list in a \
                      struct"
@@ -267,8 +267,8 @@ fn field_type(
                 nested.name.push('_');
             }
 
-            add_fields(&mut nested, &named(&fields), &[], added)?;
-            nested.reserved_names.extend((added.is_result && fields.is_empty()).then(|| PREFIX.to_owned()));
+            add_fields(&mut nested, &named(&fields), &[], additions)?;
+            nested.reserved_names.extend((additions.is_result && fields.is_empty()).then(|| PREFIX.to_owned()));
             let name = nested.name.clone();
             message.messages.push(nested);
             Ok((None, FieldType::Named(name)))

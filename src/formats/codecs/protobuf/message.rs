@@ -45,7 +45,7 @@ pub(crate) async fn choose<E: From<Error>>(
     fits: impl Fn(&[usize]) -> bool,
     registry: &RegistryClient,
     subject: &str,
-    newest: RecentSchemas<'_, E>,
+    recent_schemas: RecentSchemas<'_, E>,
 ) -> Result<Vec<usize>, E> {
     let all = candidates(schema, fits);
     let matching =
@@ -57,13 +57,12 @@ pub(crate) async fn choose<E: From<Error>>(
         _ => {}
     }
 
-    let used = names_of(registry, subject, newest.await?).await?;
-    // The first rule that matches any message applies. `used` names the messages in the topic's recent records, and the
-    // path `[0]` is the file's first message.
+    let recent_message_names = names_of(registry, subject, recent_schemas.await?).await?;
+    // The first rule that matches any message applies. The path `[0]` is the file's first message.
     let rules = [
-        matching(&|candidate| candidate.fits && used.contains(&candidate.name)),
+        matching(&|candidate| candidate.fits && recent_message_names.contains(&candidate.name)),
         matching(&|candidate| candidate.fits && !candidate.is_field_type),
-        matching(&|candidate| used.contains(&candidate.name)),
+        matching(&|candidate| recent_message_names.contains(&candidate.name)),
         matching(&|candidate| candidate.fits && candidate.path == [0]),
         matching(&|candidate| !candidate.is_field_type || candidate.fits),
         matching(&|candidate| candidate.path == [0]),
@@ -99,21 +98,21 @@ pub(crate) async fn choose<E: From<Error>>(
 fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Candidate<'_>> {
     let file = schema.file();
     let mut found = Vec::new();
-    let mut parts = HashSet::new();
+    let mut field_type_names = HashSet::new();
     let mut pending = vec![(Vec::new(), file.package.clone(), &file.messages)];
     while let Some((parent_path, scope, messages)) = pending.pop() {
         for (index, message) in messages.iter().enumerate().filter(|(_, message)| !message.is_map_entry()) {
             let path = [&parent_path[..], &[index]].concat();
             let name = full(&scope, &message.name);
             let types = schema.fields(&name, message).filter_map(|field| message_of(schema, field, &name));
-            parts.extend(types.filter(|type_name| *type_name != name));
+            field_type_names.extend(types.filter(|type_name| *type_name != name));
             pending.push((path.clone(), name.clone(), &message.messages));
             found.push(Candidate { fits: fits(&path), path, name, message, is_field_type: false });
         }
     }
 
     for candidate in &mut found {
-        candidate.is_field_type = parts.contains(candidate.name.as_str());
+        candidate.is_field_type = field_type_names.contains(candidate.name.as_str());
     }
     found
 }

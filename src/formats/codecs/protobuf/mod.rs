@@ -159,8 +159,8 @@ impl<'s> Input<'s> {
         depth: usize,
     ) -> Decoded {
         self.budget.charge_growth(values.width())?;
-        let [own_key, own_value] = entry_of(entry)?;
-        for (read, value, cells) in [(&Read::Scalar(key), own_key, keys), (read, own_value, values)] {
+        let [entry_key, entry_value] = entry_of(entry)?;
+        for (read, value, cells) in [(&Read::Scalar(key), entry_key, keys), (read, entry_value, values)] {
             match value {
                 Some(value) => self.decode_value(read, value, cells, depth)?,
                 None => self.default(read, cells)?,

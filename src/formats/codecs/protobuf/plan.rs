@@ -119,7 +119,7 @@ impl Plan {
     ) -> Decoded<Plan> {
         let mut columns = Vec::new();
         let mut by_number = ByNumber::default();
-        let mut bits = None::<ByNumber>;
+        let mut conflict_bits = None::<ByNumber>;
         let mut seen_numbers = HashSet::new();
         let mut seen_names = HashSet::new();
         let targets = targets.for_fields(schema.fields(scope, message).map(|field| field.name.as_str()));
@@ -129,10 +129,10 @@ impl Plan {
             if !seen_numbers.insert(number) || !seen_names.insert(&field.name) {
                 return Err("its schema has a duplicate field");
             }
-            // The fields of a `oneof` share a bit, and each embedded message gets one below. A bit that is seen twice
-            // while decoding means that the message may need merging.
+            // The fields of a `oneof` share a conflict bit, and an embedded message gets its own. A bit that is seen
+            // twice while decoding means that the message may need merging.
             if let Some(oneof) = field.oneof {
-                bits.get_or_insert_default().insert(number, 63 - oneof % 64);
+                conflict_bits.get_or_insert_default().insert(number, 63 - oneof % 64);
             }
 
             let Some(index) = targets.field(&field.name) else {
@@ -166,16 +166,17 @@ impl Plan {
                 }
             };
 
-            let has_pieces = matches!(read, Read::Message(_) | Read::Json(_)) || matches!(shape, Shape::Item { .. });
-            if is_single && has_pieces && field.oneof.is_none() {
-                bits.get_or_insert_default().insert(number, position % 64);
+            let may_need_merging =
+                matches!(read, Read::Message(_) | Read::Json(_)) || matches!(shape, Shape::Item { .. });
+            if is_single && may_need_merging && field.oneof.is_none() {
+                conflict_bits.get_or_insert_default().insert(number, position % 64);
             }
             by_number.insert(number, columns.len());
             columns.push(Column { number, index, shape, read });
         }
 
         let missing = targets.missing(columns.iter().map(|column| column.index));
-        Ok(Plan { name: scope.to_owned(), columns, by_number, conflict_bits: bits, missing })
+        Ok(Plan { name: scope.to_owned(), columns, by_number, conflict_bits, missing })
     }
 
     /// Compiles a plan for decoding a message into a struct column.

@@ -52,7 +52,7 @@ pub type RecentSchemas<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usi
 pub async fn protobuf_rows<E: From<Error>>(
     registry: &RegistryClient,
     topic: &str,
-    newest: RecentSchemas<'_, E>,
+    recent_schemas: RecentSchemas<'_, E>,
     columns: &[(usize, &Field)],
 ) -> Result<DeclaredRows, E> {
     let subject = registry.settings().value_subjects.subject(topic, &record_name(topic));
@@ -90,7 +90,7 @@ pub async fn protobuf_rows<E: From<Error>>(
     let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Protobuf(schema))) => {
             let fits = |path: &[usize]| compile_at(schema, path).is_ok();
-            let path = choose(schema, &named, fits, registry, &subject, newest).await?;
+            let path = choose(schema, &named, fits, registry, &subject, recent_schemas).await?;
             match compile_at(schema, &path) {
                 Ok(view) => return Ok(declared_rows(latest.parsed.clone(), latest.id, &path, view)?),
                 Err(misfit) => check_can_register(registry, &subject, &misfit)?,
@@ -99,7 +99,7 @@ pub async fn protobuf_rows<E: From<Error>>(
             // The columns do not match, so extend the message. Earlier versions show which field numbers were used.
             let history = registry.history(&subject).await.map_err(Error::from)?;
             let known = schema.message_at(&path).map(|(_, message)| message);
-            let typed: Vec<DataType> =
+            let existing_field_types: Vec<DataType> =
                 fields.iter().filter(needs_field).map(|column| merged_for_field(column.data_type())).collect();
             let exists = |name: &str| {
                 known.is_some_and(|known| {
@@ -108,7 +108,7 @@ pub async fn protobuf_rows<E: From<Error>>(
             };
             let named: Vec<_> = named
                 .iter()
-                .zip(&typed)
+                .zip(&existing_field_types)
                 .map(|((name, new_type), existing_type)| (*name, if exists(name) { existing_type } else { *new_type }))
                 .collect();
             let next = extended(schema, &path, &named, &history, is_pipeline_result)
@@ -133,15 +133,15 @@ pub async fn protobuf_rows<E: From<Error>>(
     Ok(declared_rows(Arc::new(parsed), id, &path, view)?)
 }
 
-/// Returns the view that encodes `columns` as a message. `all` is the [`merged`] type of all values at this position.
-/// For a nested message, `top` is the enclosing DataFrame column.
+/// Returns the view that encodes `columns` as a message. `merged_type` is the [`merged`] type of all values at this
+/// position. For a nested message, `top_level_column` is the enclosing DataFrame column.
 fn compile_message(
     schema: &ProtoSchema,
     scope: &str,
     message: &Message,
     columns: &Fields,
-    all: &DataType,
-    top: Option<&Field>,
+    merged_type: &DataType,
+    top_level_column: Option<&Field>,
 ) -> Result<View, String> {
     let is_required = |field: &protobuf::Field| {
         field.label == Some(Label::Required)
@@ -157,38 +157,40 @@ fn compile_message(
         let name = column.name();
         let kind = flat(column.data_type());
         let field = schema.fields(scope, message).find(|field| field.name == *name);
-        let top = top.unwrap_or(column);
+        let top_level_column = top_level_column.unwrap_or(column);
         if field.is_none() && is_untyped(column) {
             continue;
         }
 
         let field = field.ok_or_else(|| format!("message {scope} has no field {name:?}"))?;
-        if is_placeholder(message, name) && !values_of(&merged_part(all, Some(name), &kind)).is_null() {
+        if is_placeholder(message, name) && !values_of(&merged_part(merged_type, Some(name), &kind)).is_null() {
             return Err(format!("field {name:?} of message {scope} has no type yet"));
         }
 
         let is_enum = matches!(schema.type_of(&field.kind, scope), Some((_, ResolvedType::Enum(_))));
         let is_scalar = is_enum || matches!(field.kind, FieldType::Scalar(_));
-        // A plain field cannot represent null: it is required, or it has no presence tracking.
-        let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
+        // A field cannot represent null if it is required, or has no presence tracking.
+        let is_non_nullable =
+            is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
         let is_text = matches!(field.kind, FieldType::Scalar(Scalar::String)) && !field.is_repeated();
-        let all = if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(all, Some(name), &kind) };
-        let is_optional = !is_plain && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
+        let merged_type =
+            if is_text && may_be_text(column) { DataType::Utf8 } else { merged_part(merged_type, Some(name), &kind) };
+        let is_optional = !is_non_nullable && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
 
-        let place = Place { schema, scope, field, is_optional, top_level_column: top };
-        let view = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &all)) {
+        let place = Place { schema, scope, field, is_optional, top_level_column };
+        let view = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &merged_type)) {
             Ok(Some(view)) => view,
-            _ if is_empty(column) && !is_plain && !is_placeholder(message, name) => View::Nothing,
+            _ if is_empty(column) && !is_non_nullable && !is_placeholder(message, name) => View::Nothing,
             Ok(None) => {
                 let label = if field.label == Some(Label::Repeated) { "a list of " } else { "" };
-                return Err(format!("column {name:?} is {all}, but its field is {label}{}", field.kind));
+                return Err(format!("column {name:?} is {merged_type}, but its field is {label}{}", field.kind));
             }
             Err(reason) => return Err(reason),
         };
 
         // pandas conflates NaN and null, so convert to whichever of the two the field can store.
         let may_have_nan = kind.is_floating() || matches!(kind, DataType::Union(..));
-        let view = match (is_plain, place.takes_nan()) {
+        let view = match (is_non_nullable, place.takes_nan()) {
             (true, true) if has_nan_as_null(column) => View::NullAsNan(Box::new(view)),
             (false, false) if may_have_nan => View::NanAsNull(Box::new(view)),
             _ => view,
@@ -244,14 +246,14 @@ impl Place<'_> {
         kind: &FieldType,
         is_list: bool,
         column: &DataType,
-        all: &DataType,
+        merged_type: &DataType,
     ) -> Result<Option<View>, String> {
         let column = flat(column);
         Ok(match (kind, &column) {
             (_, DataType::Null) => Some(View::Nothing),
             (_, DataType::Union(kinds, _)) => {
                 let views = kinds.iter().map(|(id, child)| {
-                    let view = self.compile(kind, is_list, child.data_type(), written_as(child, all))?;
+                    let view = self.compile(kind, is_list, child.data_type(), written_as(child, merged_type))?;
                     let is_null = child.name() == NAN && (self.is_optional || view.is_none());
                     Ok((id, if is_null { Some(View::Null) } else { view }))
                 });
@@ -259,7 +261,7 @@ impl Place<'_> {
 
                 let fits = views.iter().any(|(_, view)| !matches!(view, None | Some(View::Nothing | View::Null)))
                     || views.iter().all(|(_, view)| view.is_some());
-                if !fits && has_mixed_numbers(kinds, all) {
+                if !fits && has_mixed_numbers(kinds, merged_type) {
                     return self.compile(kind, is_list, &column, &DataType::Utf8);
                 }
                 fits.then(|| {
@@ -271,19 +273,21 @@ impl Place<'_> {
             })?,
             _ if is_list => {
                 let Some(item) = item_of(&column) else { return Ok(None) };
-                let all = merged_part(all, None, item.data_type());
-                let item_view = self.compile(kind, false, item.data_type(), written_as(item, &all))?;
+                let merged_type = merged_part(merged_type, None, item.data_type());
+                let item_view = self.compile(kind, false, item.data_type(), written_as(item, &merged_type))?;
                 item_view.map(|item| View::List(Box::new(item)))
             }
-            _ => match self.single(kind, &column, all)? {
-                None if *all == DataType::Utf8 => self.single(kind, all, all)?.map(|_| View::Text(column)),
+            _ => match self.single(kind, &column, merged_type)? {
+                None if *merged_type == DataType::Utf8 => {
+                    self.single(kind, merged_type, merged_type)?.map(|_| View::Text(column))
+                }
                 view => view,
             },
         })
     }
 
     /// Returns the view that encodes a column as one value of type `kind`, or `None` if the column does not match.
-    fn single(&self, kind: &FieldType, column: &DataType, all: &DataType) -> Result<Option<View>, String> {
+    fn single(&self, kind: &FieldType, column: &DataType, merged_type: &DataType) -> Result<Option<View>, String> {
         use DataType::*;
         let Place { schema, scope, field, .. } = *self;
         let single = || View::Single(column.clone());
@@ -305,7 +309,7 @@ impl Place<'_> {
                 (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then(single),
                 (None, Boolean) if schema.fields(name, message).next().is_none() => Some(View::Presence),
                 (None, Struct(fields)) => {
-                    Some(compile_message(schema, name, message, fields, all, Some(self.top_level_column))?)
+                    Some(compile_message(schema, name, message, fields, merged_type, Some(self.top_level_column))?)
                 }
                 _ => None,
             },

@@ -142,10 +142,10 @@ impl Input<'_> {
         out.push(b'{');
         for entry in entries {
             let Value::Bytes(entry) = entry else { return Err(WRONG_WIRE_TYPE) };
-            let [own, value] = entry_of(entry)?;
+            let [entry_key, value] = entry_of(entry)?;
             // JSON object keys are strings, whatever the map's key type.
             let mut name = Vec::new();
-            scalar_json(key, own.unwrap_or(zero(key)), &mut name, 0)?;
+            scalar_json(key, entry_key.unwrap_or(zero(key)), &mut name, 0)?;
             strandline_json::raw::put_name(out, &String::from_utf8_lossy(&name));
             // An absent value has its type's default.
             let value = value.unwrap_or_else(|| self.number_type(kind, scope).map_or(Value::Bytes(&[]), zero));

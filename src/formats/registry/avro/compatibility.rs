@@ -25,14 +25,14 @@ const MAX_DEPTH: usize = 150;
 /// Returns the reasons `reader` cannot read records written with `writer`. Empty if the schemas are compatible.
 pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
     let compared = HashSet::new();
-    let order = Vec::new();
+    let compared_in_order = Vec::new();
     let found = Vec::new();
     let mut check = Check {
         reader,
         writer,
         roles,
         compared,
-        compared_in_order: order,
+        compared_in_order,
         differences: found,
         remaining_pairs: MAX_PAIRS,
         depth: 0,
@@ -100,44 +100,48 @@ impl Check<'_> {
     /// Applies Avro's schema resolution rules to a reader type and a writer type, and records the differences at
     /// `path`.
     fn compare_kinds(&mut self, reader: TypeId, writer: TypeId, path: &str) {
-        let ours = self.reader.kind(reader);
-        let theirs = self.writer.kind(writer);
+        let in_reader = self.reader.kind(reader);
+        let in_writer = self.writer.kind(writer);
 
-        match (ours, theirs) {
+        match (in_reader, in_writer) {
             (_, Kind::Union(branches)) => {
                 for branch in branches {
-                    if matches!(ours, Kind::Union(_)) {
-                        self.branch(reader, *branch, path);
+                    if matches!(in_reader, Kind::Union(_)) {
+                        self.compare_with_union(reader, *branch, path);
                     } else {
                         self.compare_types(reader, *branch, path);
                     }
                 }
             }
-            (Kind::Union(_), _) => self.branch(reader, writer, path),
-            (Kind::Array(ours), Kind::Array(theirs)) => self.compare_types(*ours, *theirs, &format!("{path}/items")),
-            (Kind::Map(ours), Kind::Map(theirs)) => self.compare_types(*ours, *theirs, &format!("{path}/values")),
-            (Kind::Record(ours), Kind::Record(theirs)) => {
-                if self.compare_names(&ours.named, &theirs.named, path) {
-                    self.compare_records(ours, theirs, path);
+            (Kind::Union(_), _) => self.compare_with_union(reader, writer, path),
+            (Kind::Array(in_reader), Kind::Array(in_writer)) => {
+                self.compare_types(*in_reader, *in_writer, &format!("{path}/items"))
+            }
+            (Kind::Map(in_reader), Kind::Map(in_writer)) => {
+                self.compare_types(*in_reader, *in_writer, &format!("{path}/values"))
+            }
+            (Kind::Record(in_reader), Kind::Record(in_writer)) => {
+                if self.compare_names(&in_reader.named, &in_writer.named, path) {
+                    self.compare_records(in_reader, in_writer, path);
                 }
             }
             // A reader with a default symbol can read any symbol that it lacks.
-            (Kind::Enum(ours), Kind::Enum(theirs)) => {
-                if !self.compare_names(&ours.named, &theirs.named, path) || ours.default.is_some() {
+            (Kind::Enum(in_reader), Kind::Enum(in_writer)) => {
+                if !self.compare_names(&in_reader.named, &in_writer.named, path) || in_reader.default.is_some() {
                     return;
                 }
 
-                self.spend_budget((ours.symbols.len() + theirs.symbols.len()) / 16);
-                let known: HashSet<&String> = ours.symbols.iter().collect();
+                self.spend_budget((in_reader.symbols.len() + in_writer.symbols.len()) / 16);
+                let known: HashSet<&String> = in_reader.symbols.iter().collect();
                 let missing: Vec<&str> =
-                    theirs.symbols.iter().filter(|symbol| !known.contains(symbol)).map(String::as_str).collect();
+                    in_writer.symbols.iter().filter(|symbol| !known.contains(symbol)).map(String::as_str).collect();
                 if !missing.is_empty() {
                     let reader = self.roles.reader();
                     let writer = self.roles.writer();
                     let problem = format!(
                         "{reader} lacks the symbols {} of enum {}, which {writer} has",
                         missing.join(", "),
-                        ours.named.name
+                        in_reader.named.name
                     );
                     self.add(
                         "MISSING_ENUM_SYMBOLS",
@@ -148,18 +152,18 @@ impl Check<'_> {
                     );
                 }
             }
-            (Kind::Fixed(ours), Kind::Fixed(theirs)) => {
-                if self.compare_names(&ours.named, &theirs.named, path) && ours.size != theirs.size {
+            (Kind::Fixed(in_reader), Kind::Fixed(in_writer)) => {
+                if self.compare_names(&in_reader.named, &in_writer.named, path) && in_reader.size != in_writer.size {
                     let reader = self.roles.reader();
                     let writer = self.roles.writer();
-                    let name = &ours.named.name;
-                    let ours = ours.size;
-                    let theirs = theirs.size;
-                    let problem = format!("fixed {name} has {ours} bytes in {reader} and {theirs} in {writer}");
+                    let name = &in_reader.named.name;
+                    let in_reader = in_reader.size;
+                    let in_writer = in_writer.size;
+                    let problem = format!("fixed {name} has {in_reader} bytes in {reader} and {in_writer} in {writer}");
                     self.add("FIXED_SIZE_MISMATCH", &format!("{path}/size"), problem, KEEP, KEEP);
                 }
             }
-            (ours, theirs) if is_promoted(ours, theirs) => {}
+            (in_reader, in_writer) if is_promoted(in_reader, in_writer) => {}
             _ => {
                 let reader_type = self.reader.described(reader);
                 let writer_type = self.writer.described(writer);
@@ -174,7 +178,7 @@ impl Check<'_> {
     }
 
     /// Checks that a reader union can read a non-union writer type.
-    fn branch(&mut self, reader: TypeId, writer: TypeId, path: &str) {
+    fn compare_with_union(&mut self, reader: TypeId, writer: TypeId, path: &str) {
         let Kind::Union(branches) = self.reader.kind(reader) else { return };
         // Prefer reporting why a branch with the same name is incompatible over reporting that no branch matches.
         let writer_name = self.writer.kind(writer).named().map(|named| &named.name.name);
@@ -185,8 +189,9 @@ impl Check<'_> {
             if self.remaining_pairs == 0 {
                 return;
             }
-            if let (Some(ours), Some(theirs)) = (self.reader.kind(*branch).named(), self.writer.kind(writer).named())
-                && !is_same_name(ours, theirs)
+            if let (Some(in_reader), Some(in_writer)) =
+                (self.reader.kind(*branch).named(), self.writer.kind(writer).named())
+                && !is_same_name(in_reader, in_writer)
             {
                 continue;
             }
@@ -218,24 +223,25 @@ impl Check<'_> {
         );
     }
 
-    fn compare_names(&mut self, ours: &Named, theirs: &Named, path: &str) -> bool {
-        let is_same = is_same_name(ours, theirs);
+    fn compare_names(&mut self, in_reader: &Named, in_writer: &Named, path: &str) -> bool {
+        let is_same = is_same_name(in_reader, in_writer);
         if !is_same {
             let reader = self.roles.reader();
             let writer = self.roles.writer();
-            let problem = format!("the type is called {} in {reader} and {} in {writer}", ours.name, theirs.name);
-            let advice = format!("keep the name, or add \"aliases\": [\"{}\"]", theirs.name);
+            let problem =
+                format!("the type is called {} in {reader} and {} in {writer}", in_reader.name, in_writer.name);
+            let advice = format!("keep the name, or add \"aliases\": [\"{}\"]", in_writer.name);
             self.add("NAME_MISMATCH", &format!("{path}/name"), problem, &advice, "keep the name");
         }
         is_same
     }
 
-    /// Checks that each field of the reader's record, `ours`, can be read from the writer's record or has a default.
-    fn compare_records(&mut self, ours: &Record, theirs: &Record, path: &str) {
-        self.spend_budget(ours.fields.len().max(theirs.fields.len()));
-        let by_name: HashMap<&String, &Field> = theirs.fields.iter().map(|field| (&field.name, field)).collect();
+    /// Checks that each field of the reader's record can be read from the writer's record or has a default.
+    fn compare_records(&mut self, in_reader: &Record, in_writer: &Record, path: &str) {
+        self.spend_budget(in_reader.fields.len().max(in_writer.fields.len()));
+        let by_name: HashMap<&String, &Field> = in_writer.fields.iter().map(|field| (&field.name, field)).collect();
 
-        for (index, field) in ours.fields.iter().enumerate() {
+        for (index, field) in in_reader.fields.iter().enumerate() {
             let path = format!("{path}/fields/{index}");
             match std::iter::once(&field.name).chain(&field.aliases).find_map(|name| by_name.get(name)) {
                 Some(written) => self.compare_types(field.schema, written.schema, &format!("{path}/type")),
@@ -244,7 +250,7 @@ impl Check<'_> {
                     let reader = self.roles.reader();
                     let writer = self.roles.writer();
                     let name = &field.name;
-                    let record = &ours.named.name;
+                    let record = &in_reader.named.name;
                     let problem =
                         format!("field {name:?} of {record} has no default in {reader}, and {writer} lacks the field");
                     self.add(

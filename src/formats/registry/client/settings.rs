@@ -172,30 +172,30 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Parses the settings from the registry's config, `own`, and the Kafka client's config, `kafka`. Returns `None` if
+    /// Parses the settings from the registry's config and the Kafka client's config. Returns `None` if
     /// no URL is configured.
     ///
     /// # Errors
     /// Returns a message that names the invalid key.
     pub fn from_config<'a>(
-        own: impl IntoIterator<Item = (&'a str, &'a str)>,
-        kafka: &[(String, String)],
+        registry_config: impl IntoIterator<Item = (&'a str, &'a str)>,
+        kafka_config: &[(String, String)],
     ) -> Result<Option<Settings>, SecurityConfigError> {
         let mut keys: BTreeMap<&str, &str> = BTreeMap::new();
-        for (key, value) in kafka.iter().filter(|(key, _)| is_for_registry(key)) {
+        for (key, value) in kafka_config.iter().filter(|(key, _)| is_for_registry(key)) {
             keys.insert(key.strip_prefix(PREFIX).unwrap_or(key), value);
         }
-        keys.extend(own.into_iter().map(|(key, value)| (key.strip_prefix(PREFIX).unwrap_or(key), value)));
+        keys.extend(registry_config.into_iter().map(|(key, value)| (key.strip_prefix(PREFIX).unwrap_or(key), value)));
 
         let Some(url) = keys.get("url").filter(|url| !url.trim().is_empty()) else { return Ok(None) };
         let (urls, user_info) = parse_urls(url)?;
-        let mut headers = credential_headers(&keys, kafka, user_info)?;
+        let mut headers = credential_headers(&keys, kafka_config, user_info)?;
 
         let mut notices: Vec<String> = keys.keys().filter_map(|key| unknown(key)).collect();
         let proxy = proxy(&keys)?;
         let issuer = issuer(&keys, &mut notices)?;
         let mut endpoints = urls.iter().chain(proxy.as_ref().map(|proxy| &proxy.url)).chain(&issuer);
-        let tls = if endpoints.any(|url| url.is_secure) { Some(tls(&keys, kafka)?) } else { None };
+        let tls = if endpoints.any(|url| url.is_secure) { Some(tls(&keys, kafka_config)?) } else { None };
 
         let timeout = Duration::from_secs_f64(number(&keys, "timeout", 30.0)?);
         let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));
@@ -231,7 +231,7 @@ impl Settings {
         let auto_register =
             keys.get("auto.register.schemas").is_none_or(|text| !text.trim().eq_ignore_ascii_case("false"));
 
-        let socks5_proxy = kafka.iter().rfind(|(key, _)| key.replace('_', ".") == "socks5.proxy");
+        let socks5_proxy = kafka_config.iter().rfind(|(key, _)| key.replace('_', ".") == "socks5.proxy");
         let socks5_proxy = Socks5Proxy::parse(socks5_proxy.map_or("", |(_, value)| value.as_str()))?;
 
         Ok(Some(Settings {
@@ -376,13 +376,13 @@ fn for_oauth<'a>(keys: &Keys<'a>, name: &str) -> Result<&'a str, SecurityConfigE
 }
 
 /// Builds the TLS client from the registry's own TLS settings, or from the Kafka client's if there are none.
-fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsClient, SecurityConfigError> {
-    let own: Vec<(&str, &str)> =
+fn tls(keys: &BTreeMap<&str, &str>, kafka_config: &[(String, String)]) -> Result<TlsClient, SecurityConfigError> {
+    let registry_tls: Vec<(&str, &str)> =
         keys.iter().map(|(key, value)| (*key, *value)).filter(|(key, _)| is_tls(key)).collect();
-    let pairs: Vec<(&str, &str)> = if own.is_empty() {
-        kafka.iter().map(|(key, value)| (key.as_str(), value.as_str())).filter(|(key, _)| is_tls(key)).collect()
+    let pairs: Vec<(&str, &str)> = if registry_tls.is_empty() {
+        kafka_config.iter().map(|(key, value)| (key.as_str(), value.as_str())).filter(|(key, _)| is_tls(key)).collect()
     } else {
-        own
+        registry_tls
     };
 
     // `bootstrap.servers` is required by the config parser, but unused here.

@@ -74,11 +74,11 @@ impl fmt::Display for Path<'_> {
 impl JsonSchema {
     /// Validates this schema. Referenced schemas were validated when they were registered.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.node(self.root(), &Path(None, &"#"), 0)
+        self.check_node(self.root(), &Path(None, &"#"), 0)
     }
 
     /// Checks that a subschema's keywords have valid values and that its `$ref` resolves, recursively.
-    fn node(&self, node: Node<'_>, path: &Path<'_>, depth: usize) -> Result<(), String> {
+    fn check_node(&self, node: Node<'_>, path: &Path<'_>, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH {
             return Err(format!("its parts are nested more than {MAX_DEPTH} deep"));
         }
@@ -88,7 +88,7 @@ impl JsonSchema {
             Value::Object(object) => object,
             other => return Err(format!("{path} is {other}: a schema is an object, true or false")),
         };
-        let check_child = |value, path: &Path<'_>| self.node(Node { value, ..node }, path, depth + 1);
+        let check_child = |value, path: &Path<'_>| self.check_node(Node { value, ..node }, path, depth + 1);
 
         match object.get("type") {
             None => {}

@@ -70,16 +70,16 @@ impl<'a> Check<'a> {
         Difference::new(code, path, problem, &self.roles.advice(reads, writes))
     }
 
-    /// Returns the reasons that values allowed by the writer's `theirs` may be invalid under the reader's `ours`.
-    fn compare_nodes(&mut self, ours: Node<'a>, theirs: Node<'a>, path: &str) -> Vec<Difference> {
-        let pair = (std::ptr::from_ref(ours.value) as usize, std::ptr::from_ref(theirs.value) as usize);
+    /// Returns the reasons that values allowed by the writer's subschema may be invalid under the reader's.
+    fn compare_nodes(&mut self, in_reader: Node<'a>, in_writer: Node<'a>, path: &str) -> Vec<Difference> {
+        let pair = (std::ptr::from_ref(in_reader.value) as usize, std::ptr::from_ref(in_writer.value) as usize);
         if self.remaining_pairs == 0 || !self.comparing.insert(pair) {
             return Vec::new();
         }
         self.remaining_pairs -= 1;
-        let written = parts(self.writer, theirs);
+        let written = parts(self.writer, in_writer);
         let mut found = Vec::new();
-        for part in parts(self.reader, ours) {
+        for part in parts(self.reader, in_reader) {
             found.extend(self.compare_part(&part, &written, path));
         }
         self.comparing.remove(&pair);
@@ -118,10 +118,10 @@ impl<'a> Check<'a> {
             return Vec::new();
         }
 
-        if let Part::Choice { schemas: ours, is_exact: true } = part
-            && written
-                .iter()
-                .any(|other| matches!(other, Part::Choice { schemas, is_exact: false } if schemas.len() >= ours.len()))
+        if let Part::Choice { schemas: in_reader, is_exact: true } = part
+            && written.iter().any(
+                |other| matches!(other, Part::Choice { schemas, is_exact: false } if schemas.len() >= in_reader.len()),
+            )
         {
             let reader = self.roles.reader();
             let writer = self.roles.writer();
@@ -163,7 +163,7 @@ impl<'a> Check<'a> {
                 let is_one_enough = !found.is_empty()
                     && written.len() > 1
                     && written.iter().any(|constraint| match constraint {
-                        Part::Plain(theirs) => self.compare_plain(plain, theirs, path).is_empty(),
+                        Part::Plain(in_writer) => self.compare_plain(plain, in_writer, path).is_empty(),
                         _ => false,
                     });
                 if is_one_enough { Vec::new() } else { found }
@@ -182,12 +182,12 @@ impl<'a> Check<'a> {
         let excluded: Vec<Node<'a>> = written
             .iter()
             .filter_map(|constraint| match constraint {
-                Part::Not(theirs) => Some(*theirs),
+                Part::Not(in_writer) => Some(*in_writer),
                 _ => None,
             })
             .collect();
 
-        for theirs in excluded {
+        for in_writer in excluded {
             // The writer must exclude everything that the reader excludes, so compare with the roles swapped.
             let mut swapped = Check {
                 reader: self.writer,
@@ -199,7 +199,7 @@ impl<'a> Check<'a> {
                 remaining_pairs: self.remaining_pairs,
                 depth: self.depth,
             };
-            let is_excluded = swapped.compare_nodes(theirs, inner, path).is_empty();
+            let is_excluded = swapped.compare_nodes(in_writer, inner, path).is_empty();
             self.remaining_pairs = swapped.remaining_pairs;
             self.patterns = swapped.patterns;
             if is_excluded {
@@ -232,51 +232,53 @@ impl<'a> Check<'a> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
         let problem = format!("none of the choices in {reader} accepts what {writer} allows");
-        let reads = "keep the existing choices, and add others";
-        vec![self.difference("COMBINED_TYPE_SUBSCHEMAS_CHANGED", path, problem, reads, "keep to these choices")]
+        let advice = "keep the existing choices, and add others";
+        vec![self.difference("COMBINED_TYPE_SUBSCHEMAS_CHANGED", path, problem, advice, "keep to these choices")]
     }
 
-    /// Compares the keywords other than combinators: allowed values, types, limits, properties and items. `ours` is the
-    /// reader, and `theirs` is the writer.
-    fn compare_plain(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
+    /// Compares the keywords other than combinators: allowed values, types, limits, properties and items.
+    fn compare_plain(&mut self, in_reader: &Plain<'a>, in_writer: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
 
-        if let Some(values) = theirs.values() {
-            let listed: Option<HashSet<&Value>> = ours.values().map(HashSet::from_iter);
+        if let Some(values) = in_writer.values() {
+            let listed: Option<HashSet<&Value>> = in_reader.values().map(HashSet::from_iter);
             self.spend_budget((values.len() + listed.as_ref().map_or(0, HashSet::len)) / 16);
             let is_listed = |value: &Value| listed.as_ref().is_none_or(|listed| listed.contains(value));
-            let rejected = values.into_iter().find(|value| !is_listed(value) || !allows_type_of(ours, value));
+            let rejected = values.into_iter().find(|value| !is_listed(value) || !allows_type_of(in_reader, value));
             let difference = rejected.map(|value| {
                 let problem = format!("{writer} allows {value}, and {reader} does not");
-                let code = if ours.values().is_some() { "ENUM_ARRAY_CHANGED" } else { "TYPE_CHANGED" };
+                let code = if in_reader.values().is_some() { "ENUM_ARRAY_CHANGED" } else { "TYPE_CHANGED" };
                 self.difference(code, path, problem, "keep the value", "omit it")
             });
             return difference.into_iter().collect();
         }
 
-        if let Some(values) = ours.values() {
+        if let Some(values) = in_reader.values() {
             let problem = format!("{reader} allows only {} values, and {writer} any", values.len());
             return vec![self.difference("ENUM_ARRAY_CHANGED", path, problem, "allow any", "list the same values")];
         }
 
-        let our_types = ours.types();
-        let their_types = theirs.types();
-        let types = match (&our_types, &their_types) {
-            (None, _) => their_types.clone().unwrap_or_default(),
-            (Some(ours), Some(theirs)) if theirs.iter().all(|kind| has_type(ours, kind)) => theirs.clone(),
-            (Some(ours), theirs) => {
-                let shown = theirs.as_ref().map_or_else(|| "any type".to_owned(), |types| types.join(" or "));
-                let is_narrower = theirs.as_ref().is_some_and(|theirs| ours.iter().any(|kind| has_type(theirs, kind)));
+        let reader_types = in_reader.types();
+        let writer_types = in_writer.types();
+        let types = match (&reader_types, &writer_types) {
+            (None, _) => writer_types.clone().unwrap_or_default(),
+            (Some(in_reader), Some(in_writer)) if in_writer.iter().all(|kind| has_type(in_reader, kind)) => {
+                in_writer.clone()
+            }
+            (Some(in_reader), in_writer) => {
+                let shown = in_writer.as_ref().map_or_else(|| "any type".to_owned(), |types| types.join(" or "));
+                let is_narrower =
+                    in_writer.as_ref().is_some_and(|in_writer| in_reader.iter().any(|kind| has_type(in_writer, kind)));
                 let code = if is_narrower { "TYPE_NARROWED" } else { "TYPE_CHANGED" };
-                let problem = format!("it is {} in {reader} and {shown} in {writer}", ours.join(" or "));
-                let reads = "allow the old type too, as in \"type\": [..]";
-                return vec![self.difference(code, path, problem, reads, "keep the type")];
+                let problem = format!("it is {} in {reader} and {shown} in {writer}", in_reader.join(" or "));
+                let advice = "allow the old type too, as in \"type\": [..]";
+                return vec![self.difference(code, path, problem, advice, "keep the type")];
             }
         };
 
         let mut found = Vec::new();
-        for limit in tightened(ours, theirs, &types) {
+        for limit in tightened(in_reader, in_writer, &types) {
             let old = limit.writer.unwrap_or_else(|| "none".to_owned());
             let problem = format!("{} is {} in {reader} and {old} in {writer}", limit.keyword, limit.reader);
             let path = format!("{path}/{}", limit.keyword);
@@ -284,44 +286,49 @@ impl<'a> Check<'a> {
         }
 
         if types.contains(&"object") {
-            found.extend(self.properties(ours, theirs, path));
-            found.extend(self.required(ours, theirs, path));
-            found.extend(self.dependencies(ours, theirs, path));
+            found.extend(self.compare_properties(in_reader, in_writer, path));
+            found.extend(self.compare_required(in_reader, in_writer, path));
+            found.extend(self.compare_dependencies(in_reader, in_writer, path));
         }
         if types.contains(&"array") {
-            found.extend(self.items(ours, theirs, path));
+            found.extend(self.compare_items(in_reader, in_writer, path));
         }
 
         found
     }
 
-    /// Compares the properties of the reader, `ours`, and the writer, `theirs`. A property that only one side names is
+    /// Compares the properties of the reader and the writer. A property that only one side names is
     /// compared with the other side's schema for unnamed properties.
-    fn properties(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
+    fn compare_properties(&mut self, in_reader: &Plain<'a>, in_writer: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
-        let known = object(ours, "properties");
-        let written = object(theirs, "properties");
-        self.spend_budget(known.iter().chain(&written).map(|(_, properties)| properties.len()).sum::<usize>() / 16);
+        let reader_properties = object(in_reader, "properties");
+        let writer_properties = object(in_writer, "properties");
+        self.spend_budget(
+            reader_properties.iter().chain(&writer_properties).map(|(_, properties)| properties.len()).sum::<usize>()
+                / 16,
+        );
 
         let mut found = Vec::new();
-        for (name, schema) in known.iter().flat_map(|(_, known)| known.iter()) {
+        for (name, schema) in reader_properties.iter().flat_map(|(_, reader_properties)| reader_properties.iter()) {
             let path = format!("{path}/properties/{name}");
-            let document = known.map_or(0, |(document, _)| document);
-            let ours = Node { document, value: schema };
-            if let Some((document, value)) = written.and_then(|(document, map)| Some((document, map.get(name)?))) {
-                found.extend(self.compare_nodes(ours, Node { document, value }, &path));
+            let document = reader_properties.map_or(0, |(document, _)| document);
+            let in_reader = Node { document, value: schema };
+            if let Some((document, value)) =
+                writer_properties.and_then(|(document, map)| Some((document, map.get(name)?)))
+            {
+                found.extend(self.compare_nodes(in_reader, Node { document, value }, &path));
                 continue;
             }
 
-            let Otherwise(fallback) = self.fallback_schema(theirs, name);
+            let Otherwise(fallback) = self.fallback_schema(in_writer, name);
             let is_open =
                 fallback.value.as_bool() == Some(true) || fallback.value.as_object().is_some_and(Map::is_empty);
             if is_open && self.is_lenient {
                 continue;
             }
 
-            let differences = self.compare_nodes(ours, fallback, &path);
+            let differences = self.compare_nodes(in_reader, fallback, &path);
             if is_open && !differences.is_empty() {
                 let problem = format!(
                     "{reader} restricts property {name:?}, of which {writer} allows any value, because it is open"
@@ -338,20 +345,20 @@ impl<'a> Check<'a> {
             }
         }
 
-        for (name, value) in written.iter().flat_map(|(_, written)| written.iter()) {
-            if known.is_some_and(|(_, known)| known.contains_key(name)) {
+        for (name, value) in writer_properties.iter().flat_map(|(_, writer_properties)| writer_properties.iter()) {
+            if reader_properties.is_some_and(|(_, reader_properties)| reader_properties.contains_key(name)) {
                 continue;
             }
-            let theirs = Node { document: written.map_or(0, |(document, _)| document), value };
+            let in_writer = Node { document: writer_properties.map_or(0, |(document, _)| document), value };
 
-            let Otherwise(fallback) = self.fallback_schema(ours, name);
+            let Otherwise(fallback) = self.fallback_schema(in_reader, name);
             let path = format!("{path}/properties/{name}");
             let is_closed = fallback.value.as_bool() == Some(false);
             if is_closed && self.is_lenient {
                 continue;
             }
 
-            let differences = self.compare_nodes(fallback, theirs, &path);
+            let differences = self.compare_nodes(fallback, in_writer, &path);
             if is_closed && !differences.is_empty() {
                 let problem = format!("{reader} lacks property {name:?} and allows no others, and {writer} has it");
                 found.push(self.difference(
@@ -366,18 +373,23 @@ impl<'a> Check<'a> {
             }
         }
 
-        found.extend(self.additional_properties(ours, theirs, path));
+        found.extend(self.compare_additional_properties(in_reader, in_writer, path));
         found
     }
 
     /// Compares the schemas that apply to properties that neither side names.
-    fn additional_properties(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let ours = others(ours);
-        let theirs = others(theirs);
+    fn compare_additional_properties(
+        &mut self,
+        in_reader: &Plain<'a>,
+        in_writer: &Plain<'a>,
+        path: &str,
+    ) -> Vec<Difference> {
+        let in_reader = others(in_reader);
+        let in_writer = others(in_writer);
         let path = format!("{path}/additionalProperties");
 
-        let differences = self.compare_nodes(ours, theirs, &path);
-        if ours.value.as_bool() != Some(false) || differences.is_empty() {
+        let differences = self.compare_nodes(in_reader, in_writer, &path);
+        if in_reader.value.as_bool() != Some(false) || differences.is_empty() {
             return differences;
         }
 
@@ -400,11 +412,11 @@ impl<'a> Check<'a> {
         Otherwise(matching.unwrap_or_else(|| others(plain)))
     }
 
-    /// Reports the properties that the reader, `ours`, requires and the writer may omit.
-    fn required(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let needed = strings(ours.get("required"));
-        let given = strings(theirs.get("required"));
-        let known = object(ours, "properties").map(|(_, known)| known);
+    /// Reports the properties that the reader requires and the writer may omit.
+    fn compare_required(&mut self, in_reader: &Plain<'a>, in_writer: &Plain<'a>, path: &str) -> Vec<Difference> {
+        let reader_required = strings(in_reader.get("required"));
+        let writer_required = strings(in_writer.get("required"));
+        let known = object(in_reader, "properties").map(|(_, known)| known);
         // Like other registries, ignore a required name that is missing from `properties`. A property with a default is
         // not needed either.
         let is_needed = |name: &str| match known {
@@ -412,9 +424,9 @@ impl<'a> Check<'a> {
             None => true,
         };
 
-        self.spend_budget((needed.len() + given.len()) / 16);
-        let given: HashSet<&str> = given.into_iter().collect();
-        let missing = needed.into_iter().filter(|name| !given.contains(name) && is_needed(name));
+        self.spend_budget((reader_required.len() + writer_required.len()) / 16);
+        let writer_required: HashSet<&str> = writer_required.into_iter().collect();
+        let missing = reader_required.into_iter().filter(|name| !writer_required.contains(name) && is_needed(name));
         let missing: Vec<&str> = missing.take(self.remaining_pairs).collect();
         self.spend_budget(missing.iter().map(|name| 1 + name.len() / 256).sum());
 
@@ -424,23 +436,23 @@ impl<'a> Check<'a> {
         for name in missing {
             let problem = format!("{reader} requires property {name:?}, and {writer} does not");
             let path = format!("{path}/required/{name}");
-            let reads = "give it a default, or make it optional";
-            found.push(self.difference("REQUIRED_ATTRIBUTE_ADDED", &path, problem, reads, "keep it required"));
+            let advice = "give it a default, or make it optional";
+            found.push(self.difference("REQUIRED_ATTRIBUTE_ADDED", &path, problem, advice, "keep it required"));
         }
         found
     }
 
-    /// Reports the property dependencies of the reader, `ours`, that the writer does not guarantee.
-    fn dependencies(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
+    /// Reports the property dependencies of the reader that the writer does not guarantee.
+    fn compare_dependencies(&mut self, in_reader: &Plain<'a>, in_writer: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
 
         let mut found = Vec::new();
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
-            let Some((document, ours)) = object(ours, keyword) else { continue };
-            let written = object(theirs, keyword);
-            self.spend_budget(ours.keys().map(|name| 1 + name.len() / 256).sum());
-            for (name, value) in ours {
+            let Some((document, in_reader)) = object(in_reader, keyword) else { continue };
+            let written = object(in_writer, keyword);
+            self.spend_budget(in_reader.keys().map(|name| 1 + name.len() / 256).sum());
+            for (name, value) in in_reader {
                 let path = format!("{path}/{keyword}/{name}");
                 let old = written.and_then(|(document, map)| Some(Node { document, value: map.get(name)? }));
                 // A dependency is either a list of required names or a subschema.
@@ -466,11 +478,11 @@ impl<'a> Check<'a> {
         found
     }
 
-    /// Compares the array items of the reader, `ours`, and the writer: first the positional items, then the rest.
-    fn items(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let (first, rest) = items(ours);
-        let (old_first, old_rest) = items(theirs);
-        if let (Some(one), Some(other)) = (has_positions(ours), has_positions(theirs))
+    /// Compares the array items of the reader and the writer: first the positional items, then the rest.
+    fn compare_items(&mut self, in_reader: &Plain<'a>, in_writer: &Plain<'a>, path: &str) -> Vec<Difference> {
+        let (reader_positional, reader_rest) = items(in_reader);
+        let (writer_positional, writer_rest) = items(in_writer);
+        if let (Some(one), Some(other)) = (has_positions(in_reader), has_positions(in_writer))
             && one != other
         {
             let problem = "only one of the schemas describes items by their positions".to_owned();
@@ -479,12 +491,12 @@ impl<'a> Check<'a> {
         }
 
         let mut found = Vec::new();
-        for index in 0..first.len().max(old_first.len()) {
-            let ours = first.get(index).unwrap_or(&rest);
-            let theirs = old_first.get(index).unwrap_or(&old_rest);
-            found.extend(self.compare_nodes(*ours, *theirs, &format!("{path}/items/{index}")));
+        for index in 0..reader_positional.len().max(writer_positional.len()) {
+            let in_reader = reader_positional.get(index).unwrap_or(&reader_rest);
+            let in_writer = writer_positional.get(index).unwrap_or(&writer_rest);
+            found.extend(self.compare_nodes(*in_reader, *in_writer, &format!("{path}/items/{index}")));
         }
-        found.extend(self.compare_nodes(rest, old_rest, &format!("{path}/items")));
+        found.extend(self.compare_nodes(reader_rest, writer_rest, &format!("{path}/items")));
         found
     }
 }

@@ -41,13 +41,13 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
     let mut found = Vec::new();
     let has_type = |kind: &str| types.contains(&kind) || (kind == "number" && types.contains(&"integer"));
 
-    for (_, keyword, side, added, tighter) in LIMITS.iter().filter(|(kind, ..)| has_type(kind)) {
+    for (_, keyword, side, added_code, tighter_code) in LIMITS.iter().filter(|(kind, ..)| has_type(kind)) {
         let Some(limit) = value(reader, keyword) else { continue };
         let old = value(writer, keyword);
         let code = match (&limit, &old) {
             // In draft 4, `exclusiveMinimum` and `exclusiveMaximum` are booleans.
             (Value::Bool(false), _) | (Value::Bool(true), Some(Value::Bool(true))) => continue,
-            (Value::Bool(true), _) | (_, None) => added,
+            (Value::Bool(true), _) | (_, None) => added_code,
             (limit, Some(old)) => {
                 let limit = limit.as_f64().unwrap_or_default();
                 let old = old.as_f64().unwrap_or_default();
@@ -55,33 +55,42 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
                 if fits {
                     continue;
                 }
-                tighter
+                tighter_code
             }
         };
         found.push(Tightened { code, keyword, reader: limit.to_string(), writer: old.map(|old| old.to_string()) });
     }
 
-    let mut check_keyword = |kind, keyword, added, changed, fits: &dyn Fn(&Value, &Value) -> bool| {
-        let Some(ours) = value(reader, keyword) else { return };
+    let mut check_keyword = |kind, keyword, added_code, changed_code, fits: &dyn Fn(&Value, &Value) -> bool| {
+        let Some(in_reader) = value(reader, keyword) else { return };
         if !has_type(kind) {
             return;
         }
-        let theirs = value(writer, keyword);
-        if ours == Value::Bool(false) || theirs.as_ref().is_some_and(|theirs| fits(&ours, theirs)) {
+        let in_writer = value(writer, keyword);
+        if in_reader == Value::Bool(false) || in_writer.as_ref().is_some_and(|in_writer| fits(&in_reader, in_writer)) {
             return;
         }
-        let code = if theirs.is_none() { added } else { changed };
-        found.push(Tightened { code, keyword, reader: ours.to_string(), writer: theirs.map(|old| old.to_string()) });
+        let code = if in_writer.is_none() { added_code } else { changed_code };
+        found.push(Tightened {
+            code,
+            keyword,
+            reader: in_reader.to_string(),
+            writer: in_writer.map(|old| old.to_string()),
+        });
     };
     // The writer's step must be a nonzero multiple of the reader's, within floating-point error.
-    let divides = |ours: &Value, theirs: &Value| {
-        let ratio = theirs.as_f64().unwrap_or_default() / ours.as_f64().unwrap_or(1.0);
+    let divides = |in_reader: &Value, in_writer: &Value| {
+        let ratio = in_writer.as_f64().unwrap_or_default() / in_reader.as_f64().unwrap_or(1.0);
         (ratio - ratio.round()).abs() < 1e-9 && ratio.abs() >= 0.5
     };
 
-    check_keyword("string", "pattern", "PATTERN_ADDED", "PATTERN_CHANGED", &|ours, theirs| ours == theirs);
+    check_keyword("string", "pattern", "PATTERN_ADDED", "PATTERN_CHANGED", &|in_reader, in_writer| {
+        in_reader == in_writer
+    });
     check_keyword("number", "multipleOf", "MULTIPLE_OF_ADDED", "MULTIPLE_OF_CHANGED", &divides);
-    check_keyword("array", "uniqueItems", "UNIQUE_ITEMS_ADDED", "UNIQUE_ITEMS_ADDED", &|ours, theirs| ours == theirs);
+    check_keyword("array", "uniqueItems", "UNIQUE_ITEMS_ADDED", "UNIQUE_ITEMS_ADDED", &|in_reader, in_writer| {
+        in_reader == in_writer
+    });
 
     found
 }

@@ -122,13 +122,13 @@ impl<'a> Plain<'a> {
 /// Returns a schema's constraints. Empty if every value is valid.
 pub(super) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Part<'a>> {
     let mut parts = Vec::new();
-    collect(schema, node, 0, &mut HashSet::new(), &mut parts);
+    collect_parts(schema, node, 0, &mut HashSet::new(), &mut parts);
     parts
 }
 
 /// Flattens `node` into `parts`, the constraints that a value must all satisfy. `steps` counts the `$ref` and `allOf`
 /// links followed so far.
-fn collect<'a>(
+fn collect_parts<'a>(
     schema: &'a JsonSchema,
     node: Node<'a>,
     steps: usize,
@@ -150,7 +150,7 @@ fn collect<'a>(
         && let Some(reference) = object.get("$ref").and_then(Value::as_str)
         && let Some(target) = schema.resolve(reference, node.document)
     {
-        collect(schema, target, steps + 1, seen, parts);
+        collect_parts(schema, target, steps + 1, seen, parts);
     }
     if object.keys().any(|keyword| !NOTES.contains(&keyword.as_str())) {
         parts.push(Part::Plain(Plain { objects: vec![(node.document, object)] }));
@@ -164,7 +164,7 @@ fn collect<'a>(
         match keyword.as_str() {
             "allOf" if steps < MAX_STEPS => {
                 for subschema in nodes(value) {
-                    collect(schema, subschema, steps + 1, seen, parts);
+                    collect_parts(schema, subschema, steps + 1, seen, parts);
                 }
             }
             "anyOf" | "oneOf" => parts.push(Part::Choice { schemas: nodes(value), is_exact: keyword == "oneOf" }),

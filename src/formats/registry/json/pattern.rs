@@ -44,7 +44,7 @@ impl<'a> Patterns<'a> {
 
         let key = (pattern, text.is_ascii());
         if !self.compiled.contains_key(&key) {
-            let parts = self.parts(pattern, key.1);
+            let parts = self.compile_pattern(pattern, key.1);
             if self.remaining_steps == 0 {
                 *steps_left = 0;
                 return None;
@@ -61,12 +61,12 @@ impl<'a> Patterns<'a> {
 
     /// Compiles `pattern`. The `regex` crate has no lookaheads, so leading ones become separate expressions that must,
     /// or must not, match at the start. Returns `None` for any other unsupported syntax.
-    fn parts(&mut self, pattern: &str, is_ascii: bool) -> Option<Vec<Part>> {
-        if let Some(whole) = self.part(pattern, is_ascii, true) {
+    fn compile_pattern(&mut self, pattern: &str, is_ascii: bool) -> Option<Vec<Part>> {
+        if let Some(whole) = self.compile_part(pattern, is_ascii, true) {
             return Some(vec![whole]);
         }
 
-        let mut at_start = |part: &str, must| self.part(&format!("^(?:{part})"), is_ascii, must);
+        let mut at_start = |part: &str, must_match| self.compile_part(&format!("^(?:{part})"), is_ascii, must_match);
         let mut rest = pattern.strip_prefix('^')?;
         let mut parts = Vec::new();
         while let Some(inner) = rest.strip_prefix("(?=").or_else(|| rest.strip_prefix("(?!")) {
@@ -85,20 +85,20 @@ impl<'a> Patterns<'a> {
 
     /// Compiles an expression. For ASCII input, disabling Unicode classes gives a much smaller program with the same
     /// matches.
-    fn part(&mut self, pattern: &str, is_ascii: bool, must: bool) -> Option<Part> {
+    fn compile_part(&mut self, pattern: &str, is_ascii: bool, must_match: bool) -> Option<Part> {
         // Charge more for a pattern with inline flags: with the `i` flag, compiling looks up each character of a class
         // in the Unicode case tables.
         let has_flags = pattern.split("(?").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()));
         for is_unicode in [false, true].into_iter().skip(usize::from(!is_ascii)) {
-            let parsing = pattern.len().saturating_mul(if is_unicode && has_flags { 200 } else { 2 });
+            let parse_cost = pattern.len().saturating_mul(if is_unicode && has_flags { 200 } else { 2 });
             // Try increasing size limits, so that a small pattern is charged little.
             for size in SIZES {
-                self.remaining_steps = self.remaining_steps.saturating_sub(parsing.saturating_add(50 + size / 128));
+                self.remaining_steps = self.remaining_steps.saturating_sub(parse_cost.saturating_add(50 + size / 128));
                 if self.remaining_steps == 0 {
                     return None;
                 }
                 match RegexBuilder::new(pattern).unicode(is_unicode).size_limit(size).build() {
-                    Ok(regex) => return Some(Part { regex, size, must_match: must }),
+                    Ok(regex) => return Some(Part { regex, size, must_match }),
                     Err(regex::Error::CompiledTooBig(_)) => {}
                     Err(_) => break,
                 }

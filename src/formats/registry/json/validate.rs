@@ -149,18 +149,18 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         };
 
         let ignored = self.validator.ignored_keywords;
-        for (keyword, wanted) in keywords.iter().filter(|(keyword, _)| !ignored.contains(&keyword.as_str())) {
-            let wanted = Node { value: wanted, ..node };
-            if !self.satisfies_applicator(node, keyword, wanted, value, depth + 1, &mut seen)?
-                || !self.satisfies_assertion(node, keyword, wanted, value)
+        for (keyword, keyword_value) in keywords.iter().filter(|(keyword, _)| !ignored.contains(&keyword.as_str())) {
+            let keyword_value = Node { value: keyword_value, ..node };
+            if !self.satisfies_applicator(node, keyword, keyword_value, value, depth + 1, &mut seen)?
+                || !self.satisfies_assertion(node, keyword, keyword_value, value)
             {
-                return Err(Violation { path: Vec::new(), value, condition: Some((keyword.as_str(), wanted)) });
+                return Err(Violation { path: Vec::new(), value, condition: Some((keyword.as_str(), keyword_value)) });
             }
         }
 
         match value {
-            Value::Object(fields) => self.fields(node, fields, depth + 1, &mut seen)?,
-            Value::Array(items) => self.items(node, items, depth + 1, &mut seen)?,
+            Value::Object(fields) => self.validate_properties(node, fields, depth + 1, &mut seen)?,
+            Value::Array(items) => self.validate_items(node, items, depth + 1, &mut seen)?,
             _ => {}
         }
         self.remaining_steps = self.remaining_steps.saturating_sub(seen.len());
@@ -183,17 +183,18 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         &mut self,
         node: Node<'a>,
         keyword: &str,
-        wanted: Node<'a>,
+        keyword_value: Node<'a>,
         value: &'v Value,
         depth: usize,
         seen: &mut Evaluated,
     ) -> Valid<'a, 'v, bool> {
         let child = |value: &'a Value| Node { value, ..node };
-        let list = wanted.value.as_array().map(Vec::as_slice).unwrap_or_default();
+        let list = keyword_value.value.as_array().map(Vec::as_slice).unwrap_or_default();
 
         match keyword {
             "$ref" => {
-                let target = wanted.value.as_str().and_then(|name| self.validator.schema.resolve(name, node.document));
+                let target =
+                    keyword_value.value.as_str().and_then(|name| self.validator.schema.resolve(name, node.document));
                 let Some(target) = target else { return Ok(true) };
                 // Memoize the result, because shared references could otherwise take exponential time.
                 let key = (address(target.value), address(value));
@@ -223,9 +224,9 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 seen.extend(valid.iter().flatten());
                 return Ok(valid.len() == 1 || keyword == "anyOf" && !valid.is_empty());
             }
-            "not" => return Ok(self.validate_node(wanted, value, depth).is_err()),
+            "not" => return Ok(self.validate_node(keyword_value, value, depth).is_err()),
             "if" => {
-                let branch = match self.validate_node(wanted, value, depth) {
+                let branch = match self.validate_node(keyword_value, value, depth) {
                     Ok(evaluated) => {
                         seen.extend(evaluated);
                         "then"
@@ -237,7 +238,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 }
             }
             "dependencies" | "dependentRequired" | "dependentSchemas" => {
-                let dependencies = wanted.value.as_object().into_iter().flatten();
+                let dependencies = keyword_value.value.as_object().into_iter().flatten();
                 for (_, needed) in dependencies.filter(|(name, _)| value.get(name.as_str()).is_some()) {
                     if !has_all(value, needed) {
                         return Ok(false);
@@ -248,7 +249,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             "contains" => {
                 let Some(items) = value.as_array() else { return Ok(true) };
                 let found: Vec<&Value> =
-                    items.iter().filter(|item| self.validate_node(wanted, item, depth).is_ok()).collect();
+                    items.iter().filter(|item| self.validate_node(keyword_value, item, depth).is_ok()).collect();
                 if self.validator.tracks_evaluated {
                     seen.extend(found.iter().map(|item| address(item)));
                 }
@@ -258,7 +259,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             }
             "propertyNames" => {
                 let mut names = value.as_object().into_iter().flat_map(Map::keys);
-                return Ok(names.all(|name| self.allows_name(wanted, name, depth)));
+                return Ok(names.all(|name| self.allows_name(keyword_value, name, depth)));
             }
             _ => {}
         }
@@ -281,22 +282,22 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
 
     /// Returns whether a value satisfies an assertion keyword, which has no subschemas. Returns true for other
     /// keywords.
-    fn satisfies_assertion(&mut self, node: Node<'a>, keyword: &str, wanted: Node<'a>, value: &Value) -> bool {
+    fn satisfies_assertion(&mut self, node: Node<'a>, keyword: &str, keyword_value: Node<'a>, value: &Value) -> bool {
         let schema = &self.validator.schema.documents[node.document].1;
         let document = self.document;
-        let wanted = wanted.value;
-        let list = wanted.as_array().map(Vec::as_slice).unwrap_or_default();
-        let numbers = || document.number(value).zip(schema.number(wanted));
+        let keyword_value = keyword_value.value;
+        let list = keyword_value.as_array().map(Vec::as_slice).unwrap_or_default();
+        let numbers = || document.number(value).zip(schema.number(keyword_value));
         let order = || numbers().map(|(number, limit)| number.compare(&limit));
 
         match keyword {
             "type" => list
                 .iter()
-                .chain([wanted])
+                .chain([keyword_value])
                 .filter_map(Value::as_str)
                 .any(|type_name| has_type(document, value, type_name)),
             "enum" => list.iter().any(|allowed| schema.is_equal(allowed, document, value)),
-            "const" => schema.is_equal(wanted, document, value),
+            "const" => schema.is_equal(keyword_value, document, value),
             // In draft 4, `exclusiveMinimum` and `exclusiveMaximum` are booleans.
             "minimum" if node.value["exclusiveMinimum"] != true => order().is_none_or(Ordering::is_ge),
             "maximum" if node.value["exclusiveMaximum"] != true => order().is_none_or(Ordering::is_le),
@@ -305,11 +306,11 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             "multipleOf" => numbers().and_then(|(number, step)| number.is_multiple_of(&step)).unwrap_or(true),
             "pattern" => value
                 .as_str()
-                .zip(wanted.as_str())
+                .zip(keyword_value.as_str())
                 .and_then(|(text, pattern)| self.matches(pattern, text))
                 .unwrap_or(true),
-            "required" => has_all(value, wanted),
-            "uniqueItems" if wanted == true => {
+            "required" => has_all(value, keyword_value),
+            "uniqueItems" if keyword_value == true => {
                 let mut texts = HashSet::new();
                 let mut items = value.as_array().into_iter().flatten();
                 items.all(|item| texts.insert(document.text(item, KeyOrder::Sorted, &DocumentEdits::new())))
@@ -322,13 +323,19 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                     _ => return true,
                 } as f64;
                 let is_minimum = keyword.starts_with("min");
-                wanted.as_f64().is_none_or(|limit| if is_minimum { size >= limit } else { size <= limit })
+                keyword_value.as_f64().is_none_or(|limit| if is_minimum { size >= limit } else { size <= limit })
             }
         }
     }
 
     /// Validates an array's items, and adds the evaluated ones to `seen`.
-    fn items(&mut self, node: Node<'a>, items: &'v [Value], depth: usize, seen: &mut Evaluated) -> Valid<'a, 'v, ()> {
+    fn validate_items(
+        &mut self,
+        node: Node<'a>,
+        items: &'v [Value],
+        depth: usize,
+        seen: &mut Evaluated,
+    ) -> Valid<'a, 'v, ()> {
         // Before draft 2020-12, positional schemas are an array in `items` instead of `prefixItems`.
         let (first, rest) = match node.value.get("items") {
             Some(first @ Value::Array(_)) => (Some(first), node.value.get("additionalItems")),
@@ -347,7 +354,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
     }
 
     /// Validates an object's properties, and adds the evaluated ones to `seen`.
-    fn fields(
+    fn validate_properties(
         &mut self,
         node: Node<'a>,
         fields: &'v Map<String, Value>,

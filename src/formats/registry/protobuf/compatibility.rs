@@ -19,21 +19,22 @@ use crate::difference::{Difference, SchemaPair};
 pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
     let mut check =
         Check { reader, writer, roles, compared: HashSet::new(), pending_pairs: Vec::new(), differences: Vec::new() };
-    let ours = &reader.file().package;
-    let theirs = &writer.file().package;
-    if ours != theirs {
-        let problem = format!("the package is {ours:?} in {} and {theirs:?} in {}", roles.reader(), roles.writer());
+    let in_reader = &reader.file().package;
+    let in_writer = &writer.file().package;
+    if in_reader != in_writer {
+        let problem =
+            format!("the package is {in_reader:?} in {} and {in_writer:?} in {}", roles.reader(), roles.writer());
         check.differences.push(Difference::new("PACKAGE_CHANGED", "", problem, "keep the package"));
     }
 
-    let scopes = (ours.clone(), theirs.clone());
-    check.messages(&reader.file().messages, &writer.file().messages, &scopes, "");
+    let scopes = (in_reader.clone(), in_writer.clone());
+    check.compare_message_lists(&reader.file().messages, &writer.file().messages, &scopes, "");
     // Compare the imported messages that fields refer to.
     while let Some((scopes, path)) = check.pending_pairs.pop() {
-        if let (Some(ResolvedType::Message(ours)), Some(ResolvedType::Message(theirs))) =
+        if let (Some(ResolvedType::Message(in_reader)), Some(ResolvedType::Message(in_writer))) =
             (reader.get(&scopes.0), writer.get(&scopes.1))
         {
-            check.message(ours, theirs, &scopes, &path);
+            check.compare_messages(in_reader, in_writer, &scopes, &path);
         }
     }
 
@@ -108,16 +109,17 @@ impl Check<'_> {
         self.differences.push(Difference::new(code, path, problem, &advice));
     }
 
-    /// Checks that the reader's messages, `ours`, include each of the writer's, and compares each pair recursively.
-    fn messages(&mut self, ours: &[Message], theirs: &[Message], scopes: &Scopes, path: &str) {
-        let by_name: HashMap<&String, &Message> = ours.iter().rev().map(|message| (&message.name, message)).collect();
-        for written in theirs.iter().filter(|written| !written.is_map_entry()) {
+    /// Checks that the reader's messages include each of the writer's, and compares each pair recursively.
+    fn compare_message_lists(&mut self, in_reader: &[Message], in_writer: &[Message], scopes: &Scopes, path: &str) {
+        let by_name: HashMap<&String, &Message> =
+            in_reader.iter().rev().map(|message| (&message.name, message)).collect();
+        for written in in_writer.iter().filter(|written| !written.is_map_entry()) {
             let path = format!("{path}/{}", written.name);
             match by_name.get(&written.name) {
                 Some(message) => {
                     let scopes = (full(&scopes.0, &message.name), full(&scopes.1, &written.name));
-                    self.message(message, written, &scopes, &path);
-                    self.messages(&message.messages, &written.messages, &scopes, &path);
+                    self.compare_messages(message, written, &scopes, &path);
+                    self.compare_message_lists(&message.messages, &written.messages, &scopes, &path);
                 }
                 None => {
                     let reader = self.roles.reader();
@@ -135,19 +137,19 @@ impl Check<'_> {
         }
     }
 
-    /// Compares the reader's message, `ours`, with the writer's. Fields are matched by number.
-    fn message(&mut self, ours: &Message, theirs: &Message, scopes: &Scopes, path: &str) {
+    /// Compares the reader's message with the writer's. Fields are matched by number.
+    fn compare_messages(&mut self, in_reader: &Message, in_writer: &Message, scopes: &Scopes, path: &str) {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
-        let written: HashMap<i32, &Field> = theirs.fields.iter().map(|field| (field.number, field)).collect();
-        let known: HashMap<i32, &Field> = ours.fields.iter().map(|field| (field.number, field)).collect();
+        let writer_fields: HashMap<i32, &Field> = in_writer.fields.iter().map(|field| (field.number, field)).collect();
+        let reader_fields: HashMap<i32, &Field> = in_reader.fields.iter().map(|field| (field.number, field)).collect();
 
-        for field in &ours.fields {
+        for field in &in_reader.fields {
             let path = format!("{path}/{}", field.number);
-            match written.get(&field.number) {
-                Some(old) => {
-                    let labels = (field.label, old.label);
-                    self.field((&field.kind, &old.kind), labels, scopes, &field.name, &path);
+            match writer_fields.get(&field.number) {
+                Some(writer_field) => {
+                    let labels = (field.label, writer_field.label);
+                    self.compare_fields((&field.kind, &writer_field.kind), labels, scopes, &field.name, &path);
                 }
                 None if field.label == Some(Label::Required) => {
                     let name = &field.name;
@@ -158,30 +160,34 @@ impl Check<'_> {
             }
         }
 
-        let stays_in_oneof = |old: &&Field| known.get(&old.number).is_some_and(|field| field.oneof.is_some());
+        let stays_in_oneof =
+            |writer_field: &&Field| reader_fields.get(&writer_field.number).is_some_and(|field| field.oneof.is_some());
         let kept_oneofs: HashSet<usize> =
-            theirs.fields.iter().filter(stays_in_oneof).filter_map(|old| old.oneof).collect();
-        for old in theirs.fields.iter().filter(|old| !known.contains_key(&old.number)) {
-            let name = &old.name;
-            let path = format!("{path}/{}", old.number);
-            if old.label == Some(Label::Required) {
+            in_writer.fields.iter().filter(stays_in_oneof).filter_map(|writer_field| writer_field.oneof).collect();
+        for writer_field in
+            in_writer.fields.iter().filter(|writer_field| !reader_fields.contains_key(&writer_field.number))
+        {
+            let name = &writer_field.name;
+            let path = format!("{path}/{}", writer_field.number);
+            if writer_field.label == Some(Label::Required) {
                 let problem = format!("field {name} is required in {writer}, and {reader} lacks it");
                 self.add("REQUIRED_FIELD_REMOVED", &path, problem, "keep it", "make it optional");
             }
             // Other members of the removed field's `oneof` are still in a `oneof`.
-            if old.oneof.is_some_and(|oneof| kept_oneofs.contains(&oneof)) {
+            if writer_field.oneof.is_some_and(|oneof| kept_oneofs.contains(&oneof)) {
                 let problem = format!("field {name} of a oneof in {writer} is missing in {reader}");
                 self.add("ONEOF_FIELD_REMOVED", &path, problem, "keep it", "leave it out of the oneof");
             }
         }
 
-        for (index, oneof) in ours.oneofs.iter().enumerate() {
+        for (index, oneof) in in_reader.oneofs.iter().enumerate() {
             // Count the groups of these fields that the writer can set independently. Each standalone field is one
             // group, and so is each `oneof`.
-            let old = ours.fields.iter().filter(|field| field.oneof == Some(index));
-            let old = old.filter_map(|field| written.get(&field.number));
-            let groups: HashSet<(i32, Option<usize>)> =
-                old.map(|old| (if old.oneof.is_some() { 0 } else { old.number }, old.oneof)).collect();
+            let members = in_reader.fields.iter().filter(|field| field.oneof == Some(index));
+            let written_members = members.filter_map(|field| writer_fields.get(&field.number));
+            let groups: HashSet<(i32, Option<usize>)> = written_members
+                .map(|field| (if field.oneof.is_some() { 0 } else { field.number }, field.oneof))
+                .collect();
             if groups.len() > 1 {
                 let name = &oneof.name;
                 let problem = format!("oneof {name} in {reader} joins fields that {writer} can set at the same time");
@@ -192,10 +198,10 @@ impl Check<'_> {
     }
 
     /// Compares a field's type and label. Each pair lists the reader's first and the writer's second.
-    fn field(
+    fn compare_fields(
         &mut self,
-        (ours, theirs): (&FieldType, &FieldType),
-        (label, written): (Option<Label>, Option<Label>),
+        (in_reader, in_writer): (&FieldType, &FieldType),
+        (reader_label, writer_label): (Option<Label>, Option<Label>),
         scopes: &Scopes,
         name: &str,
         path: &str,
@@ -203,42 +209,42 @@ impl Check<'_> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
 
-        match (shape(self.reader, ours, &scopes.0), shape(self.writer, theirs, &scopes.1)) {
-            (Shape::Scalar(our_set), Shape::Scalar(their_set)) => {
+        match (shape(self.reader, in_reader, &scopes.0), shape(self.writer, in_writer, &scopes.1)) {
+            (Shape::Scalar(reader_set), Shape::Scalar(writer_set)) => {
                 // Scalars in the same set share a wire encoding. Repeated numbers may be packed, so their label matters
                 // too.
-                if our_set != their_set {
-                    let problem = format!("field {name} is {ours} in {reader} and {theirs} in {writer}");
+                if reader_set != writer_set {
+                    let problem = format!("field {name} is {in_reader} in {reader} and {in_writer} in {writer}");
                     self.add("FIELD_SCALAR_KIND_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);
-                } else if our_set != Set::Text
-                    && let (Some(label), Some(written)) = (label, written)
-                    && label != written
+                } else if reader_set != Set::Text
+                    && let (Some(reader_label), Some(writer_label)) = (reader_label, writer_label)
+                    && reader_label != writer_label
                 {
-                    let label = label.word();
-                    let written = written.word();
-                    let problem = format!("field {name} is {label} in {reader} and {written} in {writer}");
+                    let reader_label = reader_label.word();
+                    let writer_label = writer_label.word();
+                    let problem = format!("field {name} is {reader_label} in {reader} and {writer_label} in {writer}");
                     self.add("FIELD_NUMERIC_LABEL_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);
                 }
             }
             (Shape::Map, Shape::Map) => {
-                if let (FieldType::Map(key, value), FieldType::Map(old_key, old_value)) = (ours, theirs) {
+                if let (FieldType::Map(key, value), FieldType::Map(old_key, old_value)) = (in_reader, in_writer) {
                     let keys = (&FieldType::Scalar(*key), &FieldType::Scalar(*old_key));
-                    self.field(keys, (None, None), scopes, name, path);
-                    self.field((value, old_value), (None, None), scopes, name, path);
+                    self.compare_fields(keys, (None, None), scopes, name, path);
+                    self.compare_fields((value, old_value), (None, None), scopes, name, path);
                 }
             }
-            (Shape::Message(our_name), Shape::Message(their_name)) => {
-                self.compare_named_types(&our_name, &their_name, name, path);
+            (Shape::Message(reader_name), Shape::Message(writer_name)) => {
+                self.compare_named_types(&reader_name, &writer_name, name, path);
             }
             _ => {
-                let problem = format!("field {name} is {ours} in {reader} and {theirs} in {writer}");
+                let problem = format!("field {name} is {in_reader} in {reader} and {in_writer} in {writer}");
                 self.add("FIELD_KIND_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);
             }
         }
     }
 
     /// Compares the message types that a field has in the reader and the writer.
-    fn compare_named_types(&mut self, ours: &str, theirs: &str, field: &str, path: &str) {
+    fn compare_named_types(&mut self, reader_type: &str, writer_type: &str, field: &str, path: &str) {
         let local_name = |schema: &ProtoSchema, name: &str| {
             let package = schema.package_of(name);
             name.strip_prefix(package).map_or(name, |rest| rest.trim_start_matches('.')).to_owned()
@@ -246,22 +252,23 @@ impl Check<'_> {
 
         let reader = self.reader;
         let writer = self.writer;
-        if local_name(reader, ours) != local_name(writer, theirs) {
+        if local_name(reader, reader_type) != local_name(writer, writer_type) {
             let in_reader = self.roles.reader();
             let in_writer = self.roles.writer();
-            let problem = format!("field {field} is a {ours} in {in_reader} and a {theirs} in {in_writer}");
+            let problem = format!("field {field} is a {reader_type} in {in_reader} and a {writer_type} in {in_writer}");
             return self.add("FIELD_NAMED_TYPE_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);
         }
 
         // Messages defined in the file itself are already compared as part of the file.
-        let is_own = |schema: &ProtoSchema, name: &str| std::ptr::eq(schema.file_of(name), schema.file());
-        if is_own(reader, ours) && is_own(writer, theirs) || !self.compared.insert((ours.to_owned(), theirs.to_owned()))
+        let is_in_root_file = |schema: &ProtoSchema, name: &str| std::ptr::eq(schema.file_of(name), schema.file());
+        if is_in_root_file(reader, reader_type) && is_in_root_file(writer, writer_type)
+            || !self.compared.insert((reader_type.to_owned(), writer_type.to_owned()))
         {
             return;
         }
 
-        let path = format!("/{}", local_name(reader, ours).replace('.', "/"));
-        self.pending_pairs.push(((ours.to_owned(), theirs.to_owned()), path));
+        let path = format!("/{}", local_name(reader, reader_type).replace('.', "/"));
+        self.pending_pairs.push(((reader_type.to_owned(), writer_type.to_owned()), path));
     }
 }
 

@@ -155,8 +155,8 @@ impl Writer<'_> {
     }
 
     /// Encodes a `FieldDescriptorProto`, using its field numbers in `descriptor.proto`. `extendee` is set for an
-    /// extension, and `own_oneof` is the index of a proto3 `optional` field's synthetic `oneof`.
-    fn field(&self, field: &Field, scope: &str, extendee: Option<&String>, own_oneof: Option<usize>) -> Vec<u8> {
+    /// extension, and `synthetic_oneof` is the index of a proto3 `optional` field's synthetic `oneof`.
+    fn field(&self, field: &Field, scope: &str, extendee: Option<&String>, synthetic_oneof: Option<usize>) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, field.name.as_bytes());
         if let Some(name) = extendee {
@@ -202,10 +202,10 @@ impl Writer<'_> {
         }
 
         put_options(&mut out, 8, &field.options, OptionTarget::Field);
-        if let Some(index) = field.oneof.or(own_oneof) {
+        if let Some(index) = field.oneof.or(synthetic_oneof) {
             put_number(&mut out, 9, index as u64);
         }
-        if own_oneof.is_some() {
+        if synthetic_oneof.is_some() {
             // Set `proto3_optional`.
             put_number(&mut out, 17, 1);
         }

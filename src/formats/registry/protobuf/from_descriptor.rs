@@ -84,7 +84,7 @@ fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
 struct RawField {
     field: Field,
     extendee: String,
-    is_own_oneof: bool,
+    is_proto3_optional: bool,
 }
 
 /// Decodes a message descriptor. `has_labels` is whether the file's syntax requires a label on every field.
@@ -112,8 +112,8 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
         }
     }
 
-    for RawField { mut field, is_own_oneof, .. } in fields {
-        if is_own_oneof {
+    for RawField { mut field, is_proto3_optional, .. } in fields {
+        if is_proto3_optional {
             field.oneof = None;
         } else if field.oneof.is_some() || (!has_labels && field.label == Some(Label::Optional)) {
             // A descriptor gives every field a label, even if the source has none.
@@ -173,7 +173,7 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
     let mut code = 0;
     let mut type_name = String::new();
     let field = Field::new("", 0, Some(Label::Optional), FieldType::Scalar(Scalar::Int32));
-    let mut raw = RawField { field, extendee: String::new(), is_own_oneof: false };
+    let mut raw = RawField { field, extendee: String::new(), is_proto3_optional: false };
     // `default` and `json_name` are options in source text, but ordinary fields in a descriptor.
     let mut pseudo_options = Vec::new();
 
@@ -195,7 +195,7 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
             (8, Value::Bytes(bytes)) => raw.field.options = options::decode(bytes, OptionTarget::Field)?,
             (9, Value::Varint(index)) => raw.field.oneof = usize::try_from(index).ok(),
             (10, Value::Bytes(bytes)) => pseudo_options.push(("json_name", bytes)),
-            (17, Value::Varint(is_own)) => raw.is_own_oneof = is_own != 0,
+            (17, Value::Varint(is_proto3_optional)) => raw.is_proto3_optional = is_proto3_optional != 0,
             _ => {}
         }
     }

@@ -95,7 +95,7 @@ impl ProtoSchema {
         let mut types = HashMap::new();
         for (index, (_, file)) in files.iter().enumerate() {
             let mut path = Vec::new();
-            collect(&mut types, index, &file.package, &file.messages, &file.enums, &mut path);
+            index_types(&mut types, index, &file.package, &file.messages, &file.enums, &mut path);
         }
 
         let mut schema = ProtoSchema { files, types, root_as_written: written, extension_fields: HashMap::new() };
@@ -233,7 +233,7 @@ impl ProtoSchema {
         schema.files[0].1.messages.iter_mut().for_each(entries_last);
         schema.types.retain(|_, place| place.file > 0);
         let file = &schema.files[0].1;
-        collect(&mut schema.types, 0, &file.package, &file.messages, &file.enums, &mut Vec::new());
+        index_types(&mut schema.types, 0, &file.package, &file.messages, &file.enums, &mut Vec::new());
         schema.descriptor()
     }
 
@@ -450,7 +450,7 @@ fn parse(text: &str) -> Result<ProtoFile, SchemaParseError> {
 
 /// Indexes `messages` and `enums` by full name, recursively. `path` contains the indexes of the enclosing messages. The
 /// first definition of a name wins.
-fn collect(
+fn index_types(
     types: &mut HashMap<String, Location>,
     file: usize,
     scope: &str,
@@ -470,7 +470,7 @@ fn collect(
         let name = full(scope, &message.name);
         types.entry(name.clone()).or_insert_with(|| Location { file, path: path_to(path, index), is_enum: false });
         path.push(index);
-        collect(types, file, &name, &message.messages, &message.enums, path);
+        index_types(types, file, &name, &message.messages, &message.enums, path);
         path.pop();
     }
 }

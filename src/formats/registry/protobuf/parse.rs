@@ -76,7 +76,7 @@ impl Parser {
         is_next
     }
 
-    fn sign(&mut self, sign: char) -> Result<(), String> {
+    fn expect_sign(&mut self, sign: char) -> Result<(), String> {
         match self.next()? {
             TokenKind::Sign(next) if next == sign => Ok(()),
             other => Err(format!("expected {sign:?}, found {}", shown(&other))),
@@ -128,17 +128,17 @@ impl Parser {
     fn file(&mut self) -> Result<ProtoFile, String> {
         let mut file = ProtoFile::default();
         if self.eat_word("syntax") {
-            self.sign('=')?;
+            self.expect_sign('=')?;
             file.syntax = match self.utf8()?.as_str() {
                 "proto2" => Syntax::Proto2,
                 "proto3" => Syntax::Proto3,
                 other => return Err(format!("syntax is {other:?}: it must be \"proto2\" or \"proto3\"")),
             };
-            self.sign(';')?;
+            self.expect_sign(';')?;
         } else if self.eat_word("edition") {
-            self.sign('=')?;
+            self.expect_sign('=')?;
             file.syntax = Syntax::Edition(self.utf8()?);
-            self.sign(';')?;
+            self.expect_sign(';')?;
         }
         self.is_proto3 = file.syntax == Syntax::Proto3;
         self.is_edition = matches!(file.syntax, Syntax::Edition(_));
@@ -152,7 +152,7 @@ impl Parser {
             match self.word()?.as_str() {
                 "package" => {
                     file.package = self.word()?;
-                    self.sign(';')?;
+                    self.expect_sign(';')?;
                 }
                 "import" => {
                     let kind = match (self.eat_word("public"), self.eat_word("weak")) {
@@ -165,7 +165,7 @@ impl Parser {
                         }
                     };
                     file.imports.push(Import { path: self.utf8()?, kind });
-                    self.sign(';')?;
+                    self.expect_sign(';')?;
                 }
                 "option" => file.options.push(self.option_line()?),
                 "message" => file.messages.push(self.message(doc, 0)?),
@@ -196,7 +196,7 @@ impl Parser {
 
     fn option_line(&mut self) -> Result<ProtoOption, String> {
         let option = self.option()?;
-        self.sign(';')?;
+        self.expect_sign(';')?;
         Ok(option)
     }
 
@@ -209,7 +209,7 @@ impl Parser {
                 TokenKind::Sign('(') => {
                     name.push('(');
                     name.push_str(&self.word()?);
-                    self.sign(')')?;
+                    self.expect_sign(')')?;
                     name.push(')');
                 }
                 TokenKind::Sign('=') => break,
@@ -262,7 +262,7 @@ impl Parser {
                 if self.eat_sign(']') {
                     break;
                 }
-                self.sign(',')?;
+                self.expect_sign(',')?;
             }
         }
         Ok(options)
@@ -279,7 +279,7 @@ impl Parser {
         }
 
         let mut message = Message { name, doc, ..Message::default() };
-        self.sign('{')?;
+        self.expect_sign('{')?;
         while !self.eat_sign('}') {
             let doc = self.doc();
             if self.eat_sign(';') {
@@ -335,7 +335,7 @@ impl Parser {
                     if !options.is_empty() {
                         message.range_options.push((first..message.extension_ranges.len(), options));
                     }
-                    self.sign(';')?;
+                    self.expect_sign(';')?;
                 }
                 _ => {
                     let field = self.field(doc, None, &mut message.messages, depth)?;
@@ -352,7 +352,7 @@ impl Parser {
     fn oneof(&mut self, message: &mut Message, doc: String, depth: usize) -> Result<(), String> {
         let index = message.oneofs.len();
         message.oneofs.push(Oneof { name: self.name()?, doc, options: Vec::new() });
-        self.sign('{')?;
+        self.expect_sign('{')?;
 
         while !self.eat_sign('}') {
             let doc = self.doc();
@@ -400,14 +400,14 @@ impl Parser {
             let has_body = self.eat_sign('=');
             if !has_body {
                 self.name()?;
-                self.sign('=')?;
+                self.expect_sign('=')?;
             }
             let number = self.integer()?;
             let options = self.inline_options()?;
             if has_body {
                 messages.push(self.message_body(name.clone(), doc.clone(), depth + 1)?);
             } else {
-                self.sign(';')?;
+                self.expect_sign(';')?;
             }
             let kind = FieldType::Group(name.clone());
             return Ok(Field { name: name.to_lowercase(), number, label, kind, oneof, doc, options });
@@ -418,19 +418,19 @@ impl Parser {
             let is_key = |key: &Scalar| !matches!(key, Scalar::Double | Scalar::Float | Scalar::Bytes);
             let key =
                 Scalar::named(&key).filter(is_key).ok_or_else(|| format!("a map cannot have {key} as its key"))?;
-            self.sign(',')?;
+            self.expect_sign(',')?;
             let value = kind(&self.word()?);
-            self.sign('>')?;
+            self.expect_sign('>')?;
             FieldType::Map(key, Box::new(value))
         } else {
             kind(&word)
         };
 
         let name = self.name()?;
-        self.sign('=')?;
+        self.expect_sign('=')?;
         let number = self.integer()?;
         let options = self.inline_options()?;
-        self.sign(';')?;
+        self.expect_sign(';')?;
 
         if !(1..=MAX_NUMBER).contains(&number) || (19_000..20_000).contains(&number) {
             return Err(format!(
@@ -448,7 +448,7 @@ impl Parser {
     fn extension(&mut self, messages: &mut Vec<Message>, depth: usize) -> Result<Extension, String> {
         let extendee = self.word()?;
         let mut fields = Vec::new();
-        self.sign('{')?;
+        self.expect_sign('{')?;
         while !self.eat_sign('}') {
             let doc = self.doc();
             if !self.eat_sign(';') {
@@ -475,14 +475,14 @@ impl Parser {
                 _ => ranges.push(self.range()?),
             }
             if !self.eat_sign(',') {
-                return self.sign(';');
+                return self.expect_sign(';');
             }
         }
     }
 
     fn enum_type(&mut self, doc: String) -> Result<Enum, String> {
         let mut enum_def = Enum { name: self.name()?, doc, ..Enum::default() };
-        self.sign('{')?;
+        self.expect_sign('{')?;
         while !self.eat_sign('}') {
             let doc = self.doc();
             if self.eat_sign(';') {
@@ -497,10 +497,10 @@ impl Parser {
                 self.reserved(&mut enum_def.reserved, &mut enum_def.reserved_names)?;
             } else {
                 let name = self.name()?;
-                self.sign('=')?;
+                self.expect_sign('=')?;
                 let number = self.integer()?;
                 let options = self.inline_options()?;
-                self.sign(';')?;
+                self.expect_sign(';')?;
                 let doc = self.with_trailing(doc);
                 enum_def.values.push(EnumValue { name, number, doc, options });
             }
@@ -519,7 +519,7 @@ impl Parser {
 
     fn service(&mut self, doc: String) -> Result<Service, String> {
         let mut service = Service { name: self.name()?, doc, ..Service::default() };
-        self.sign('{')?;
+        self.expect_sign('{')?;
         while !self.eat_sign('}') {
             let doc = self.doc();
             if self.eat_sign(';') {
@@ -542,12 +542,12 @@ impl Parser {
             method.response = self.method_message()?;
 
             if !self.eat_sign(';') {
-                self.sign('{')?;
+                self.expect_sign('{')?;
                 while !self.eat_sign('}') {
                     if self.eat_word("option") {
                         method.options.push(self.option_line()?);
                     } else {
-                        self.sign(';')?;
+                        self.expect_sign(';')?;
                     }
                 }
             }
@@ -558,13 +558,13 @@ impl Parser {
     }
 
     fn method_message(&mut self) -> Result<MethodMessage, String> {
-        self.sign('(')?;
+        self.expect_sign('(')?;
         let mut name = self.word()?;
         let is_stream = name == "stream" && self.peek() != Some(&TokenKind::Sign(')'));
         if is_stream {
             name = self.word()?;
         }
-        self.sign(')')?;
+        self.expect_sign(')')?;
         Ok(MethodMessage { type_name: name, is_stream })
     }
 }

@@ -9,7 +9,7 @@ impl<'a> Writer<'a> {
     pub(super) fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> EncodeResult {
         let nodes = self.nodes;
         let start = self.out.len();
-        let fit = self.coercion;
+        let coercion = self.coercion;
         let null_index = branches.iter().position(|branch_id| matches!(nodes[*branch_id].kind, Type::Null));
         let has_choice = branches.len() > 1 + usize::from(null_index.is_some());
 
@@ -32,7 +32,7 @@ impl<'a> Writer<'a> {
                     _ => Err(self.misfit(id, datum)),
                 });
             }
-            _ if has_choice && fit == TypeCoercion::SchemaOrigin => return Err(self.misfit(id, datum)),
+            _ if has_choice && coercion == TypeCoercion::SchemaOrigin => return Err(self.misfit(id, datum)),
             (_, Datum::Map(parts, class)) if has_choice => {
                 let branch_index = |name: &str| {
                     let names = || branches.iter().map(|branch_id| nodes[*branch_id].name.as_str());
@@ -47,19 +47,19 @@ impl<'a> Writer<'a> {
                 }
 
                 // A scan returns a union as a struct with one field per branch, of which at most one is non-null.
-                let mut names = 0;
-                let mut values = 0;
+                let mut field_count = 0;
+                let mut non_null_count = 0;
                 let as_struct = parts.each(&mut |name, part| {
                     let index =
                         if let Datum::Text(name) = name { branch_index(name) } else { None }.ok_or_else(String::new)?;
                     let is_null = matches!(part, Datum::Null);
-                    names += 1;
-                    values += usize::from(!is_null);
+                    field_count += 1;
+                    non_null_count += usize::from(!is_null);
                     if is_null { Ok(()) } else { write_branch(self, index, part) }
                 });
-                match (as_struct.is_ok() && self.schema_type == Avro, values, null_index) {
+                match (as_struct.is_ok() && self.schema_type == Avro, non_null_count, null_index) {
                     (true, 1, _) => return Ok(()),
-                    (true, 0, Some(index)) if names > 0 => return write_branch(self, index, Datum::Null),
+                    (true, 0, Some(index)) if field_count > 0 => return write_branch(self, index, Datum::Null),
                     _ => {}
                 }
             }
@@ -68,12 +68,12 @@ impl<'a> Writer<'a> {
 
         let is_nested = matches!(datum, Datum::List(_) | Datum::Map(..));
         let mut branch_error = None;
-        let skips_own_type = !has_choice || fit == TypeCoercion::Own;
-        for attempt in [TypeCoercion::Own, fit].into_iter().skip(usize::from(skips_own_type)) {
+        let skips_own_type = !has_choice || coercion == TypeCoercion::Own;
+        for attempt in [TypeCoercion::Own, coercion].into_iter().skip(usize::from(skips_own_type)) {
             for index in (0..branches.len()).filter(|index| Some(*index) != null_index) {
                 self.coercion = attempt;
                 let written = write_branch(self, index, datum);
-                self.coercion = fit;
+                self.coercion = coercion;
                 let Err(problem) = written else { return Ok(()) };
                 // Backtracking through nested unions can take exponential time, so the failed attempts are limited.
                 self.attempts += usize::from(is_nested && has_choice);
@@ -81,7 +81,7 @@ impl<'a> Writer<'a> {
                     return Err(problem);
                 }
                 // An error from inside a branch is more informative than a list of all branch types.
-                if attempt == fit && !problem.starts_with(" is ") {
+                if attempt == coercion && !problem.starts_with(" is ") {
                     branch_error.get_or_insert(problem);
                 }
             }
@@ -89,7 +89,7 @@ impl<'a> Writer<'a> {
 
         match (null_index, datum) {
             // pandas uses NaN for a missing value of any type.
-            (Some(index), Datum::Float(number)) if number.is_nan() && fit == TypeCoercion::Exact => {
+            (Some(index), Datum::Float(number)) if number.is_nan() && coercion == TypeCoercion::Exact => {
                 write_branch(self, index, Datum::Null)
             }
             _ => Err(branch_error.unwrap_or_else(|| self.misfit(id, datum))),
