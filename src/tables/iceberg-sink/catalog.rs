@@ -150,9 +150,11 @@ impl IcebergTables {
         let mut newest = self.newest_metadata(*id, &dir).await;
         if matches!(newest, Ok(None)) && name == topic {
             // The topic is new and has no table yet. Create the table here; the topic's leader will open the same one.
-            let by = Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC));
+            let partitioning = Partitioning::parse(&values.get(key::ICEBERG_PARTITION_SPEC));
             let mode = values.get(key::ICEBERG_MODE);
-            newest = open_table(dir.clone(), &mode, by, self.node.clock.now()).await.map(|table| Some(table.read()));
+            newest = open_table(dir.clone(), &mode, partitioning, self.node.clock.now())
+                .await
+                .map(|table| Some(table.read()));
         }
 
         match newest {

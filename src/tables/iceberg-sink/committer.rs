@@ -160,7 +160,7 @@ impl TopicTables {
             let name = commit_name(table.next_version());
             DataFileSet::new(table.dir().clone(), name, columns(&table.metadata), table.metadata.partitioning())
         };
-        let bad = self.dead_letters.as_ref().map(|DeadLetterTable { dir, table }| match table {
+        let dead_letters = self.dead_letters.as_ref().map(|DeadLetterTable { dir, table }| match table {
             Some(table) => DeadLetterFiles {
                 files: files(table),
                 next_offsets: self.dead_letter_offsets(&table.metadata, &unread),
@@ -179,14 +179,14 @@ impl TopicTables {
         // The guard stops the blocking conversion if this future is dropped.
         let (stop, _guard) = Shutdown::scoped();
         let uploads = Uploads { runtime: Handle::current(), stop };
-        let converter = RecordConverter { values, table: files(&self.table), dead_letters: bad, uploads };
-        let filled = shutdown.blocking(move || converter.fill(unread)).await.ok_or(TableError::Stopping)??;
-        let ConvertedFiles { table: files, dead_letters: bad_files, offsets, is_full } = filled;
+        let converter = RecordConverter { values, table: files(&self.table), dead_letters, uploads };
+        let converted = shutdown.blocking(move || converter.fill(unread)).await.ok_or(TableError::Stopping)??;
+        let ConvertedFiles { table: files, dead_letters: dead_letter_files, offsets, is_full } = converted;
         let epochs: BTreeMap<_, _> = epochs.into_iter().filter(|(index, _)| offsets.contains_key(index)).collect();
 
         // Commit the dead letters first. If the main table advanced first, a crash in between would lose them.
         if let (Some(DeadLetterTable { dir, table }), Some(files)) =
-            (&mut self.dead_letters, bad_files.filter(|files| !files.files.is_empty()))
+            (&mut self.dead_letters, dead_letter_files.filter(|files| !files.files.is_empty()))
         {
             let table = match table {
                 Some(table) => table,
@@ -231,9 +231,9 @@ impl TopicTables {
 
         let dead_letters = self.dead_letters.as_mut().and_then(|dead_letters| dead_letters.table.as_mut());
         for table in dead_letters.into_iter().chain([&mut self.table]) {
+            // The file set is empty: this commit only lowers the offsets.
             let files =
                 DataFileSet::new(table.dir().clone(), String::new(), columns(&table.metadata), Partitioning::None);
-            // The file set is empty: this commit only lowers the offsets.
             let committed = table.metadata.offsets();
             let offsets = lost.iter().filter_map(|(index, from)| Some((*index, *committed.get(index)?.min(from))));
             table.commit(Change::new(files, offsets.collect(), BTreeMap::new()), now).await?;

@@ -89,12 +89,12 @@ impl ExternalCatalog {
         self.option("namespace").unwrap_or("topics")
     }
 
-    /// Updates the catalog's copy of table `name` to match `own`. The name is normalized, because many catalogs allow
+    /// Updates the catalog's copy of table `name` to match `local`. The name is normalized, because many catalogs allow
     /// only lowercase letters, digits and `_`.
     ///
     /// # Errors
     /// An error message that describes why the catalog could not be updated.
-    pub(super) async fn send(&self, name: &str, own: &TableMetadata) -> Result<(), String> {
+    pub(super) async fn send(&self, name: &str, local: &TableMetadata) -> Result<(), String> {
         let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         let normalized: String =
             name.chars().map(|letter| if is_allowed(letter) { letter.to_ascii_lowercase() } else { '_' }).collect();
@@ -106,21 +106,21 @@ impl ExternalCatalog {
 
         let mut catalog_name = normalized;
         let replaced = self.option("replaces").map(cluster_tables_dir);
-        let mut copy = self.load_or_create_table(&tables, &catalog_name, own, token).await?;
-        if rest::origin(own, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
+        let mut copy = self.load_or_create_table(&tables, &catalog_name, local, token).await?;
+        if rest::origin(local, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
             // Another topic's name normalizes to the same table name, so append a hash of the original name.
             catalog_name = format!("{catalog_name}_{:08x}", crc32c::crc32c(name.as_bytes()));
-            copy = self.load_or_create_table(&tables, &catalog_name, own, token).await?;
+            copy = self.load_or_create_table(&tables, &catalog_name, local, token).await?;
         }
 
         let path = format!("{tables}/{catalog_name}");
-        match rest::origin(own, &copy, replaced.as_deref()) {
+        match rest::origin(local, &copy, replaced.as_deref()) {
             TableOwner::EarlierTopic => {
                 // Drop the earlier topic's table from the catalog, but keep its files.
                 self.require_success(
                     self.request("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?,
                 )?;
-                copy = self.load_or_create_table(&tables, &catalog_name, own, token).await?;
+                copy = self.load_or_create_table(&tables, &catalog_name, local, token).await?;
             }
             TableOwner::OtherCluster(id) => {
                 return Err(format!(
@@ -132,28 +132,28 @@ impl ExternalCatalog {
             TableOwner::Other | TableOwner::OtherTopic => {}
         }
 
-        if let Some(request) = rest::update(own, &copy)? {
+        if let Some(request) = rest::update(local, &copy)? {
             self.require_success(self.request("POST", &path, Some(&request), token).await?)?;
         }
         Ok(())
     }
 
-    /// Loads table `name` from the catalog path `tables`, creating it from `own` if it does not exist.
+    /// Loads table `name` from the catalog path `tables`, creating it from `local` if it does not exist.
     async fn load_or_create_table(
         &self,
         tables: &str,
         name: &str,
-        own: &TableMetadata,
+        local: &TableMetadata,
         token: Option<&str>,
     ) -> Result<TableMetadata, String> {
         let path = format!("{tables}/{name}");
         let copy = match self.request("GET", &path, None, token).await? {
             CatalogResponse { status: 404, .. } => {
-                let staged = self.request("POST", tables, Some(&rest::stage(name, own)), token).await;
+                let staged = self.request("POST", tables, Some(&rest::stage(name, local)), token).await;
                 let staged = staged.and_then(|response| self.require_success(response));
                 // A catalog that does not support staged creation may still accept the commit on its own.
                 let uuid = staged.as_ref().ok().and_then(|staged| staged["metadata"]["table-uuid"].as_str());
-                let request = rest::create(own, uuid.unwrap_or(&own.table_uuid));
+                let request = rest::create(local, uuid.unwrap_or(&local.table_uuid));
                 self.require_success(self.request("POST", &path, Some(&request), token).await?).map_err(|error| {
                     match &staged {
                         Ok(_) => error,

@@ -93,8 +93,9 @@ impl DataFileSet {
         }
 
         let Columns { schema, fields, .. } = &self.columns;
-        let by = self.partitioning;
-        let new = || DataWriter::new(schema.clone(), by, FULL).with_sources(fields.annotations.sources.clone());
+        let partitioning = self.partitioning;
+        let new =
+            || DataWriter::new(schema.clone(), partitioning, FULL).with_sources(fields.annotations.sources.clone());
         let (_, writer) = self.writer.get_or_insert_with(|| (schema.clone(), new()));
         writer.write(&BTreeMap::from_iter(columns), rows)?;
         let finished = writer.take_done();
@@ -170,11 +171,11 @@ impl RecordConverter {
         }
 
         self.table.finish(&self.uploads)?;
-        let mut bad = self.dead_letters.map(|dead_letters| dead_letters.files);
-        if let Some(bad) = &mut bad {
-            bad.finish(&self.uploads)?;
+        let mut dead_letter_files = self.dead_letters.map(|dead_letters| dead_letters.files);
+        if let Some(dead_letter_files) = &mut dead_letter_files {
+            dead_letter_files.finish(&self.uploads)?;
         }
-        Ok(ConvertedFiles { table: self.table, dead_letters: bad, offsets, is_full })
+        Ok(ConvertedFiles { table: self.table, dead_letters: dead_letter_files, offsets, is_full })
     }
 
     /// Converts a partition's records until they run out or the commit reaches its size limit.
@@ -209,7 +210,7 @@ impl RecordConverter {
     }
 
     /// Writes invalid rows to the dead-letter table.
-    fn write_dead_letters(&mut self, batch: &RecordBatch, mut bad: InvalidRows) -> Result<()> {
+    fn write_dead_letters(&mut self, batch: &RecordBatch, mut invalid_rows: InvalidRows) -> Result<()> {
         let Some(DeadLetterFiles { files, next_offsets: next }) = &mut self.dead_letters else { return Ok(()) };
         let (Some(partitions), Some(offsets)) = (batch.column_by_name("partition"), batch.column_by_name("offset"))
         else {
@@ -220,12 +221,12 @@ impl RecordConverter {
         let partitions = partitions.as_primitive::<Int32Type>();
         let offsets = offsets.as_primitive::<Int64Type>();
         let is_new = |row: usize| next.get(&partitions.value(row)).is_none_or(|next| offsets.value(row) >= *next);
-        bad.retain(|(row, _)| is_new(*row as usize));
-        if bad.is_empty() {
+        invalid_rows.retain(|(row, _)| is_new(*row as usize));
+        if invalid_rows.is_empty() {
             return Ok(());
         }
 
-        let (rows, reasons): (Vec<u32>, Vec<String>) = bad.into_iter().unzip();
+        let (rows, reasons): (Vec<u32>, Vec<String>) = invalid_rows.into_iter().unzip();
         let rows = UInt32Array::from(rows);
         let reasons = Arc::new(StringArray::from(reasons)) as ArrayRef;
         let mut columns = Vec::from_iter(files.top_level_column_id(ScanColumn::Error.name()).map(|id| (id, reasons)));

@@ -83,14 +83,14 @@ impl IcebergTables {
         let Some(values) = self.broker.read(|image| self.topic_configs(image, &name.topic)) else { return Offset::MAX };
 
         let now = self.node.clock.now();
-        let start = partition.log_start_offset();
-        let end = partition.last_stable_offset();
+        let log_start = partition.log_start_offset();
+        let stable_end = partition.last_stable_offset();
         let mut progress = self.progress.lock();
         let next = progress.offsets.get(&id).and_then(|offsets| offsets.get(&name.partition)).copied().unwrap_or(0);
         // `next` is the first offset that the table lacks. If the table has caught up, no records are waiting for it.
-        if next.max(start) >= end {
+        if next.max(log_start) >= stable_end {
             progress.waits.remove(&(id, name.partition));
-            return next.max(start);
+            return next.max(log_start);
         }
 
         // Records are held only for a limited time, so that a stalled table cannot block retention forever.
@@ -121,15 +121,15 @@ impl IcebergTables {
     }
 
     /// Polls the offsets of the tables that other brokers commit, until this broker stops.
-    pub(super) async fn poll_committed_offsets(self: Arc<IcebergTables>, mut turn: ClockWorkGuard) {
+    pub(super) async fn poll_committed_offsets(self: Arc<IcebergTables>, mut work_guard: ClockWorkGuard) {
         let Some(store) = &self.store else { return };
         loop {
-            // `turn` marks this task as busy for the clock. Set the next timer before releasing it, so that a simulated
-            // clock cannot advance in between.
-            let next = self.node.clock.turn(POLL_INTERVAL);
-            drop(turn);
-            turn = tokio::select! {
-                turn = next => turn,
+            // `work_guard` marks this task as busy for the clock. Set the next timer before releasing it, so that a
+            // simulated clock cannot advance in between.
+            let timer = self.node.clock.turn(POLL_INTERVAL);
+            drop(work_guard);
+            work_guard = tokio::select! {
+                work_guard = timer => work_guard,
                 () = self.node.shutdown.begun() => return,
             };
 

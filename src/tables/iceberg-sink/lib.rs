@@ -230,7 +230,7 @@ impl IcebergTables {
 
     /// Runs a table's commit loop until this broker stops leading partition 0, the table is disabled, or the broker
     /// shuts down.
-    async fn run_committer(self: Arc<IcebergTables>, name: String, id: Uuid, mut turn: ClockWorkGuard) {
+    async fn run_committer(self: Arc<IcebergTables>, name: String, id: Uuid, mut work_guard: ClockWorkGuard) {
         let mut table = None;
         loop {
             let led = self.broker.read(|image| self.led_topic(image, image.topic_by_id(id)?));
@@ -238,7 +238,7 @@ impl IcebergTables {
 
             let started_at = self.node.clock.now();
             // Check before the commit, so that the final commit includes everything written before draining began.
-            let is_last = self.draining.has_begun();
+            let is_final_commit = self.draining.has_begun();
             // Abandon the commit on shutdown, because the store may hang for minutes. The next committer deletes any
             // leftover files.
             let Some(advanced) = self.node.shutdown.unless_begun(self.advance(&led, &mut table)).await else { return };
@@ -259,24 +259,24 @@ impl IcebergTables {
                 }
             };
 
-            if is_last {
+            if is_final_commit {
                 break;
             }
 
-            // `turn` marks this task as busy for the clock. Set the next timer before releasing it, so that a simulated
-            // clock cannot advance in between.
-            let next = self.node.clock.turn(delay);
-            drop(turn);
-            turn = tokio::select! {
+            // `work_guard` marks this task as busy for the clock. Set the next timer before releasing it, so that a
+            // simulated clock cannot advance in between.
+            let timer = self.node.clock.turn(delay);
+            drop(work_guard);
+            work_guard = tokio::select! {
                 () = self.draining.begun() => self.node.clock.busy(),
-                turn = next => turn,
+                work_guard = timer => work_guard,
                 () = self.node.shutdown.begun() => return,
             };
         }
 
         self.committers.lock().remove(&id);
         self.finished.notify_waiters();
-        drop(turn);
+        drop(work_guard);
     }
 
     /// Commits new records to the topic's tables. Returns whether more records remain.
@@ -292,13 +292,13 @@ impl IcebergTables {
             Some(tables) if tables.drops_invalid_records() == led.drops_invalid_records => tables,
             _ => {
                 let name = table_dir_name(&led.name, led.id);
-                let bad = (!led.drops_invalid_records)
+                let dead_letter_dir = (!led.drops_invalid_records)
                     .then(|| TableDir::new(store, &self.node.cluster_id, &format!("{name}{BAD_DIR_SUFFIX}")));
                 let dir = TableDir::new(store, &self.node.cluster_id, &name);
 
                 self.newest_metadata(led.id, &dir).await?;
                 let table = open_table(dir, &led.mode, led.partitioning, now).await?;
-                let mut opened = TopicTables::new(table, bad, now).await?;
+                let mut opened = TopicTables::new(table, dead_letter_dir, now).await?;
 
                 // The new tables of a forked or restored topic start with the rows of the origin's tables.
                 let origin = self.broker.read(|image| image.origin_of(&led.name));
@@ -324,10 +324,10 @@ impl IcebergTables {
             }
         };
 
-        let reached = tables.read_positions();
-        let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &reached, &stop).await?;
+        let positions = tables.read_positions();
+        let partitions = self.partitions_of(&led.name, led.id, &led.leaders, &positions, &stop).await?;
         let has_changed = partitions.iter().any(|source::ReadablePartition { range, lost_from, .. }| {
-            lost_from.is_some() || reached.get(&range.partition).map_or(range.start, |(next, _)| *next) < range.end
+            lost_from.is_some() || positions.get(&range.partition).map_or(range.start, |(next, _)| *next) < range.end
         });
 
         // Confirm the store's identity before uploading. If files went to a different store and the right one then came
@@ -346,7 +346,7 @@ impl IcebergTables {
         };
 
         tables.set_read_mode(&led.mode);
-        let is_full = tables.advance(partitions, values, &self.node.shutdown, now).await?;
+        let has_more_records = tables.advance(partitions, values, &self.node.shutdown, now).await?;
 
         if let Some(checkpoint) = self.broker.store_checkpoint() {
             let (dir, version) = tables.version();
@@ -357,7 +357,7 @@ impl IcebergTables {
             tables.read_positions().into_iter().map(|(index, (next, _))| (index, next)).collect(),
         );
         tables.send_to_external(self, &led.name).await;
-        Ok(is_full)
+        Ok(has_more_records)
     }
 }
 
@@ -370,17 +370,17 @@ impl IcebergSinkService for IcebergTables {
 
         let tables = self.clone();
         // Keeps the clock busy until the first wait.
-        let mut turn = self.node.clock.busy();
+        let mut work_guard = self.node.clock.busy();
         self.node.shutdown.spawn(async move {
             if !tables.broker.until_joined().await {
                 return;
             }
             while !tables.draining.has_begun() {
                 tables.start_committers();
-                let next = tables.node.clock.turn(DISCOVERY_INTERVAL);
-                drop(turn);
-                turn = tokio::select! {
-                    turn = next => turn,
+                let timer = tables.node.clock.turn(DISCOVERY_INTERVAL);
+                drop(work_guard);
+                work_guard = tokio::select! {
+                    work_guard = timer => work_guard,
                     () = tables.node.shutdown.begun() => return,
                 };
             }

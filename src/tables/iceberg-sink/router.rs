@@ -117,12 +117,12 @@ impl Router {
         Router { root, state }
     }
 
-    /// Appends `json` to `out`, rewritten with column ids as keys, and returns its cell count. If `is_last` (the final
-    /// pass), a value with no matching column falls back to a JSON column.
-    pub(super) fn write(&mut self, json: &[u8], is_last: bool, out: &mut Vec<u8>) -> Result<usize, RouteError> {
+    /// Appends `json` to `out`, rewritten with column ids as keys, and returns its cell count. If `is_final_pass` (the
+    /// final pass), a value with no matching column falls back to a JSON column.
+    pub(super) fn write(&mut self, json: &[u8], is_final_pass: bool, out: &mut Vec<u8>) -> Result<usize, RouteError> {
         let start = out.len();
         self.state.cells = self.root.cell_count;
-        let written = self.root.write(json, 0, is_last, &mut self.state, out);
+        let written = self.root.write(json, 0, is_final_pass, &mut self.state, out);
         written.inspect_err(|_| out.truncate(start)).map(|()| self.state.cells)
     }
 
@@ -146,18 +146,18 @@ impl Router {
 }
 
 impl Object {
-    /// Builds the routing state for a struct's fields. For the top level, `top` maps each value column's id to its JSON
-    /// field name, and other columns are skipped.
+    /// Builds the routing state for a struct's fields. For the top level, `top_level_names` maps each value column's id
+    /// to its JSON field name, and other columns are skipped.
     fn from_fields(
         fields: &[Field],
-        notes: &ColumnAnnotations,
-        top: Option<&HashMap<i32, &str>>,
-        count: &mut usize,
+        annotations: &ColumnAnnotations,
+        top_level_names: Option<&HashMap<i32, &str>>,
+        column_count: &mut usize,
     ) -> Object {
         let mut object = Object::default();
         for field in fields {
             let (class, inner) = Class::of_column(&field.kind);
-            let class = match notes.roles.get(&field.id) {
+            let class = match annotations.roles.get(&field.id) {
                 Some(ColumnRole::Others) => {
                     object.other_fields_id = Some(field.id);
                     continue;
@@ -168,13 +168,15 @@ impl Object {
                 None => class,
             };
 
-            let Some(name) = top.map_or(Some(notes.source(field)), |names| names.get(&field.id).copied()) else {
+            let Some(name) =
+                top_level_names.map_or(Some(annotations.source(field)), |names| names.get(&field.id).copied())
+            else {
                 continue;
             };
 
-            *count += 1;
+            *column_count += 1;
             let slot = object.slot_index(name);
-            let inner = Object::from_fields(inner, notes, None, count);
+            let inner = Object::from_fields(inner, annotations, None, column_count);
             object.slots[slot].columns.push(Column::new(field.id, class, inner));
         }
         object
@@ -202,40 +204,40 @@ impl Object {
         &mut self,
         json: &[u8],
         depth: usize,
-        is_last: bool,
+        is_final_pass: bool,
         state: &mut State,
         out: &mut Vec<u8>,
     ) -> Result<(), RouteError> {
-        self.write_members(raw::members(json).ok_or(RouteError::InvalidJson)?, depth, is_last, state, out)
+        self.write_members(raw::members(json).ok_or(RouteError::InvalidJson)?, depth, is_final_pass, state, out)
     }
 
     /// Writes an object's members to `out` as JSON keyed by column ID. A member without a column is an error, except on
-    /// the final pass (`is_last`), which collects such members in the column for other fields.
+    /// the final pass (`is_final_pass`), which collects such members in the column for other fields.
     fn write_members(
         &mut self,
         members: Vec<Member<'_>>,
         depth: usize,
-        is_last: bool,
+        is_final_pass: bool,
         state: &mut State,
         out: &mut Vec<u8>,
     ) -> Result<(), RouteError> {
         state.object_number += 1;
         let start = out.len();
-        let stamp = state.object_number;
+        let object_number = state.object_number;
         // Objects usually list their members in the same order, so try the slot after the previous match first.
-        let mut guess = 0;
-        let mut others = Vec::new();
+        let mut expected_slot = 0;
+        let mut unrouted_members = Vec::new();
         out.push(b'{');
 
         for (name, value) in &members {
-            let slot = self.find(name, guess);
+            let slot = self.find(name, expected_slot);
             if let Some(slot) = slot {
-                guess = slot + 1;
+                expected_slot = slot + 1;
                 // A slot that already carries this object's number means a duplicate name. Start again without
                 // duplicates.
-                if std::mem::replace(&mut self.slots[slot].last_object_number, stamp) == stamp {
+                if std::mem::replace(&mut self.slots[slot].last_object_number, object_number) == object_number {
                     out.truncate(start);
-                    return self.write_members(dedup_members(&members), depth, is_last, state, out);
+                    return self.write_members(dedup_members(&members), depth, is_final_pass, state, out);
                 }
             }
 
@@ -244,22 +246,22 @@ impl Object {
             }
             let class = Class::of_value(value, 0).ok_or(RouteError::InvalidJson)?;
             match slot.map_or(Err(RouteError::NoColumn), |slot| {
-                self.slots[slot].write(value, class, depth, is_last, state, out)
+                self.slots[slot].write(value, class, depth, is_final_pass, state, out)
             }) {
-                Err(RouteError::NoColumn) if is_last => {
-                    others.extend(others.is_empty().then_some(b'{'));
-                    raw::put_name(&mut others, name);
-                    others.extend_from_slice(value);
+                Err(RouteError::NoColumn) if is_final_pass => {
+                    unrouted_members.extend(unrouted_members.is_empty().then_some(b'{'));
+                    raw::put_name(&mut unrouted_members, name);
+                    unrouted_members.extend_from_slice(value);
                 }
                 written => written.map(|()| out.push(b','))?,
             }
         }
 
-        if !others.is_empty() {
+        if !unrouted_members.is_empty() {
             let id = *self.other_fields_id.get_or_insert_with(|| state.ids.take());
             // Writing to a Vec cannot fail.
             let _ = write!(out, "\"{id}\":");
-            out.extend(others.into_iter().chain(*b"},"));
+            out.extend(unrouted_members.into_iter().chain(*b"},"));
         }
 
         out.pop_if(|last| *last == b',');
@@ -383,21 +385,21 @@ impl Slot {
         value: &[u8],
         class: Class,
         depth: usize,
-        is_last: bool,
+        is_final_pass: bool,
         state: &mut State,
         out: &mut Vec<u8>,
     ) -> Result<(), RouteError> {
         let start = out.len();
         // Older tables may have several struct columns for one field. Prefer a struct that has all the needed columns,
         // and fall back to the first struct only on the final pass.
-        for (rank, is_last) in [(0, false), (1, false)].into_iter().chain(is_last.then_some((0, true))) {
+        for (rank, is_final_pass) in [(0, false), (1, false)].into_iter().chain(is_final_pass.then_some((0, true))) {
             for column in &mut self.columns {
                 if Slot::rank(column.class, class) != Some(rank) {
                     continue;
                 }
                 out.extend_from_slice(&column.key);
                 let cells = state.cells;
-                match column.write(value, column.class.list_depth, depth, is_last, state, out) {
+                match column.write(value, column.class.list_depth, depth, is_final_pass, state, out) {
                     Err(RouteError::NoColumn) => {
                         out.truncate(start);
                         state.cells = cells;
@@ -408,7 +410,7 @@ impl Slot {
         }
 
         // No typed column fits. The final pass stores the value as JSON text instead.
-        if !is_last {
+        if !is_final_pass {
             return Err(RouteError::NoColumn);
         }
         let column = self.column_for(JSON, state).ok_or(RouteError::NoColumn)?;
@@ -431,9 +433,9 @@ impl Slot {
     /// Widens or adds a column so that this field can store `value`, whose type is `class`.
     fn grow(&mut self, value: &[u8], class: Class, depth: usize, state: &mut State) {
         state.cells = 0;
-        let is_last = false;
+        let is_final_pass = false;
         // A trial write shows whether the existing columns suffice.
-        if self.write(value, class, depth, is_last, state, &mut Vec::new()).is_ok() {
+        if self.write(value, class, depth, is_final_pass, state, &mut Vec::new()).is_ok() {
             return;
         }
 
@@ -470,7 +472,7 @@ impl Column {
         value: &[u8],
         lists: usize,
         depth: usize,
-        is_last: bool,
+        is_final_pass: bool,
         state: &mut State,
         out: &mut Vec<u8>,
     ) -> Result<(), RouteError> {
@@ -480,7 +482,7 @@ impl Column {
             return Ok(());
         }
         if lists == 0 {
-            return self.object.write(value, depth + 1, is_last, state, out);
+            return self.object.write(value, depth + 1, is_final_pass, state, out);
         }
 
         let items = raw::items(value).ok_or(RouteError::InvalidJson)?;
@@ -493,7 +495,7 @@ impl Column {
         out.push(b'[');
         for (index, item) in items.into_iter().enumerate() {
             out.extend((index > 0).then_some(b','));
-            self.write(item, lists - 1, depth + 1, is_last, state, out)?;
+            self.write(item, lists - 1, depth + 1, is_final_pass, state, out)?;
         }
         out.push(b']');
         Ok(())

@@ -85,13 +85,13 @@ impl ScanSource for OnePartition {
 
 impl IcebergTables {
     /// Returns the readable partitions of a topic, skipping those without a leader. `leaders` is indexed by partition,
-    /// and `next` holds the table's current positions. Reads from other brokers fail once `stop` is signalled.
+    /// and `positions` holds how far the table has read. Reads from other brokers fail once `stop` is signalled.
     pub(super) async fn partitions_of(
         &self,
         topic: &str,
         id: Uuid,
         leaders: &[NodeId],
-        next: &BTreeMap<i32, ReadPosition>,
+        positions: &BTreeMap<i32, ReadPosition>,
         stop: &Shutdown,
     ) -> Result<Vec<ReadablePartition>> {
         let mut readable = Vec::with_capacity(leaders.len());
@@ -113,10 +113,10 @@ impl IcebergTables {
             let partition = offsets.partition();
             // If the epoch that the table last read now ends before the table's position, the log was truncated. A
             // negative epoch means unknown.
-            let (reached, epoch) = next.get(&index).copied().unwrap_or((0, -1));
+            let (read_offset, epoch) = positions.get(&index).copied().unwrap_or((0, -1));
             let (found_epoch, end_of_epoch) = partition.end_offset_for(epoch);
-            let lost_from = (epoch >= 0 && found_epoch >= 0 && end_of_epoch < reached).then_some(end_of_epoch);
-            let start = lost_from.unwrap_or(reached).max(partition.log_start_offset());
+            let lost_from = (epoch >= 0 && found_epoch >= 0 && end_of_epoch < read_offset).then_some(end_of_epoch);
+            let start = lost_from.unwrap_or(read_offset).max(partition.log_start_offset());
             if partition.is_remote(start) {
                 // The records are in tiered storage, so read them with a Fetch request even though this broker is the
                 // leader.
@@ -156,10 +156,11 @@ impl IcebergTables {
                 let range = PartitionOffsetRange { partition, start: start.offset.min(end), end };
                 let mut lost_from = None;
                 // Records can only be lost in a leader change, so check only if the epoch differs.
-                if let Some((reached, epoch)) = next.get(&partition).filter(|(_, known)| *known >= 0 && *known != epoch)
+                if let Some((read_offset, epoch)) =
+                    positions.get(&partition).filter(|(_, known)| *known >= 0 && *known != epoch)
                 {
                     let end = epoch_end(&network, name, *epoch, timeout).await.map_err(ScanError::from)?;
-                    lost_from = end.filter(|end| end < reached);
+                    lost_from = end.filter(|end| end < read_offset);
                 }
                 readable.push(ReadablePartition { epoch, lost_from, ..ReadablePartition::new(remote.clone(), range) });
             }

@@ -138,7 +138,7 @@ impl Table {
             let entry = |file| Entry { status: Status::Added, snapshot_id: Some(id), sequence_number: None, file };
             let entries: Vec<_> = change.files.into_iter().map(entry).collect();
             manifests = self.manifests();
-            manifests.push(self.write_files(&format!("{name}-files"), &entries, &next, id).await?);
+            manifests.push(self.write_manifest_file(&format!("{name}-files"), &entries, &next, id).await?);
             let new = NewSnapshot { id, manifest_list: String::new(), operation: "append", added, removed: [0; 3] };
             self.write_list(&name, &manifests, &mut next, new).await?;
         }
@@ -170,11 +170,11 @@ impl Table {
         kept.extend(added.into_iter().map(mark_added));
 
         let mut manifests = closed;
-        manifests.push(self.write_files(&format!("{name}-files"), &kept, &next, id).await?);
+        manifests.push(self.write_manifest_file(&format!("{name}-files"), &kept, &next, id).await?);
         if !removed.is_empty() {
             let mark_deleted = |entry| Entry { status: Status::Deleted, snapshot_id: Some(id), ..entry };
             let removed: Vec<_> = removed.into_iter().map(mark_deleted).collect();
-            manifests.push(self.write_files(&format!("{name}-removed"), &removed, &next, id).await?);
+            manifests.push(self.write_manifest_file(&format!("{name}-removed"), &removed, &next, id).await?);
         }
 
         let new = NewSnapshot {
@@ -203,7 +203,7 @@ impl Table {
     }
 
     /// Writes a manifest, and returns its manifest list entry.
-    async fn write_files(
+    async fn write_manifest_file(
         &self,
         name: &str,
         entries: &[Entry],

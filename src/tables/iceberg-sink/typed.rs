@@ -29,27 +29,27 @@ impl Columns {
         }
 
         let schema = &mut self.schema;
-        let notes = &mut self.fields.annotations;
-        let first_new = self.last_column_id + 1;
-        let known = self.fields.top_level_ids.entry(name.to_owned()).or_default();
+        let annotations = &mut self.fields.annotations;
+        let first_new_id = self.last_column_id + 1;
+        let column_ids = self.fields.top_level_ids.entry(name.to_owned()).or_default();
         let mut free_name = None;
         // Try to widen one of the field's columns, newest first. Work on copies, because a failure leaves partial
         // changes.
-        for id in known.iter().rev().copied() {
-            let column = schema.fields.iter_mut().find(|field| field.id == id && takes_values(field, notes));
+        for id in column_ids.iter().rev().copied() {
+            let column = schema.fields.iter_mut().find(|field| field.id == id && takes_values(field, annotations));
             let Some(column) = column else { continue };
 
             let mut wider = column.clone();
-            let mut changed = Cow::Borrowed(&*notes);
+            let mut new_annotations = Cow::Borrowed(&*annotations);
             let mut ids = FieldIdAllocator { last: self.last_column_id };
-            if widen_field(&mut wider, kind, &mut changed, &mut ids).is_some() {
-                if let Cow::Owned(changed) = changed {
-                    *notes = changed;
+            if widen_field(&mut wider, kind, &mut new_annotations, &mut ids).is_some() {
+                if let Cow::Owned(new_annotations) = new_annotations {
+                    *annotations = new_annotations;
                 }
                 if wider != *column {
                     *column = wider;
                     self.last_column_id = ids.last;
-                    notes.settle_names(schema, first_new);
+                    annotations.settle_names(schema, first_new_id);
                 }
                 return Some(id);
             }
@@ -57,21 +57,21 @@ impl Columns {
 
         // No column fits, so add one. It takes over a placeholder column's name if possible, or else gets a type
         // suffix.
-        for column in schema.fields.iter_mut().filter(|field| known.contains(&field.id)) {
-            free_name = free_name.or_else(|| replace(column, kind, notes));
+        for column in schema.fields.iter_mut().filter(|field| column_ids.contains(&field.id)) {
+            free_name = free_name.or_else(|| retire_placeholder(column, kind, annotations));
         }
 
         let mut ids = FieldIdAllocator { last: self.last_column_id };
-        let mut column = new_field(name, kind, notes, &mut ids);
-        if !known.is_empty() {
+        let mut column = new_field(name, kind, annotations, &mut ids);
+        if !column_ids.is_empty() {
             column.name = free_name.unwrap_or_else(|| format!("{name}_{}", short_name(&column.kind)));
         }
 
-        known.push(first_new);
+        column_ids.push(first_new_id);
         schema.fields.push(column);
-        notes.settle_names(schema, first_new);
+        annotations.settle_names(schema, first_new_id);
         self.last_column_id = ids.last;
-        Some(first_new)
+        Some(first_new_id)
     }
 }
 
@@ -80,7 +80,7 @@ fn takes_values(column: &Field, notes: &ColumnAnnotations) -> bool {
 }
 
 /// Renames a placeholder column if `kind` is a nested type that may replace it. Returns the name that this frees.
-fn replace(column: &mut Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Option<String> {
+fn retire_placeholder(column: &mut Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Option<String> {
     *notes.roles.get_mut(&column.id).filter(|role| **role == ColumnRole::Empty && kind.is_nested())? =
         ColumnRole::Replaced;
     let renamed = format!("{}_empty", column.name);
@@ -99,17 +99,19 @@ fn with_role(field: Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Fi
 }
 
 /// Removes the always-null nested fields from a field built from `kind`.
-fn without_nulls(field: Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Field {
+fn without_nulls(field: Field, kind: &DataType, annotations: &mut ColumnAnnotations) -> Field {
     let kind = match (field.kind, kind, pair_of(kind)) {
         (Type::Struct(_), ..) if is_untyped(kind) => Type::Plain(PrimitiveType::String),
         (Type::Struct(fields), DataType::Struct(kinds), _) => {
-            let left = fields.into_iter().zip(kinds).filter(|(_, kind)| !kind.data_type().is_null());
-            Type::Struct(left.map(|(field, kind)| with_role(field, kind.data_type(), notes)).collect())
+            let typed_fields = fields.into_iter().zip(kinds).filter(|(_, kind)| !kind.data_type().is_null());
+            Type::Struct(typed_fields.map(|(field, kind)| with_role(field, kind.data_type(), annotations)).collect())
         }
         (Type::List(item), DataType::List(kind), _) => {
-            Type::List(Box::new(without_nulls(*item, kind.data_type(), notes)))
+            Type::List(Box::new(without_nulls(*item, kind.data_type(), annotations)))
         }
-        (Type::Map(key, value), _, Some((_, kind))) => Type::Map(key, Box::new(without_nulls(*value, kind, notes))),
+        (Type::Map(key, value), _, Some((_, kind))) => {
+            Type::Map(key, Box::new(without_nulls(*value, kind, annotations)))
+        }
         (made, ..) => made,
     };
     Field { kind, ..field }
@@ -134,7 +136,7 @@ fn widen_field(
 fn widen(
     known: &mut Type,
     kind: &DataType,
-    notes: &mut Cow<'_, ColumnAnnotations>,
+    annotations: &mut Cow<'_, ColumnAnnotations>,
     ids: &mut FieldIdAllocator,
 ) -> Option<()> {
     match (&mut *known, kind) {
@@ -144,27 +146,28 @@ fn widen(
             let typed_fields =
                 kinds.iter().map(|field| (field.name(), field.data_type())).filter(|(_, kind)| !kind.is_null());
             for (name, kind) in typed_fields {
-                if let Some(field) =
-                    fields.iter_mut().find(|field| notes.source(field) == name && takes_values(field, notes))
+                if let Some(field) = fields
+                    .iter_mut()
+                    .find(|field| annotations.source(field) == name && takes_values(field, annotations))
                 {
-                    if widen_field(field, kind, notes, ids).is_some() {
+                    if widen_field(field, kind, annotations, ids).is_some() {
                         continue;
                     }
-                    replace(field, kind, notes.to_mut())?;
+                    retire_placeholder(field, kind, annotations.to_mut())?;
                     // Clear the source name, or the placeholder would receive the values of any field that happens to
                     // match its new name.
-                    notes.to_mut().sources.insert(field.id, String::new());
+                    annotations.to_mut().sources.insert(field.id, String::new());
                 }
-                fields.push(new_field(name, kind, notes.to_mut(), ids));
+                fields.push(new_field(name, kind, annotations.to_mut(), ids));
             }
         }
-        (Type::List(item), DataType::List(new)) => widen(&mut item.kind, new.data_type(), notes, ids)?,
+        (Type::List(item), DataType::List(new)) => widen(&mut item.kind, new.data_type(), annotations, ids)?,
         (Type::Map(key, value), DataType::Map(..)) => {
             let (new_key, new_value) = pair_of(kind)?;
             let old_key = key.kind.clone();
             // Map keys cannot change type.
-            widen(&mut key.kind, new_key, notes, ids).filter(|()| key.kind == old_key)?;
-            widen(&mut value.kind, new_value, notes, ids)?;
+            widen(&mut key.kind, new_key, annotations, ids).filter(|()| key.kind == old_key)?;
+            widen(&mut value.kind, new_value, annotations, ids)?;
         }
         (Type::Plain(_), kind) => {
             // Primitive types need no field ids.

@@ -78,14 +78,14 @@ impl Table {
     /// # Errors
     /// The errors of [`Table::commit`].
     pub(super) async fn merge_small_files(&mut self, shutdown: &Shutdown, now: Timestamp) -> Result<()> {
-        // Large manifests are closed: they are carried over unread, which bounds the cost of a merge.
-        let (open, closed): (Vec<_>, Vec<_>) =
+        // Large manifests are carried over unread, which bounds the cost of a merge.
+        let (small_manifests, large_manifests): (Vec<_>, Vec<_>) =
             self.manifests().into_iter().partition(|manifest| manifest.length < CLOSED_MANIFEST_BYTES);
-        if open.len() < MIN_FILES_TO_MERGE {
+        if small_manifests.len() < MIN_FILES_TO_MERGE {
             return Ok(());
         }
 
-        let mut entries = self.entries(&open).await?;
+        let mut entries = self.entries(&small_manifests).await?;
         let name = commit_name(self.next_version());
         let mut added = Vec::new();
         let mut removed = Vec::new();
@@ -99,7 +99,7 @@ impl Table {
         // Remove from the back, so that the remaining indexes stay valid.
         removed.sort_unstable();
         let removed: Vec<_> = removed.into_iter().rev().map(|index| entries.remove(index)).collect();
-        self.commit_rewrite(closed, entries, added, removed, &name, now).await
+        self.commit_rewrite(large_manifests, entries, added, removed, &name, now).await
     }
 
     /// Merges the rows of `files` into new data files, numbered starting at `number`.
@@ -128,10 +128,11 @@ impl Table {
         Ok(merged)
     }
 
-    /// Deletes the files that only the `expired` snapshots referenced. `next` is the oldest remaining snapshot.
-    pub(super) async fn delete_expired(&self, expired: &[Snapshot], next: &Snapshot) -> Result<()> {
+    /// Deletes the files that only the `expired` snapshots referenced. `oldest_retained` is the oldest remaining
+    /// snapshot.
+    pub(super) async fn delete_expired(&self, expired: &[Snapshot], oldest_retained: &Snapshot) -> Result<()> {
         let mut unused = Vec::new();
-        let mut later = self.list(next).await?;
+        let mut later = self.list(oldest_retained).await?;
         // Walk from the newest snapshot to the oldest. A manifest is unused if the following snapshot does not list it.
         for snapshot in expired.iter().rev() {
             let manifests = self.list(snapshot).await?;

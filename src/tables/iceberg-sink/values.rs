@@ -101,17 +101,18 @@ impl BatchWriter<'_> {
         self.write_rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
     }
 
-    /// Writes JSON objects, given with their row numbers, adding columns as needed. Invalid rows are appended to `bad`.
-    fn write_objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
+    /// Writes JSON objects, given with their row numbers, adding columns as needed. Invalid rows are appended to
+    /// `invalid_rows`.
+    fn write_objects(&mut self, objects: &[(u32, &[u8])], invalid_rows: &mut InvalidRows) -> Result<()> {
         let mut router = Router::new(&self.files.columns);
         let mut out = Vec::new();
         let mut write_all = |router: &mut Router, attempt: Attempt| -> Vec<_> {
-            let is_last = attempt == Attempt::Last;
+            let is_final_pass = attempt == Attempt::Last;
             out.clear();
             let write = |(_, json): &(u32, &[u8])| {
                 let start = out.len();
                 let json = if json.trim_ascii() == b"null" { b"{}" } else { *json };
-                router.write(json, is_last, &mut out).map(|cells| (start..out.len(), cells))
+                router.write(json, is_final_pass, &mut out).map(|cells| (start..out.len(), cells))
             };
             objects.iter().map(write).collect()
         };
@@ -137,7 +138,7 @@ impl BatchWriter<'_> {
                     chunk.push((*row, &out[range]));
                     cells += row_cells;
                 }
-                Err(_) => bad.push((*row, why_no_json(json))),
+                Err(_) => invalid_rows.push((*row, why_no_json(json))),
             }
             let can_grow = cells < CELLS_PER_CHUNK && index + 1 < objects.len();
             if chunk.is_empty() || can_grow {
@@ -150,7 +151,7 @@ impl BatchWriter<'_> {
                 let mut is_good = vec![true; chunk.len()];
                 for (position, reason) in rejected {
                     is_good[position] = false;
-                    bad.push((chunk[position].0, reason));
+                    invalid_rows.push((chunk[position].0, reason));
                 }
                 chunk =
                     chunk.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(entry, _)| entry).collect();
@@ -197,12 +198,12 @@ fn why_no_json(value: &[u8]) -> String {
 /// Converts a struct's nanosecond times to microseconds, Iceberg's unit. If any value has sub-microsecond digits, the
 /// remainders (0 to 999) go in a sibling `.nanos` field.
 fn with_nanos(array: &StructArray) -> std::result::Result<StructArray, ArrowError> {
-    fn within(column: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
+    fn convert_nested(column: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
         Ok(match column.data_type() {
             DataType::Struct(_) => Arc::new(with_nanos(column.as_struct())?),
             DataType::List(_) => {
                 let lists = column.as_list::<i32>();
-                let items = within(lists.values())?;
+                let items = convert_nested(lists.values())?;
                 let item = Arc::new(Field::new_list_field(items.data_type().clone(), true));
                 Arc::new(ListArray::try_new(item, lists.offsets().clone(), items, lists.nulls().cloned())?)
             }
@@ -216,7 +217,7 @@ fn with_nanos(array: &StructArray) -> std::result::Result<StructArray, ArrowErro
             DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
             DataType::Time64(TimeUnit::Nanosecond) => DataType::Time64(TimeUnit::Microsecond),
             _ => {
-                named.push((field.name().clone(), within(column)?));
+                named.push((field.name().clone(), convert_nested(column)?));
                 continue;
             }
         };

@@ -112,9 +112,10 @@ impl ColumnBuilder {
         let nulls = self.nulls.finish();
         let is_text = self.decoding == PrimitiveSerdeFormat::Utf8;
         match self.cells {
-            ColumnValueBuffer::Fixed { bytes, .. } => {
-                Ok(DecodedArrowColumn { array: numbers(self.decoding, &bytes, nulls), invalid_rows: self.invalid_rows })
-            }
+            ColumnValueBuffer::Fixed { bytes, .. } => Ok(DecodedArrowColumn {
+                array: number_column(self.decoding, &bytes, nulls),
+                invalid_rows: self.invalid_rows,
+            }),
             ColumnValueBuffer::Views { mut views, .. } => {
                 let array = without_unused_blocks(views.finish())?;
                 if !is_text {
@@ -136,7 +137,9 @@ impl ColumnBuilder {
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
                 Ok(DecodedArrowColumn { array: Arc::new(array.to_string_view()?), invalid_rows: bad })
             }
-            ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes.finish(), nulls, is_text, self.binary),
+            ColumnValueBuffer::Run { ends, bytes } => {
+                contiguous_column(ends, bytes.finish(), nulls, is_text, self.binary)
+            }
         }
     }
 }
@@ -149,8 +152,9 @@ pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
     let view_columns = || batch.columns().iter().filter_map(views);
 
     // Keys and values share their blocks.
-    let held = view_columns().map(|views| views.data_buffers().iter().map(Buffer::len).sum()).max().unwrap_or(0);
-    if 4 * view_columns().map(|views| views.total_buffer_bytes_used()).sum::<usize>() >= held {
+    let retained_bytes =
+        view_columns().map(|views| views.data_buffers().iter().map(Buffer::len).sum()).max().unwrap_or(0);
+    if 4 * view_columns().map(|views| views.total_buffer_bytes_used()).sum::<usize>() >= retained_bytes {
         return Ok(batch);
     }
 
@@ -204,7 +208,7 @@ fn without(nulls: Option<&NullBuffer>, len: usize, rows: &[(usize, Vec<u8>)]) ->
 
 /// Builds a string or binary column from contiguous `values` and their offsets, `ends`. In a string column, cells with
 /// invalid UTF-8 become null and are reported as invalid rows.
-fn run(
+fn contiguous_column(
     ends: Vec<i64>,
     values: Buffer,
     nulls: Option<NullBuffer>,
@@ -235,7 +239,7 @@ fn run(
     Ok(DecodedArrowColumn { array, invalid_rows: bad })
 }
 
-fn numbers(decoding: PrimitiveSerdeFormat, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {
+fn number_column(decoding: PrimitiveSerdeFormat, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {
     fn array<T: ArrowPrimitiveType, const N: usize>(
         bytes: &[u8],
         nulls: Option<NullBuffer>,

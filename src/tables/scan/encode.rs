@@ -135,7 +135,7 @@ impl RowEncoder {
             key: arrays_for(&plan.key)?,
             value: arrays_for(&plan.value)?,
             partition,
-            timestamp: plan.timestamp.map(|index| millis(batch.column(index), plan)).transpose()?,
+            timestamp: plan.timestamp.map(|index| to_unix_millis(batch.column(index), plan)).transpose()?,
             headers: plan.headers.map(|index| HeaderColumnValues::new(batch.column(index))).transpose()?.flatten(),
         })
     }
@@ -154,8 +154,8 @@ impl RowEncoder {
         start: usize,
         mut sink: impl FnMut(usize, RowEncodeResult<'_>) -> bool,
     ) -> Result<usize, ArrowError> {
-        let mut key = self.key.next(&plan.key)?;
-        let mut value = self.value.next(&plan.value)?;
+        let mut key = self.key.row_encoder(&plan.key)?;
+        let mut value = self.value.row_encoder(&plan.value)?;
         let mut headers: Vec<Header<'_>> = Vec::new();
         let advice = plan.declaration_hint.as_deref();
 
@@ -222,7 +222,7 @@ impl RowEncoder {
 
 impl KeyOrValueArrowArrays {
     /// Returns a row encoder for these arrays, which must have been prepared for `encoding`.
-    fn next<'a>(&'a self, encoding: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
+    fn row_encoder<'a>(&'a self, encoding: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
         match (self, encoding) {
             (KeyOrValueArrowArrays::Object(columns), KeyOrValueEncodingPlan::Object(encoding)) => {
                 Ok(KeyOrValueRowEncoder::Object(JsonRowWriter::new(encoding, columns)?))
@@ -416,7 +416,7 @@ fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
 }
 
 /// Converts a time column to Unix milliseconds. If the plan has `only_timestamp`, flags any loss of precision there.
-fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
+fn to_unix_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let flat = unpack(column)?;
     let per_second = match flat.data_type() {
         DataType::Timestamp(unit, _) => per_second(*unit),

@@ -48,21 +48,21 @@ impl TopicScan {
     pub fn tail_ranges(&self, rows: usize) -> Result<Vec<PartitionOffsetRange>, ScanError> {
         let ranges = self.ranges_within_limit()?;
         let mut tails = Vec::new();
-        let mut missing = Vec::new();
+        let mut rows_needed = Vec::new();
         for range in &ranges {
             // A range with at most `rows` offsets is returned whole. Other tails start empty and grow backwards.
             let is_short = range.end.abs_diff(range.start) <= rows as u64;
             tails.push(PartitionOffsetRange { start: if is_short { range.start } else { range.end }, ..*range });
-            missing.push(rows);
+            rows_needed.push(rows);
         }
 
-        let mut step = Offset::try_from(rows).unwrap_or(Offset::MAX);
+        let mut window_size = Offset::try_from(rows).unwrap_or(Offset::MAX);
         loop {
             let mut windows = Vec::new();
-            for ((tail, range), missing) in tails.iter_mut().zip(&ranges).zip(&missing) {
-                if *missing > 0 && range.start < tail.start {
+            for ((tail, range), rows_needed) in tails.iter_mut().zip(&ranges).zip(&rows_needed) {
+                if *rows_needed > 0 && range.start < tail.start {
                     let end = tail.start;
-                    tail.start = end.saturating_sub(step).max(range.start);
+                    tail.start = end.saturating_sub(window_size).max(range.start);
                     windows.push(PartitionOffsetRange { end, ..*tail });
                 }
             }
@@ -73,15 +73,15 @@ impl TopicScan {
             let mut found: HashMap<i32, Vec<Offset>> = HashMap::new();
             let scan = TopicScan { ranges: windows, limit: None, ..self.clone() };
             scan.for_each_row(&mut |partition, offset| found.entry(partition).or_default().push(offset))?;
-            for (tail, missing) in tails.iter_mut().zip(&mut missing) {
+            for (tail, rows_needed) in tails.iter_mut().zip(&mut rows_needed) {
                 let Some(offsets) = found.get(&tail.partition) else { continue };
                 // The window has enough rows, so start the tail at the earliest row that is needed.
-                if offsets.len() >= *missing {
-                    tail.start = offsets[offsets.len() - *missing];
+                if offsets.len() >= *rows_needed {
+                    tail.start = offsets[offsets.len() - *rows_needed];
                 }
-                *missing = missing.saturating_sub(offsets.len());
+                *rows_needed = rows_needed.saturating_sub(offsets.len());
             }
-            step = step.saturating_mul(4);
+            window_size = window_size.saturating_mul(4);
         }
     }
 

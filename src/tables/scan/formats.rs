@@ -246,11 +246,11 @@ impl TopicScan {
     pub fn auto_shape(
         &self,
         mut scan_schema: ScanSchema,
-        [keys, values]: [bool; 2],
+        [detects_keys, detects_values]: [bool; 2],
         catalog: &SchemaLookup,
         rows: Option<usize>,
     ) -> Result<ScanSchema, ScanError> {
-        let key_format = if keys { Some(self.format(ColumnForm::Key, catalog, rows)?) } else { None };
+        let key_format = if detects_keys { Some(self.format(ColumnForm::Key, catalog, rows)?) } else { None };
         match key_format {
             Some(DetectedPayloadFormat::Schema(schemas)) => {
                 scan_schema.key_schemas = Some((schemas.clone(), self.infer_key(&schemas, rows)?));
@@ -260,7 +260,7 @@ impl TopicScan {
             Some(DetectedPayloadFormat::Binary) | None => {}
         }
 
-        let value_format = if values { Some(self.format(ColumnForm::Value, catalog, rows)?) } else { None };
+        let value_format = if detects_values { Some(self.format(ColumnForm::Value, catalog, rows)?) } else { None };
         let fields = match value_format {
             Some(DetectedPayloadFormat::Schema(schemas)) => {
                 self.infer_schemas(scan_schema.schemas.insert(schemas), rows)?

@@ -205,10 +205,10 @@ impl TopicScan {
         let form = schemas.form();
         schemas.set_topic(self.topic());
         schemas.forget_failed_lookups();
-        let mut seen = Sample::new(schemas);
-        let mut sample = Vec::new();
+        let mut inference = Sample::new(schemas);
+        let mut kept_payloads = Vec::new();
         match rows {
-            None => self.for_each_payload(form, &mut |data, header| seen.add(data, header))?,
+            None => self.for_each_payload(form, &mut |data, header| inference.add(data, header))?,
             Some(rows) => {
                 let scan = self.sample(rows as u64);
                 // Collect the schema IDs first, so that they can be fetched together. A sample smaller than `PIECE`
@@ -217,26 +217,26 @@ impl TopicScan {
                 let mut ids = HashSet::new();
                 scan.for_each_payload(form, &mut |data, header| {
                     size += data.len();
-                    sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
+                    kept_payloads.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
                     ids.extend(framing::split(data, header).ok().map(|(id, _)| id));
                     Ok(())
                 })?;
 
                 schemas.prefetch(ids)?;
                 if size < PIECE {
-                    sample.iter().try_for_each(|(data, header)| seen.add(data, header.as_deref()))?;
+                    kept_payloads.iter().try_for_each(|(data, header)| inference.add(data, header.as_deref()))?;
                 } else {
-                    scan.for_each_payload(form, &mut |data, header| seen.add(data, header))?;
+                    scan.for_each_payload(form, &mut |data, header| inference.add(data, header))?;
                 }
             }
         }
-        if !seen.has_schema(self.topic(), rows.is_none())? {
+        if !inference.has_schema(self.topic(), rows.is_none())? {
             let all = self.whole_topic()?.sample(INFERRED_FROM as u64);
-            all.for_each_payload(form, &mut |data, header| seen.add(data, header))?;
+            all.for_each_payload(form, &mut |data, header| inference.add(data, header))?;
         }
-        seen.finish(self.topic(), rows.map_or(0, |_| self.offsets()), |visit| match rows {
+        inference.finish(self.topic(), rows.map_or(0, |_| self.offsets()), |visit| match rows {
             None => self.for_each_payload(form, visit),
-            Some(_) => Ok(sample.iter().try_for_each(|(data, header)| visit(data, header.as_deref()))?),
+            Some(_) => Ok(kept_payloads.iter().try_for_each(|(data, header)| visit(data, header.as_deref()))?),
         })
     }
 

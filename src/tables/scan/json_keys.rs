@@ -76,10 +76,10 @@ impl JsonKeyColumnBuilder {
         notices: &mut DecodeWarnings,
     ) -> Result<(ArrayRef, bool), ScanError> {
         let decoded = self.json.finish()?;
-        let mut misfits = false;
+        let mut has_misfits = false;
         for bad in &decoded.bad_values {
             match &bad.reason {
-                MismatchReason::Field(misfit) => misfits |= !misfit.is_unreadable,
+                MismatchReason::Field(misfit) => has_misfits |= !misfit.is_unreadable,
                 MismatchReason::Value(_) => self.nulls.set_bit(bad.row, false),
             }
         }
@@ -87,6 +87,6 @@ impl JsonKeyColumnBuilder {
         notices.left_out.extend(decoded.omitted_fields.into_iter().map(|(name, count)| (format!("key.{name}"), count)));
         let rows = self.nulls.len();
         let keys = StructArray::try_new_with_length(self.fields, decoded.columns, self.nulls.finish(), rows)?;
-        Ok((Arc::new(keys), misfits))
+        Ok((Arc::new(keys), has_misfits))
     }
 }

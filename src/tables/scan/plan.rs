@@ -196,26 +196,28 @@ impl ArrowProducePlan {
     /// [`ArrowProduceError::Invalid`] if a column is missing or has an unsupported type.
     pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
         let columns = ColumnIndexByName::new(schema);
-        let rest = options.default_value_columns(schema);
-        let encoding_plan = |what: &str, mapping: &KeyOrValueColumnMapping| match mapping {
+        let default_value_columns = options.default_value_columns(schema);
+        let encoding_plan = |role: &str, mapping: &KeyOrValueColumnMapping| match mapping {
             KeyOrValueColumnMapping::Null => Ok(KeyOrValueEncodingPlan::Null),
             KeyOrValueColumnMapping::Column(name) => {
-                let (index, field) = columns.find(what, name)?;
-                check_bytes(what, field)?;
+                let (index, field) = columns.find(role, name)?;
+                check_bytes(role, field)?;
                 Ok(KeyOrValueEncodingPlan::Column(index))
             }
             KeyOrValueColumnMapping::Object(names) if names.is_empty() => {
-                Err(ArrowProduceError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
+                Err(ArrowProduceError::Invalid(format!("{role} is an empty list: name the columns of the JSON object")))
             }
-            KeyOrValueColumnMapping::Object(names) => object(&columns, what, names),
+            KeyOrValueColumnMapping::Object(names) => json_object_plan(&columns, role, names),
             // No column is left for the value, which is acceptable as long as every row is a tombstone.
-            KeyOrValueColumnMapping::Rest if rest.is_empty() && options.tombstones.is_some() => {
+            KeyOrValueColumnMapping::Rest if default_value_columns.is_empty() && options.tombstones.is_some() => {
                 Ok(KeyOrValueEncodingPlan::Lacking)
             }
-            KeyOrValueColumnMapping::Rest if rest.is_empty() && !schema.fields().is_empty() => {
+            KeyOrValueColumnMapping::Rest if default_value_columns.is_empty() && !schema.fields().is_empty() => {
                 Err(ArrowProduceError::Invalid(NO_VALUE.to_owned()))
             }
-            KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => object(&columns, what, &rest),
+            KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => {
+                json_object_plan(&columns, role, &default_value_columns)
+            }
         };
 
         let partition = resolve_partitioning(&columns, &options.partition)?;
@@ -260,7 +262,7 @@ impl ArrowProducePlan {
         };
         let is_in_value = |name: &str| {
             matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
-                && rest.iter().any(|column| column == name)
+                && default_value_columns.iter().any(|column| column == name)
         };
 
         Ok(ArrowProducePlan {
@@ -380,30 +382,30 @@ pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
 }
 
 /// Plans a JSON object made of the named columns.
-fn object(
+fn json_object_plan(
     columns: &ColumnIndexByName<'_>,
-    what: &str,
+    role: &str,
     names: &[String],
 ) -> Result<KeyOrValueEncodingPlan, ArrowProduceError> {
     let mut found = Vec::with_capacity(names.len());
     let mut seen = HashSet::new();
     for name in names {
-        found.push(columns.find(what, name)?);
+        found.push(columns.find(role, name)?);
         if !seen.insert(name) {
-            return Err(ArrowProduceError::Invalid(format!("{what} has column {name:?} twice: name it once")));
+            return Err(ArrowProduceError::Invalid(format!("{role} has column {name:?} twice: name it once")));
         }
     }
 
     let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
     // A scan prefixes fields such as `timestamp` with `value.`. Strip the prefix, so that the names round-trip.
-    if what == "value" {
+    if role == "value" {
         for (name, field) in names_in_value(&fields).into_iter().zip(&mut fields) {
             field.set_name(name);
         }
     }
 
     let found: Vec<_> = found.iter().map(|(index, _)| *index).zip(&fields).collect();
-    Ok(KeyOrValueEncodingPlan::Object(Box::new(json_encoding_plan(what, &found)?)))
+    Ok(KeyOrValueEncodingPlan::Object(Box::new(json_encoding_plan(role, &found)?)))
 }
 
 pub(super) fn json_encoding_plan(

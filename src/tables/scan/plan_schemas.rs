@@ -114,7 +114,7 @@ impl ArrowProducePlan {
 
     /// Makes the plan encode values with a schema of type `kind`. The schema comes from the topic's registry subject,
     /// or is inferred from the columns and registered. For Protobuf, the topic's existing records in `source` determine
-    /// the message type. `first` is the table's first batch, which reveals the all-null columns.
+    /// the message type. `first_batch` is the table's first batch, which reveals the all-null columns.
     ///
     /// This is the only entry point for inferring a schema when sending. The inference rules are frozen: do not add
     /// rules for cases that a declared schema solves.
@@ -126,13 +126,13 @@ impl ArrowProducePlan {
         self,
         kind: SchemaType,
         schema: &'a Schema,
-        first: Option<&'a RecordBatch>,
+        first_batch: Option<&'a RecordBatch>,
         registry: &'a RegistryClient,
         source: &'a SharedScanSource,
     ) -> BoxFuture<'a, Result<ArrowProducePlan, ArrowProduceError>> {
         Box::pin(async move {
             let topic = source.topic();
-            let (indexes, alone) = match &self.value {
+            let (indexes, is_whole_value) = match &self.value {
                 KeyOrValueEncodingPlan::Column(index) => (vec![*index], true),
                 KeyOrValueEncodingPlan::Object(object) => (object.columns.clone(), false),
                 KeyOrValueEncodingPlan::Null
@@ -145,7 +145,7 @@ impl ArrowProducePlan {
 
             let mut fields: Vec<Field> = indexes.iter().map(|index| schema.field(*index).clone()).collect();
             // No schema can be inferred from a table without rows or types, such as an empty list.
-            if first.is_none() && fields.iter().all(|field| field.data_type().is_null()) {
+            if first_batch.is_none() && fields.iter().all(|field| field.data_type().is_null()) {
                 return Ok(self);
             }
 
@@ -159,24 +159,24 @@ impl ArrowProducePlan {
                 {
                     fields[position].set_name(name);
                 }
-                if let Some(cells) = first.and_then(|first| first.columns().get(indexes[position])) {
+                if let Some(cells) = first_batch.and_then(|first_batch| first_batch.columns().get(indexes[position])) {
                     fields[position] = column_hints::with_first_cells(&fields[position], cells);
                 }
             }
 
-            let untyped = fields.iter().find_map(annotations::warning);
+            let untyped_warning = fields.iter().find_map(annotations::warning);
             let declaration = column_hints::declaration(&fields, kind);
             let encoding = async {
                 let written = written_columns(registry, topic, kind, indexes.into_iter().zip(fields).collect()).await?;
                 let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
                 Ok::<_, ArrowProduceError>(match kind {
-                    SchemaType::Avro => {
-                        KeyOrValueEncodingPlan::Schema(Box::new(avro_rows(registry, topic, &columns, alone).await?))
-                    }
+                    SchemaType::Avro => KeyOrValueEncodingPlan::Schema(Box::new(
+                        avro_rows(registry, topic, &columns, is_whole_value).await?,
+                    )),
                     SchemaType::Json => {
                         let json = json_encoding_plan("value", &columns)?;
                         let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
-                        let framing = json_schema::framing(registry, topic, &fields, alone).await?;
+                        let framing = json_schema::framing(registry, topic, &fields, is_whole_value).await?;
                         KeyOrValueEncodingPlan::Object(Box::new(json.with_schema(framing)))
                     }
                     SchemaType::Protobuf => {
@@ -191,7 +191,7 @@ impl ArrowProducePlan {
                 Ok(value) => Ok(ArrowProducePlan {
                     value,
                     has_schema_id: true,
-                    untyped_warning: untyped,
+                    untyped_warning,
                     declaration_hint: Some(declaration),
                     ..self
                 }),

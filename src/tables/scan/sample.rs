@@ -37,19 +37,21 @@ impl TopicScan {
         if self.limit.is_some_and(|limit| limit <= rows) {
             return self.clone();
         }
-        let filled: Vec<_> = self.ranges.iter().copied().filter(|range| range.start < range.end).collect();
+        let non_empty: Vec<_> = self.ranges.iter().copied().filter(|range| range.start < range.end).collect();
         // Sample at least 30 offsets per partition, because a partition may end in transaction markers.
-        let share = (rows / filled.len().max(1) as u64).max(30);
+        let offsets_per_partition = (rows / non_empty.len().max(1) as u64).max(30);
 
         let mut ranges = Vec::new();
-        for range in filled {
+        for range in non_empty {
             let PartitionOffsetRange { partition, start, end } = range;
-            if let Some(selected) = self.selected_samples(range, usize::try_from(share).unwrap_or(usize::MAX)) {
+            if let Some(selected) =
+                self.selected_samples(range, usize::try_from(offsets_per_partition).unwrap_or(usize::MAX))
+            {
                 ranges.extend(selected);
-            } else if end.abs_diff(start) <= share {
+            } else if end.abs_diff(start) <= offsets_per_partition {
                 ranges.push(range);
             } else {
-                let third = (share / 3) as Offset;
+                let third = (offsets_per_partition / 3) as Offset;
                 let starts = [start, start + (end - start - third) / 2, end - third];
                 ranges.extend(starts.map(|start| PartitionOffsetRange { partition, start, end: start + third }));
             }

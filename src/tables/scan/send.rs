@@ -87,13 +87,13 @@ impl<'a> ArrowTableProducer<'a> {
         ArrowTableProducer { pace, ..self }
     }
 
-    /// Sends rows for approximately `within`. Returns `true` once every row has been delivered or has failed. Every
-    /// call must pass the same `batches`, which must match the plan's schema.
+    /// Sends rows for approximately `time_budget`. Returns `true` once every row has been delivered or has failed.
+    /// Every call must pass the same `batches`, which must match the plan's schema.
     ///
     /// # Errors
     /// Fails on an error that aborts the whole table. Rows that the producer has already accepted are still sent.
-    pub fn advance(&mut self, batches: &mut Batches<'_>, within: Duration) -> Result<bool, ArrowProduceError> {
-        let deadline = self.clock.monotonic() + within;
+    pub fn advance(&mut self, batches: &mut Batches<'_>, time_budget: Duration) -> Result<bool, ArrowProduceError> {
+        let deadline = self.clock.monotonic() + time_budget;
         while !self.is_input_exhausted {
             if self.slice.is_none() && !self.prepare_slice(batches)? {
                 self.is_input_exhausted = true;
@@ -195,7 +195,7 @@ impl<'a> ArrowTableProducer<'a> {
         let Some(PendingSlice { rows, next_row: next }) = &mut self.slice else { return Ok(()) };
         let bulk = &mut self.bulk;
         let clock = &self.clock;
-        let first = self.sent_rows;
+        let first_table_row = self.sent_rows;
         let topic = bulk.topic().clone();
 
         let mut now: Timestamp = clock.now();
@@ -207,7 +207,7 @@ impl<'a> ArrowTableProducer<'a> {
         let stopped = rows.for_each_record(&self.plan, &topic, start, |row, encoded| {
             let is_clock_check_due = row % ROWS_PER_CLOCK_CHECK == ROWS_PER_CLOCK_CHECK - 1;
             if is_clock_check_due {
-                // Never stop at the first row, so that a call makes progress even after its deadline.
+                // Skip the deadline check at the first row, so that each call attempts at least one row.
                 if row > start && clock.monotonic() >= deadline {
                     return false;
                 }
@@ -215,7 +215,7 @@ impl<'a> ArrowTableProducer<'a> {
                 bulk.adjust_batch_size();
             }
 
-            let number = first + row as u64;
+            let table_row = first_table_row + row as u64;
             let sent = match encoded {
                 Ok(record) => {
                     // When sending is paced by timestamp, stop at a row that is not due yet, and sleep below.
@@ -228,14 +228,14 @@ impl<'a> ArrowTableProducer<'a> {
                     let valid_timestamp = record.timestamp.filter(|timestamp| *timestamp >= 0);
                     self.oldest_timestamp = self.oldest_timestamp.into_iter().chain(valid_timestamp).min();
                     let record = ProducerRecord { timestamp: record.timestamp.or(Some(now)), ..record };
-                    bulk.send(number, &record, deadline)
+                    bulk.send(table_row, &record, deadline)
                 }
                 Err(ClientError::Invalid(problem)) if self.plan.is_declared => {
-                    bulk.reject_record(number, ClientError::Invalid(format!("row {number}: {problem}").into()));
+                    bulk.reject_record(table_row, ClientError::Invalid(format!("row {table_row}: {problem}").into()));
                     Ok(true)
                 }
                 Err(error) => {
-                    bulk.reject_record(number, error);
+                    bulk.reject_record(table_row, error);
                     Ok(true)
                 }
             };
@@ -245,7 +245,7 @@ impl<'a> ArrowTableProducer<'a> {
             })
         });
 
-        *next = stopped.map_err(|source| ArrowProduceError::Data { row: first, source })?;
+        *next = stopped.map_err(|source| ArrowProduceError::Data { row: first_table_row, source })?;
         if let Some(error) = failed {
             return Err(error.into());
         }

@@ -88,37 +88,38 @@ pub(super) struct LateRecords {
     pub(super) is_partial: bool,
 }
 
-/// Searches `rests`, the offset ranges after a scan's end, for records within `times`. With `to_end`, a remote search
-/// has no byte limit.
+/// Searches `later_ranges`, the offset ranges after a scan's end, for records within `times`. With `to_end`, a remote
+/// search has no byte limit.
 pub(super) fn find_late_records(
     source: &SharedScanSource,
     times: TimeRange,
-    rests: &[PartitionOffsetRange],
+    later_ranges: &[PartitionOffsetRange],
     to_end: bool,
 ) -> Result<LateRecords, ScanError> {
     let limit = if to_end || source.is_local() { usize::MAX } else { REMOTE_BYTES };
     // For each range, the offset after its last match. It stays at the start of a range without matches.
-    let mut ends: Vec<Offset> = rests.iter().map(|rest| rest.start).collect();
-    let unsearched: Vec<_> = rests.iter().copied().filter(|rest| rest.start < rest.end).collect();
+    let mut ends: Vec<Offset> = later_ranges.iter().map(|range| range.start).collect();
+    let unsearched: Vec<_> = later_ranges.iter().copied().filter(|range| range.start < range.end).collect();
     let options = RangeReadOptions { demand: FetchDemand::Bytes(limit), ..RangeReadOptions::default() };
     let mut cursor = open_ranges(source, &unsearched, options)?;
 
     let mut bytes = 0;
-    for (index, rest) in rests.iter().enumerate().filter(|(_, rest)| rest.start < rest.end) {
+    for (index, range) in later_ranges.iter().enumerate().filter(|(_, range)| range.start < range.end) {
         if bytes >= limit {
             return Ok(LateRecords { ends, is_partial: true });
         }
         let corrupt =
-            |cause| ScanError::Batch { partition: TopicPartition::new(source.topic(), rest.partition), source: cause };
+            |cause| ScanError::Batch { partition: TopicPartition::new(source.topic(), range.partition), source: cause };
         while let Some(chunk) = cursor.next()? {
             for batch in batches(&chunk.batches) {
                 let batch = batch.map_err(corrupt)?;
-                if let Some(last) = times.find_matches(&batch, &(rest.start..rest.end)).map_err(corrupt)?.last_offset {
+                if let Some(last) = times.find_matches(&batch, &(range.start..range.end)).map_err(corrupt)?.last_offset
+                {
                     ends[index] = last + 1;
                 }
                 // Counting by batch makes the result independent of the fetch sizes.
                 bytes += batch.size_in_bytes();
-                if bytes >= limit.saturating_add(GRACE_BYTES) && batch.next_offset() < rest.end {
+                if bytes >= limit.saturating_add(GRACE_BYTES) && batch.next_offset() < range.end {
                     return Ok(LateRecords { ends, is_partial: true });
                 }
             }

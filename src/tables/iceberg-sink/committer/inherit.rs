@@ -58,17 +58,17 @@ impl TopicTables {
         shutdown: &Shutdown,
         now: Timestamp,
     ) -> Result<()> {
-        let Some((origin, from, earlier)) = newest_table(store, origin).await? else {
+        let Some((origin, origin_dir, origin_table)) = newest_table(store, origin).await? else {
             let table = self.table.dir().url();
             tracing::warn!(table, "the store has no table of the origin: this one begins with the topic's records");
             return Ok(());
         };
 
-        let modes = Modes::load(&earlier.metadata);
+        let modes = Modes::load(&origin_table.metadata);
         let mode = self.full_mode(mode);
         let undone = &origin.undone;
         // Inherit only the rows that precede both the fork's end offset and its first aborted offset.
-        let limited = |(index, next): (i32, Offset)| {
+        let inherited_end = |(index, next): (i32, Offset)| {
             let end = next.min(origin.end_of(index).unwrap_or(0));
             let end = undone.aborted.get(&index).map_or(end, |first| end.min(*first));
             // Rows that were written in another mode are rebuilt from the log, unless the log no longer contains them.
@@ -76,10 +76,10 @@ impl TopicTables {
             (index, modes.end_offset_in_mode(&mode, index, end).max(only_in_table))
         };
 
-        let older = undone.unknown.iter().filter_map(|(index, from)| Some((*index, (*from, undone.as_of?))));
+        let age_limits = undone.unknown.iter().filter_map(|(index, from)| Some((*index, (*from, undone.as_of?))));
         let mut limits = RowLimits {
-            end_offsets: earlier.metadata.offsets().into_iter().map(limited).collect(),
-            age_limits: older.collect(),
+            end_offsets: origin_table.metadata.offsets().into_iter().map(inherited_end).collect(),
+            age_limits: age_limits.collect(),
         };
         if limits.end_offsets.values().all(|end| *end == 0) {
             return Ok(());
@@ -94,18 +94,20 @@ impl TopicTables {
                 for (index, end) in &mut limits.end_offsets {
                     *end = committed.get(index).map_or(0, |committed| *committed.min(end));
                 }
-            } else if let Some(earlier) = Table::open_if_exists(origin_table_dir(store, &from, BAD_DIR_SUFFIX)).await? {
+            } else if let Some(origin_table) =
+                Table::open_if_exists(origin_table_dir(store, &origin_dir, BAD_DIR_SUFFIX)).await?
+            {
                 let table = dead_letters
                     .insert(Table::open(dead_letter_dir.clone(), |location| new_bad_table(location, now)).await?);
                 if !table.metadata.offsets().is_empty() {
                     return Err(TableError::Conflict);
                 }
-                table.copy_rows(&earlier, &limits, shutdown, now).await?;
+                table.copy_rows(&origin_table, &limits, shutdown, now).await?;
             }
         }
 
         modes.truncated_to(&limits.end_offsets).store(&mut self.table.metadata);
-        self.table.copy_rows(&earlier, &limits, shutdown, now).await
+        self.table.copy_rows(&origin_table, &limits, shutdown, now).await
     }
 }
 

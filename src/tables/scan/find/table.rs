@@ -32,11 +32,11 @@ impl SearchResult {
         let item = Arc::new(Field::new_list_field(pairs.data_type().clone(), true));
         let ends = OffsetBuffer::from_lengths(hits().map(|hit| hit.headers.len()));
 
-        // `which` is 0 for the groups that have committed past the hit, and 1 for those that have not.
-        let group_ids = |which: usize| {
+        // `progress_index` is 0 for the groups that have committed past the hit, and 1 for those that have not.
+        let group_ids = |progress_index: usize| {
             let mut lists = ListBuilder::new(StringBuilder::new());
             for hit in hits() {
-                let ids = groups.map(|groups| groups.split_by_progress(hit)[which].clone());
+                let ids = groups.map(|groups| groups.split_by_progress(hit)[progress_index].clone());
                 lists.append_option(ids.map(|ids| ids.into_iter().map(Some)));
             }
             column(lists.finish())

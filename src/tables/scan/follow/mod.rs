@@ -94,27 +94,27 @@ pub struct TopicTailReader {
 }
 
 impl TopicTailReader {
-    /// Creates a reader with the topic, schema and `batch_rows` of `parts`. Each partition starts at the beginning of
-    /// its range. If `all` is set, partitions that are added later are read too.
+    /// Creates a reader with the topic, schema and `batch_rows` of `spec`. Each partition starts at the beginning of
+    /// its range. If `follows_new_partitions` is set, partitions that are added later are read too.
     ///
-    /// If `consumer` has a group ID, the reader joins that group, and `parts` must cover all partitions. The consumer
+    /// If `consumer` has a group ID, the reader joins that group, and `spec` must cover all partitions. The consumer
     /// must not have auto-commit enabled.
     ///
     /// # Errors
     /// [`ScanError::Client`] if the consumer fails.
     pub fn new(
         mut consumer: Consumer,
-        parts: &TopicScanSpec,
-        all: bool,
+        spec: &TopicScanSpec,
+        follows_new_partitions: bool,
         max_wait: Duration,
-        commits: bool,
+        auto_commits: bool,
     ) -> Result<TopicTailReader, ScanError> {
         let start_offsets: BTreeMap<i32, Offset> =
-            parts.ranges.iter().map(|range| (range.partition, range.start)).collect();
+            spec.ranges.iter().map(|range| (range.partition, range.start)).collect();
         if consumer.config().group_id.is_some() {
-            consumer.subscribe([parts.topic.as_str()])?;
+            consumer.subscribe([spec.topic.as_str()])?;
         } else {
-            let name = |partition| TopicPartition::new(parts.topic.as_str(), partition);
+            let name = |partition| TopicPartition::new(spec.topic.as_str(), partition);
             consumer.assign_from(start_offsets.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
         }
 
@@ -126,17 +126,17 @@ impl TopicTailReader {
             returned_at: None,
             needs_inference: false,
             columns: None,
-            auto_commits: commits && consumer.config().group_id.is_some(),
+            auto_commits: auto_commits && consumer.config().group_id.is_some(),
             consumer,
-            topic: parts.topic.as_str().into(),
-            topic_id: parts.topic_id,
-            follows_new_partitions: all,
+            topic: spec.topic.as_str().into(),
+            topic_id: spec.topic_id,
+            follows_new_partitions,
             start_offsets,
-            start_timestamp: parts.times.start,
+            start_timestamp: spec.times.start,
             started_partitions: BTreeSet::new(),
-            schema: parts.scan_schema.schema(),
-            scan_schema: parts.scan_schema.clone(),
-            limits: RowBatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
+            schema: spec.scan_schema.schema(),
+            scan_schema: spec.scan_schema.clone(),
+            limits: RowBatchLimits { batch_rows: spec.batch_rows.max(1), max_wait },
             buffer: FetchedBatchBuffer::default(),
             uncommitted: HashMap::new(),
             unpositioned: Vec::new(),
@@ -215,8 +215,8 @@ impl TopicTailReader {
                 }
 
                 // Return the buffered rows before reporting a revocation, so that the caller can still commit them.
-                let has_last_rows = !self.revoked.is_empty() && !self.buffer.batches.is_empty();
-                if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_last_rows {
+                let has_rows_before_revocation = !self.revoked.is_empty() && !self.buffer.batches.is_empty();
+                if self.events.as_ref().is_some_and(|events| !events.is_empty()) && !has_rows_before_revocation {
                     return Ok(None);
                 }
 

@@ -159,15 +159,15 @@ impl ObjectStoreCursor {
     fn verify_and_select(&mut self, part: &RemoteSegmentRangeRead<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
         let segment = self.segment(part.segment);
         let checked = self.last_verified.filter(|verified| verified.segment == part.segment);
-        let mut next = checked.map_or(segment.start, |verified| verified.next_offset);
+        let mut next_offset = checked.map_or(segment.start, |verified| verified.next_offset);
         let object_end = names::end_of(&segment.object).unwrap_or(Offset::MAX);
 
         let mut position = 0;
-        let mut needed = 0..0;
-        let mut needed_end = self.range.start;
+        let mut selected_bytes = 0..0;
+        let mut selected_end_offset = self.range.start;
         for batch in batches(&part.bytes) {
             let damaged = |what: &dyn std::fmt::Display| {
-                CorruptSegment(format!("{} is damaged at offset {next}: {what}", segment.object))
+                CorruptSegment(format!("{} is damaged at offset {next_offset}: {what}", segment.object))
             };
             let batch = match batch {
                 Err(BatchError::Incomplete { .. }) if !part.is_last => break,
@@ -176,29 +176,31 @@ impl ObjectStoreCursor {
 
             // The CRC does not cover the base offset, so check it separately. A segment can start inside its first
             // batch if the earlier records were deleted.
-            let has_start = next == segment.start && (batch.base_offset()..batch.next_offset()).contains(&next);
-            if !has_start && !(next..object_end).contains(&batch.base_offset()) {
+            let contains_segment_start =
+                next_offset == segment.start && (batch.base_offset()..batch.next_offset()).contains(&next_offset);
+            if !contains_segment_start && !(next_offset..object_end).contains(&batch.base_offset()) {
                 let found = batch.base_offset();
                 return Err(damaged(&format_args!(
-                    "a batch has offset {found}: it must be from {next} to {}",
+                    "a batch has offset {found}: it must be from {next_offset} to {}",
                     object_end - 1
                 )));
             }
 
             position += batch.size_in_bytes();
-            next = batch.next_offset();
-            // `needed` is the byte range to return. It restarts after each batch that precedes the scan's range.
-            if next <= self.range.start {
-                needed = position..position;
+            next_offset = batch.next_offset();
+            // `selected_bytes` is the byte range to return. It restarts after each batch that precedes the scan's
+            // range.
+            if next_offset <= self.range.start {
+                selected_bytes = position..position;
             } else if batch.base_offset() < segment.end.min(self.range.end) {
-                needed.end = position;
-                needed_end = next;
+                selected_bytes.end = position;
+                selected_end_offset = next_offset;
             }
         }
 
         self.partial_batch = part.bytes.slice(position..);
-        self.last_verified = Some(VerifiedBatch { segment: part.segment, next_offset: next });
-        Ok((part.bytes.slice(needed), needed_end))
+        self.last_verified = Some(VerifiedBatch { segment: part.segment, next_offset });
+        Ok((part.bytes.slice(selected_bytes), selected_end_offset))
     }
 
     /// Returns the producer ID and first offset of each aborted transaction that overlaps `start..end`.

@@ -130,14 +130,15 @@ impl ScanSource for ObjectStoreThenBrokerSource {
         // report the deletion.
         let tiered = self.brokers.tiered_ranges(&[range])?.pop().filter(|tiered| tiered.start <= range.start);
 
-        let mut stored = None;
+        let mut tiered_cursor = None;
         if let Some(tiered) = tiered
             && range.start < range.end
         {
             let end = tiered.end.min(range.end);
-            let old = PartitionOffsetRange { end, ..range };
-            match self.tiered_source(range.partition, end).and_then(|source| source.open(old, read_committed)) {
-                Ok(cursor) => stored = Some(TieredCursor { cursor, end }),
+            let tiered_range = PartitionOffsetRange { end, ..range };
+            match self.tiered_source(range.partition, end).and_then(|source| source.open(tiered_range, read_committed))
+            {
+                Ok(cursor) => tiered_cursor = Some(TieredCursor { cursor, end }),
                 Err(error) => self.warn(range.partition, &error),
             }
         }
@@ -145,7 +146,7 @@ impl ScanSource for ObjectStoreThenBrokerSource {
             source: self.clone(),
             range,
             read_committed,
-            tiered: stored,
+            tiered: tiered_cursor,
             brokers: None,
         }))
     }
