@@ -222,16 +222,16 @@ impl Writer {
         } else if value.is_exact_instance_of::<PyDict>() {
             self.dict(value.cast_exact::<PyDict>()?, depth)?;
         } else if value.is_exact_instance_of::<PyList>() {
-            self.parts(*b"[]", value.cast_exact::<PyList>()?.iter(), |writer, item| writer.value(&item, depth + 1))?;
+            self.sequence(*b"[]", value.cast_exact::<PyList>()?.iter(), |writer, item| writer.value(&item, depth + 1))?;
         } else {
-            self.other(value, depth)?;
+            self.uncommon_value(value, depth)?;
         }
         Ok(())
     }
 
     /// Appends comma-separated elements between a pair of brackets.
     #[inline]
-    fn parts<T>(
+    fn sequence<T>(
         &mut self,
         [open, close]: [u8; 2],
         parts: impl Iterator<Item = T>,
@@ -250,11 +250,11 @@ impl Writer {
     /// Appends a value of a less common type. Python's `plain` reduces any type that is not handled here to a simpler
     /// value, and names the form of that value.
     #[inline(never)]
-    fn other(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
+    fn uncommon_value(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
         let py = value.py();
         let style = self.options.style;
         if let Ok(items) = value.cast_exact::<PyTuple>() {
-            return self.parts(*b"[]", items.iter(), |writer, item| writer.value(&item, depth + 1));
+            return self.sequence(*b"[]", items.iter(), |writer, item| writer.value(&item, depth + 1));
         }
 
         let isoformat = |time: &Bound<'_, PyAny>| time.call_method0(intern!(py, "isoformat"))?.extract::<String>();
@@ -286,7 +286,7 @@ impl Writer {
                 "time" => time::restyled(plain.cast::<PyString>()?.to_str()?, style, &mut self.out),
                 "nanoseconds" => time::duration(plain.extract()?, style, &mut self.out),
                 "floats" => {
-                    self.parts(*b"[]", plain.cast::<PyBytes>()?.as_bytes().as_chunks().0.iter(), |writer, bytes| {
+                    self.sequence(*b"[]", plain.cast::<PyBytes>()?.as_bytes().as_chunks().0.iter(), |writer, bytes| {
                         write::float(f32::from_le_bytes(*bytes), writer.options, &mut writer.out);
                         Ok(())
                     })?

@@ -468,30 +468,32 @@ const GROUPS_LIMIT: usize = 16;
 /// Adds a sent delivery to a group, which settles it when its batch completes. The topic's queue also calls this, so it
 /// must work on runtime threads without the GIL. Does nothing during interpreter shutdown.
 fn join(delivery: Py<AsyncDelivery>) {
-    let (Ok(awaiting), Ok(groups)) = (runtime::local::<PendingFutures>(), runtime::local::<Groups>()) else { return };
+    let (Ok(pending_futures), Ok(groups)) = (runtime::local::<PendingFutures>(), runtime::local::<Groups>()) else {
+        return;
+    };
     let Ok(sent) = delivery.get().sent.get() else { return };
     let Some(sent) = sent.get() else { return };
     let sent = sent.clone();
 
-    let mut recent = groups.0.lock();
+    let mut recent_groups = groups.0.lock();
     let is_match = |group: &&Arc<Group>| {
         let first = group.first.get();
         let is_same_batch = |first: &Sent| first.same_batch(&sent);
         first.event_loop.is(&delivery.get().event_loop) && first.sent.anywhere().get().is_some_and(is_same_batch)
     };
-    if let Some(group) = recent.iter().rev().find(is_match) {
+    if let Some(group) = recent_groups.iter().rev().find(is_match) {
         group.others.lock().push(delivery);
         return;
     }
 
     let group = Arc::new(Group { first: delivery, others: Mutex::default(), groups });
-    let oldest = (recent.len() >= GROUPS_LIMIT).then(|| recent.remove(0));
-    recent.push(group.clone());
-    drop(recent);
+    let oldest = (recent_groups.len() >= GROUPS_LIMIT).then(|| recent_groups.remove(0));
+    recent_groups.push(group.clone());
+    drop(recent_groups);
     // Dropping a group may run Python code, so do it outside the lock.
     drop(oldest);
 
-    sent.on_batch_done(move || awaiting.ready(group));
+    sent.on_batch_done(move || pending_futures.ready(group));
 }
 
 impl SettleFuture for Group {

@@ -136,10 +136,10 @@ impl CompositeDatum for Object<'_, '_> {
 }
 
 impl Object<'_, '_> {
-    /// Calls `take` with the object as a [`Datum`]. This is inlined into the loops over elements, so a scalar costs no
-    /// extra call.
+    /// Calls `visit_datum` with the object as a [`Datum`]. This is inlined into the loops over elements, so a scalar
+    /// costs no extra call.
     #[inline(always)]
-    fn visit(&self, mut take: impl FnMut(Datum<'_>) -> Written) -> Written {
+    fn visit(&self, mut visit_datum: impl FnMut(Datum<'_>) -> Written) -> Written {
         let value = self.0;
         let datum = if let Some(Ok(text)) = cast_if_exact::<PyString>(value).map(|text| text.to_str()) {
             Datum::Text(text)
@@ -160,10 +160,12 @@ impl Object<'_, '_> {
         } else if let Some(bytes) = cast_if_exact::<PyBytes>(value) {
             Datum::Bytes(bytes.as_bytes())
         } else {
-            return self.other(&mut take).unwrap_or_else(|error| take(Datum::Other(&self.failure(error))));
+            return self
+                .visit_uncommon(&mut visit_datum)
+                .unwrap_or_else(|error| visit_datum(Datum::Other(&self.failure(error))));
         };
 
-        take(datum)
+        visit_datum(datum)
     }
 
     /// Describes an object whose conversion raised an error. An interrupt is saved, so that [`write()`] can re-raise
@@ -180,7 +182,7 @@ impl Object<'_, '_> {
     /// Visits an object of a less common type. Python's `reduced` converts any type but `datetime` to a simpler value,
     /// and names the form of that value.
     #[inline(never)]
-    fn other(&self, take: Take<'_>) -> PyResult<Written> {
+    fn visit_uncommon(&self, visit_datum: Take<'_>) -> PyResult<Written> {
         let value = self.0;
         let py = self.0.py();
         let class = DATETIME.import(py, "datetime", "datetime")?;
@@ -199,7 +201,7 @@ impl Object<'_, '_> {
             let part = |name| since_epoch.getattr(name)?.extract::<i64>().map(i128::from);
             let seconds = part(intern!(py, "days"))? * 86_400 + part(intern!(py, "seconds"))?;
             let micros = seconds * 1_000_000 + part(intern!(py, "microseconds"))?;
-            return Ok(take(Datum::Timestamp(micros * 1_000, has_zone)));
+            return Ok(visit_datum(Datum::Timestamp(micros * 1_000, has_zone)));
         }
 
         let (form, name, simple): (Bound<'_, PyString>, Bound<'_, PyString>, Bound<'_, PyAny>) =
@@ -208,20 +210,20 @@ impl Object<'_, '_> {
         let inner = Object(&simple, self.1);
 
         Ok(match form.to_str()? {
-            "value" => inner.visit(take),
-            "record" => take(Datum::Map(&inner, name)),
-            "model" => take(Datum::Map(&Model(simple.extract()?, self.1), name)),
-            "floats" => take(Datum::List(&Floats(simple.extract()?, self.1))),
-            "message" => take(Datum::Message(name, simple.extract()?)),
-            "uuid" => take(Datum::Uuid(simple.extract()?)),
-            "integer" => take(Datum::Int(simple.extract()?)),
-            "digits" => take(Datum::Digits(name)),
+            "value" => inner.visit(visit_datum),
+            "record" => visit_datum(Datum::Map(&inner, name)),
+            "model" => visit_datum(Datum::Map(&Model(simple.extract()?, self.1), name)),
+            "floats" => visit_datum(Datum::List(&Floats(simple.extract()?, self.1))),
+            "message" => visit_datum(Datum::Message(name, simple.extract()?)),
+            "uuid" => visit_datum(Datum::Uuid(simple.extract()?)),
+            "integer" => visit_datum(Datum::Int(simple.extract()?)),
+            "digits" => visit_datum(Datum::Digits(name)),
             // For a timestamp, `name` is empty if there is no time zone.
-            "timestamp" => take(Datum::Timestamp(simple.extract()?, !name.is_empty())),
-            "date" => take(Datum::Date(simple.extract()?)),
-            "time" => take(Datum::Time(simple.extract()?)),
-            "duration" => take(Datum::Duration(simple.extract()?)),
-            _ => take(Datum::Other(name)),
+            "timestamp" => visit_datum(Datum::Timestamp(simple.extract()?, !name.is_empty())),
+            "date" => visit_datum(Datum::Date(simple.extract()?)),
+            "time" => visit_datum(Datum::Time(simple.extract()?)),
+            "duration" => visit_datum(Datum::Duration(simple.extract()?)),
+            _ => visit_datum(Datum::Other(name)),
         })
     }
 }

@@ -211,7 +211,7 @@ faces! {
             let inner = self.inner()?.clone();
             let timeout = convert::timeout(timeout)?;
 
-            let flushed = inner.clone();
+            let state = inner.clone();
             let started_at = Instant::now();
             let flushing = async move {
                 // `Duration::MAX` is effectively no timeout.
@@ -220,8 +220,8 @@ faces! {
 
             Ok(Call::raw(flushing, move |py, done| {
                 let remaining = timeout.map(|timeout| timeout.saturating_sub(started_at.elapsed()));
-                let have_callbacks_ended = callbacks::wait(py, flushed.id(), remaining)?;
-                flushed.report_failures(py)?;
+                let have_callbacks_ended = callbacks::wait(py, state.id(), remaining)?;
+                state.report_failures(py)?;
                 match done {
                     Ok(()) if have_callbacks_ended => Ok(py.None()),
                     Ok(()) => Err(errors::timed_out("some delivery callbacks had not finished", timeout)),

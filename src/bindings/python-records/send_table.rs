@@ -162,9 +162,10 @@ impl Table {
     ) -> PyResult<Table> {
         let py = data.py();
         let Arguments { topic, mut options, keep_key, mut key, value, pace } = arguments;
-        let names_columns = !options.used().is_empty() || options.keeps_timestamp;
+        let uses_columns = !options.used().is_empty() || options.keeps_timestamp;
+        // A NumPy array becomes a table whose `value` column contains its serialized rows.
         let array_arguments =
-            (data, value.format, value.schema.is_some() || names_columns, options.allow_nan, !is_blocking);
+            (data, value.format, value.schema.is_some() || uses_columns, options.allow_nan, !is_blocking);
         let array_table: Option<Bound<'_, PyAny>> = names::arrays::as_table.call(py, array_arguments)?.extract()?;
         if array_table.is_some() {
             options.value = KeyOrValueColumnMapping::Column("value".to_owned());
@@ -202,14 +203,15 @@ impl Table {
 
         // Skip the check if the topic's schema is used: it may accept the scan's reported column types but not the
         // widened types.
-        let is_checked = !matches!(schemas[1], Schema::OfTopic(_));
+        let checks_column_types = !matches!(schemas[1], Schema::OfTopic(_));
         let rows = match read {
             Some(rows) => rows,
-            None if is_checked && !is_blocking && data.is_instance(names::scan::Scan.get(py)?)? => {
+            None if checks_column_types && !is_blocking && data.is_instance(names::scan::Scan.get(py)?)? => {
                 Rows::Scan(data.clone().unbind(), spec.clone())
             }
             None => {
-                let read = if is_checked { Read::with_widened_types(data, &spec)? } else { Read::new(data, &spec)? };
+                let read =
+                    if checks_column_types { Read::with_widened_types(data, &spec)? } else { Read::new(data, &spec)? };
                 // Build a plan only to validate the columns, so that mistakes raise before anything is sent.
                 if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
                     ArrowProducePlan::new(&read.batches.schema(), &read.options).map_err(error)?;
@@ -271,7 +273,8 @@ impl Table {
             Rows::Scan(scan, spec) => Python::attach(|py| Read::with_widened_types(&scan.into_bound(py), &spec))?,
             Rows::Objects(rows, spec, kind) => {
                 // Ignore other registry errors here. Schema inference reports them after it has checked the rows.
-                let latest = match thread.wait(DeclaredSchema::latest(registry()?, &topic, false, kind))? {
+                let is_key = false;
+                let latest = match thread.wait(DeclaredSchema::latest(registry()?, &topic, is_key, kind))? {
                     Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(error.into()),
                     latest => latest.ok().flatten().filter(DeclaredSchema::is_unambiguous).map(Arc::new),
                 };
@@ -342,7 +345,8 @@ impl Table {
         let oldest = sender.oldest();
         let mut warnings = sender.warnings();
         if let (Schema::OfTopic(_), Some(latest_key_schema)) = (&schemas[0], &declared[0]) {
-            warnings.extend(crate::declared::latest_schema_warning(latest_key_schema, true));
+            let is_key = true;
+            warnings.extend(crate::declared::latest_schema_warning(latest_key_schema, is_key));
         }
         if has_default_key_format {
             warnings.extend(uuid_key_warning(&columns, &options));
@@ -416,7 +420,8 @@ fn send_rows(
         }
 
         // Retention may delete the first rows long before the last row is sent.
-        if std::mem::replace(&mut oldest, sender.oldest()) != oldest
+        let has_oldest_changed = std::mem::replace(&mut oldest, sender.oldest()) != oldest;
+        if has_oldest_changed
             && let Some(age) = state.retention.claim(&state.source, topic, oldest)
             && let Some(warning) = thread.wait(Box::pin(state.retention.check(&state.source, topic, age)))?
         {
@@ -538,19 +543,29 @@ fn encode_object_rows(
     coercion: TypeCoercion,
 ) -> PyResult<Option<Read>> {
     let py = rows.py();
-    let given = &spec.options;
-    let mut other_columns = spec.clone();
-    other_columns.options.value = KeyOrValueColumnMapping::Null;
-    other_columns.options.keeps_timestamp = false;
+    let mapping = &spec.options;
+    let mut other_fields_spec = spec.clone();
+    other_fields_spec.options.value = KeyOrValueColumnMapping::Null;
+    other_fields_spec.options.keeps_timestamp = false;
 
-    let used = Vec::from_iter(other_columns.options.used());
-    let left_out = Vec::from_iter(given.used());
+    let other_field_columns = Vec::from_iter(other_fields_spec.options.used());
+    let dropped_columns = Vec::from_iter(mapping.used());
     let is_declared = coercion == TypeCoercion::Exact;
-    let kept = if is_declared { declared.fields().unwrap_or_default() } else { Vec::new() };
-    let is_single_column = matches!(given.value, KeyOrValueColumnMapping::Column(_));
-    let split = names::declared::split
-        .call(py, (rows, &used, (given.value.names(), is_single_column), (left_out, &kept), is_declared))?;
-    let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
+    let retained_columns = if is_declared { declared.fields().unwrap_or_default() } else { Vec::new() };
+    let is_single_column = matches!(mapping.value, KeyOrValueColumnMapping::Column(_));
+    // Separate each row's value from the cells for the other record fields. The value omits `dropped_columns`, except
+    // those that are also `retained_columns`.
+    let split = names::declared::split.call(
+        py,
+        (
+            rows,
+            &other_field_columns,
+            (mapping.value.names(), is_single_column),
+            (dropped_columns, &retained_columns),
+            is_declared,
+        ),
+    )?;
+    let Some((values, other_cells)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
         return Ok(None);
     };
 
@@ -566,10 +581,12 @@ fn encode_object_rows(
         }
     }
 
-    let is_field = |name: &String| given.keeps_timestamp || given.value.names().contains(name) || kept.contains(name);
-    let encoded = Some((encoded, given.timestamp.as_ref().is_some_and(is_field)));
-    if !used.is_empty() {
-        return Ok(Some(Read { values: encoded, ..Read::new(&rest, &other_columns)? }));
+    let is_in_value = |name: &String| {
+        mapping.keeps_timestamp || mapping.value.names().contains(name) || retained_columns.contains(name)
+    };
+    let encoded = Some((encoded, mapping.timestamp.as_ref().is_some_and(is_in_value)));
+    if !other_field_columns.is_empty() {
+        return Ok(Some(Read { values: encoded, ..Read::new(&other_cells, &other_fields_spec)? }));
     }
 
     // No other record field uses a column, so a batch without columns carries only the row count.
@@ -577,7 +594,7 @@ fn encode_object_rows(
     let batch_options = RecordBatchOptions::new().with_row_count(Some(values.len()));
     let batch = RecordBatch::try_new_with_options(schema.clone(), Vec::new(), &batch_options);
     let batches = Box::new(RecordBatchIterator::new([batch], schema));
-    Ok(Some(Read { batches, options: other_columns.options.clone(), values: encoded }))
+    Ok(Some(Read { batches, options: other_fields_spec.options.clone(), values: encoded }))
 }
 
 /// Return the first row of a table that does not fit a schema, with the reason; `None` if all fit. Nothing is registered.

@@ -367,9 +367,9 @@ fn parse_timestamp_text(py: Python<'_>, text: &str, type_error: impl Fn() -> PyE
         return Err(type_error());
     }
     // Python would also misread a fractional hour or minute as a fractional second.
-    let whole = text.split_once(['.', ',']).map_or("", |(whole, _)| whole);
+    let before_fraction = text.split_once(['.', ',']).map_or("", |(before, _)| before);
     // A date has 8 digits, so 10 end at the hour and 12 at the minute. `W` marks a week date, which has fewer.
-    if !whole.contains('W') && matches!(whole.bytes().filter(u8::is_ascii_digit).count(), 10 | 12) {
+    if !before_fraction.contains('W') && matches!(before_fraction.bytes().filter(u8::is_ascii_digit).count(), 10 | 12) {
         return Err(PyValueError::new_err(format!("the timestamp is {text:?}: only its seconds may have a fraction")));
     }
     Ok(None)

@@ -33,14 +33,14 @@ pub struct Coroutine {
 enum CoroutineState {
     New(Steps),
     /// Suspended on an awaitable. Holds the awaitable's `__await__` iterator.
-    Waits(Steps, Py<PyAny>),
-    Runs,
+    Suspended(Steps, Py<PyAny>),
+    Running,
     Ended,
 }
 
 /// How a coroutine is resumed.
 enum Drive {
-    On,
+    Resume,
     Throw(PyErr),
 }
 
@@ -66,13 +66,14 @@ impl Coroutine {
         Coroutine::new(name, owner, move |py| Ok(CoroutineStep::Done(entered.clone_ref(py))))
     }
 
-    /// Resumes the coroutine, or throws an exception into it. The `Runs` state rejects reentrant calls, as Python does.
+    /// Resumes the coroutine, or throws an exception into it. The `Running` state rejects reentrant calls, as Python
+    /// does.
     fn drive<'py>(&self, py: Python<'py>, action: Drive) -> PyResult<Bound<'py, PyAny>> {
-        let previous = std::mem::replace(&mut *self.state.lock(), CoroutineState::Runs);
+        let previous = std::mem::replace(&mut *self.state.lock(), CoroutineState::Running);
         let (mut steps, mut awaited) = match previous {
             CoroutineState::New(steps) => (steps, None),
-            CoroutineState::Waits(steps, awaited) => (steps, Some(awaited)),
-            CoroutineState::Runs => return Err(PyValueError::new_err("coroutine already executing")),
+            CoroutineState::Suspended(steps, awaited) => (steps, Some(awaited)),
+            CoroutineState::Running => return Err(PyValueError::new_err("coroutine already executing")),
             CoroutineState::Ended => {
                 *self.state.lock() = CoroutineState::Ended;
                 return Err(PyRuntimeError::new_err("cannot reuse already awaited coroutine"));
@@ -82,7 +83,7 @@ impl Coroutine {
         // The lock is released while Python runs.
         let result = run(py, &mut steps, &mut awaited, action);
         *self.state.lock() = match (awaited, &result) {
-            (Some(awaited), Ok(_)) => CoroutineState::Waits(steps, awaited),
+            (Some(awaited), Ok(_)) => CoroutineState::Suspended(steps, awaited),
             _ => CoroutineState::Ended,
         };
         result
@@ -100,7 +101,7 @@ fn run<'py>(
     loop {
         if let Some(inner) = awaited.as_ref().map(|inner| inner.bind(py)) {
             let yielded = match action {
-                Drive::On => inner.call_method0(intern!(py, "__next__")),
+                Drive::Resume => inner.call_method0(intern!(py, "__next__")),
                 Drive::Throw(error) => throw(inner, error),
             };
             match yielded {
@@ -112,7 +113,7 @@ fn run<'py>(
             return Err(error);
         }
 
-        action = Drive::On;
+        action = Drive::Resume;
         match steps(py) {
             Ok(CoroutineStep::Await(awaitable)) => {
                 *awaited = Some(awaitable.call_method0(py, intern!(py, "__await__"))?)
@@ -156,11 +157,11 @@ impl Coroutine {
     }
 
     fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        self.drive(py, Drive::On)
+        self.drive(py, Drive::Resume)
     }
 
     fn send<'py>(&self, py: Python<'py>, _value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-        self.drive(py, Drive::On)
+        self.drive(py, Drive::Resume)
     }
 
     #[pyo3(signature = (kind, value=None, _traceback=None))]
@@ -177,11 +178,11 @@ impl Coroutine {
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let before = std::mem::replace(&mut *self.state.lock(), CoroutineState::Ended);
         match before {
-            CoroutineState::Waits(_, awaited) => match awaited.bind(py).getattr_opt(intern!(py, "close"))? {
+            CoroutineState::Suspended(_, awaited) => match awaited.bind(py).getattr_opt(intern!(py, "close"))? {
                 Some(close) => close.call0().map(drop),
                 None => Ok(()),
             },
-            CoroutineState::New(_) | CoroutineState::Runs | CoroutineState::Ended => Ok(()),
+            CoroutineState::New(_) | CoroutineState::Running | CoroutineState::Ended => Ok(()),
         }
     }
 

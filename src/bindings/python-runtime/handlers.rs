@@ -39,13 +39,13 @@ pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, mut future: BoxFuture<'s
     end_interrupted_waits(py);
 
     loop {
-        let ticked = outside(py, move || {
+        let tick_result = outside(py, move || {
             let output = handle.block_on(async { tokio::time::timeout(TICK, &mut future).await.ok() });
             // During interpreter shutdown this thread never returns, so drop the future: closing may need the locks
             // that it holds.
             output.ok_or_else(|| (!is_ending()).then_some(future))
         });
-        let pending = match ticked {
+        let pending = match tick_result {
             Ok(output) => return Ok(Some(output)),
             Err(None) => return Ok(None),
             Err(Some(pending)) => pending,
@@ -55,14 +55,14 @@ pub fn wait_or_yield<T: Send + 'static>(py: Python<'_>, mut future: BoxFuture<'s
         let thread = std::thread::current().id();
         INTERRUPTED.lock().push((thread, Box::new(pending)));
         let handled = py.check_signals();
-        let kept = {
+        let stored_future = {
             let mut interrupted = INTERRUPTED.lock();
             interrupted.iter().position(|(owner, _)| *owner == thread).map(|index| interrupted.swap_remove(index).1)
         };
         handled?;
 
-        match kept.and_then(|kept| kept.downcast().ok()) {
-            Some(kept) => future = *kept,
+        match stored_future.and_then(|stored| stored.downcast().ok()) {
+            Some(stored_future) => future = *stored_future,
             None => return Ok(None),
         }
     }

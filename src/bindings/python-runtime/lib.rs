@@ -72,7 +72,7 @@ static CURRENT: AtomicPtr<Process> = AtomicPtr::new(std::ptr::null_mut());
 static FORKS: AtomicU64 = AtomicU64::new(0);
 static ENDING: AtomicBool = AtomicBool::new(false);
 /// The number of threads that released the GIL in [`outside`] and have not reacquired it yet.
-static OUTSIDE: AtomicUsize = AtomicUsize::new(0);
+static THREADS_WITHOUT_GIL: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// Whether this thread is running the exit hook.
@@ -99,7 +99,7 @@ pub fn _after_fork() {
     handlers::forget_interrupted_waits();
     foreign::forget_threads();
     // Only the forking thread exists in the child, and it holds the GIL.
-    OUTSIDE.store(0, Ordering::Relaxed);
+    THREADS_WITHOUT_GIL.store(0, Ordering::Relaxed);
 }
 
 /// At the interpreter's exit: closes what is open, clients before brokers, and ends the runtime.
@@ -129,7 +129,7 @@ pub fn _at_exit(py: Python<'_>) {
         // Threads in a blocking wait wake within one tick, notice the exit, and park without the GIL. They need the
         // runtime until then.
         let deadline = Instant::now() + 5 * TICK;
-        while OUTSIDE.load(Ordering::SeqCst) > 0 && Instant::now() < deadline {
+        while THREADS_WITHOUT_GIL.load(Ordering::SeqCst) > 0 && Instant::now() < deadline {
             std::thread::yield_now();
         }
         if let Some(runtime) = process.runtime.lock().take() {
@@ -267,19 +267,19 @@ pub(crate) fn sleep_if_ending() {
 /// Runs `f` without the GIL. Use this for anything that may block or take a long time.
 pub fn outside<T: Send>(py: Python<'_>, f: impl FnOnce() -> T + Send) -> T {
     // The exit hook uses this count to wait for threads that still need the runtime.
-    OUTSIDE.fetch_add(1, Ordering::SeqCst);
+    THREADS_WITHOUT_GIL.fetch_add(1, Ordering::SeqCst);
     let result = py.detach(|| {
         let result = f();
         if ENDING.load(Ordering::SeqCst) {
             // Reacquiring the GIL could unwind this thread. See the module documentation.
-            OUTSIDE.fetch_sub(1, Ordering::SeqCst);
+            THREADS_WITHOUT_GIL.fetch_sub(1, Ordering::SeqCst);
             loop {
                 std::thread::park();
             }
         }
         result
     });
-    OUTSIDE.fetch_sub(1, Ordering::SeqCst);
+    THREADS_WITHOUT_GIL.fetch_sub(1, Ordering::SeqCst);
     result
 }
 

@@ -83,12 +83,10 @@ impl Watch<'_> {
                 continue;
             }
 
-            let noting = Noting { handler: handler.clone().unbind(), exception: raised.clone() };
-            let noting = Bound::new(py, noting)?.into_any();
-            match self.module.call_method1("signal", (number, &noting)) {
-                Ok(_) => {
-                    self.replaced_handlers.push(ReplacedHandler { signal: number, wrapper: noting, original: handler })
-                }
+            let wrapper = Noting { handler: handler.clone().unbind(), exception: raised.clone() };
+            let wrapper = Bound::new(py, wrapper)?.into_any();
+            match self.module.call_method1("signal", (number, &wrapper)) {
+                Ok(_) => self.replaced_handlers.push(ReplacedHandler { signal: number, wrapper, original: handler }),
                 // This is not the main thread, so it can neither install nor run handlers.
                 Err(error) if error.is_instance_of::<PyValueError>(py) => return Ok(()),
                 Err(error) => return Err(error),

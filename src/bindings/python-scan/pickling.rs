@@ -39,7 +39,7 @@ pub(crate) fn write<'py>(
     py: Python<'py>,
     location: &TopicLocation,
     scan: &TopicScan,
-    auto: bool,
+    is_auto_binary: bool,
 ) -> PyResult<Bound<'py, PyDict>> {
     let TopicScanSpec { topic, topic_id, ranges, scan_schema, batch_rows, limit, read_committed, times, selection } =
         scan.parts();
@@ -106,7 +106,7 @@ pub(crate) fn write<'py>(
     let key_json = scan_schema.key_json.map(|fields| schema_bytes(&Schema::new(fields))).transpose().map_err(arrow)?;
     dict.set_item("key_json", key_json.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
 
-    dict.set_item("binary", if auto { "auto" } else { scan_schema.binary.name() })?;
+    dict.set_item("binary", if is_auto_binary { "auto" } else { scan_schema.binary.name() })?;
     dict.set_item("errors", scan_schema.on_error.name())?;
     dict.set_item("batch_rows", batch_rows)?;
     dict.set_item("limit", limit)?;
@@ -186,7 +186,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let form = item::<Option<bool>>(dict, "schemas")?
         .map(|changes| if changes { ColumnForm::Debezium } else { ColumnForm::Value });
     let key_type: Option<Vec<u8>> = item(dict, "key_type")?;
-    let OpenedTopic { location: place, source, schemas, cluster } = open(py, dict, &parts)?;
+    let OpenedTopic { location, source, schemas, cluster } = open(py, dict, &parts)?;
     let check_crcs = optional::<bool>(dict, "check_crcs")?.unwrap_or(true);
     let source = if check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
 
@@ -204,7 +204,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let fails_at_gaps = optional(dict, "fails_at_gaps")?.unwrap_or(dict.contains("strict")?);
     let gap_policy = if fails_at_gaps { GapPolicy::Fail } else { GapPolicy::Skip };
     let scan = TopicScan::from_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);
-    Ok(RestoredScan { scan, location: place, is_auto_binary: binary == "auto", cluster })
+    Ok(RestoredScan { scan, location, is_auto_binary: binary == "auto", cluster })
 }
 
 /// The pickled form of schemas that do not come from a registry.

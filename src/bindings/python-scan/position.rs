@@ -226,8 +226,9 @@ pub(crate) fn resumed(
     let is_read = |partition: i32| scan.ranges().iter().any(|range| range.partition == partition);
     let read_committed = false;
     let bounds = source.bounds(read_committed)?;
-    let past_end = bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
-    let past_end = past_end.map(|bound| {
+    let past_end_warnings =
+        bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
+    let past_end_warnings = past_end_warnings.map(|bound| {
         format!(
             "start is offset {} of {}-{}, which ends at {}: all existing records are skipped. If the topic was \
              recreated, the offsets belong to the old topic: start at 'earliest'",
@@ -237,9 +238,9 @@ pub(crate) fn resumed(
             bound.end
         )
     });
-    let past_end = past_end.collect();
+    let past_end_warnings = past_end_warnings.collect();
 
-    let inside = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
-    let min_positions = inside.map(|bound| (bound.partition, start(bound.partition))).collect();
-    Ok(Resumed { scan, past_end_warnings: past_end, min_positions })
+    let starting_within_log = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
+    let min_positions = starting_within_log.map(|bound| (bound.partition, start(bound.partition))).collect();
+    Ok(Resumed { scan, past_end_warnings, min_positions })
 }

@@ -39,8 +39,8 @@ impl StartCheck<'_> {
             }
         }
         if !deleted.is_empty() {
-            let reached = partitions_within_limit(py, scan)?;
-            deleted.retain(|(log, _)| reached.contains(&log.partition));
+            let reached_partitions = partitions_within_limit(py, scan)?;
+            deleted.retain(|(log, _)| reached_partitions.contains(&log.partition));
         }
 
         if self.is_strict

@@ -77,14 +77,14 @@ struct Inner {
 impl Inner {
     fn new(
         source: &ClusterSource,
-        follow: TopicTailReader,
+        tail_reader: TopicTailReader,
         scan_schema: ScanSchema,
         on_revoke: Option<Py<PyAny>>,
-        named: Option<Vec<(String, String)>>,
+        requested_columns: Option<Vec<(String, String)>>,
     ) -> Inner {
         Inner {
-            positions: Mutex::new(follow.positions().clone()),
-            reader: Arc::new(tokio::sync::Mutex::new(follow)),
+            positions: Mutex::new(tail_reader.positions().clone()),
+            reader: Arc::new(tokio::sync::Mutex::new(tail_reader)),
             on_revoke,
             announced_partitions: Mutex::default(),
             recipient: MessageRecipient::default(),
@@ -98,7 +98,7 @@ impl Inner {
             closing: Notify::new(),
             failure: source.failure().clone(),
             reported_warnings: Mutex::default(),
-            requested_columns: named,
+            requested_columns,
             reported_text_columns: Mutex::default(),
         }
     }
@@ -128,24 +128,24 @@ impl Inner {
         &self,
         py: Python<'_>,
         topic: &str,
-        mut follow: OwnedMutexGuard<TopicTailReader>,
+        mut tail_reader: OwnedMutexGuard<TopicTailReader>,
         batch: Option<&RecordBatch>,
     ) -> PyResult<()> {
-        self.scan_schema.lock().clone_from(follow.scan_schema());
-        self.positions.lock().clone_from(follow.positions());
-        self.is_at_end.store(follow.is_at_end(), Ordering::Release);
+        self.scan_schema.lock().clone_from(tail_reader.scan_schema());
+        self.positions.lock().clone_from(tail_reader.positions());
+        self.is_at_end.store(tail_reader.is_at_end(), Ordering::Release);
 
         let mut warned = self.reported_warnings.lock();
-        let new_fields = follow.notices().left_out.iter().filter(|(field, _)| !warned.contains(*field));
+        let new_fields = tail_reader.notices().left_out.iter().filter(|(field, _)| !warned.contains(*field));
         let new_fields: BTreeMap<String, u64> = new_fields.map(|(field, count)| (field.clone(), *count)).collect();
         warned.extend(new_fields.keys().cloned());
         let warnings: Vec<String> =
-            follow.notices().all_warnings().into_iter().filter(|warning| warned.insert(warning.clone())).collect();
+            tail_reader.notices().all_warnings().into_iter().filter(|warning| warned.insert(warning.clone())).collect();
         drop(warned);
 
-        let untyped = batch.map(|batch| self.check_untyped(&mut follow, batch));
+        let untyped = batch.map(|batch| self.check_untyped(&mut tail_reader, batch));
         // Warnings run Python code, in which a signal handler may need the stream.
-        drop(follow);
+        drop(tail_reader);
 
         batches::warn(py, topic, &new_fields)?;
         strandline_python_source::warn(py, &warnings)?;
@@ -274,7 +274,7 @@ pub fn make<'py>(
     source: &Arc<ClusterSource>,
     topic: &str,
     given: ScanArguments<'_, 'py>,
-    following: StreamArguments<'py>,
+    stream_arguments: StreamArguments<'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
     let reads_all_partitions = given.partitions.is_none();
     let group_id = given.group_id;
@@ -290,10 +290,10 @@ pub fn make<'py>(
         return Err(PyValueError::new_err(message));
     }
 
-    let has_callbacks = following.callbacks.iter().any(Option::is_some);
-    check_callbacks(&following.callbacks, group_id)?;
+    let has_callbacks = stream_arguments.callbacks.iter().any(Option::is_some);
+    check_callbacks(&stream_arguments.callbacks, group_id)?;
 
-    let max_wait = match following.max_wait {
+    let max_wait = match stream_arguments.max_wait {
         None => MAX_WAIT,
         Some(seconds) => Duration::try_from_secs_f64(seconds).map_err(|_| {
             PyValueError::new_err(format!("max_wait is {seconds}: it must be a non-negative number of seconds"))
@@ -301,21 +301,14 @@ pub fn make<'py>(
     };
 
     let ResolvedScan {
-        scan,
-        is_auto_binary: has_auto_binary,
-        lacks_fields,
-        columns,
-        min_positions: position_floors,
-        member_offsets,
-        start_group,
-        ..
+        scan, is_auto_binary, lacks_fields, columns, min_positions, member_offsets, start_group, ..
     } = scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
         range.start =
-            position_floors.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
+            min_positions.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
     }
-    if has_auto_binary {
+    if is_auto_binary {
         // Use large binary columns, because pyarrow cannot process view types.
         parts.scan_schema.binary = Binary::Large;
     }
@@ -323,11 +316,12 @@ pub fn make<'py>(
     let consumer = new_consumer(py, source, group_id, is_strict, &isolation)?;
 
     let scan_schema = parts.scan_schema.clone();
-    let mut follow = TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, following.commit)
-        .map_err(errors::scan)?;
+    let mut tail_reader =
+        TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, stream_arguments.commit)
+            .map_err(errors::scan)?;
 
-    if following.stop_at_end {
-        follow.stop_at(parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
+    if stream_arguments.stop_at_end {
+        tail_reader.stop_at(parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
         if has_default_start && member_offsets.is_empty() && scan.initial_logs().iter().any(|log| log.start < log.end) {
             let warning = format!(
                 "stop_at_end returns no records from topic {topic:?}, because a stream starts at the end by default: \
@@ -344,19 +338,19 @@ pub fn make<'py>(
         }
     }
 
-    follow.expect_committed(member_offsets);
+    tail_reader.expect_committed(member_offsets);
     // There were no records to infer the fields from, so the first rows that arrive determine them.
     if lacks_fields {
-        follow.infer_from_first_rows(columns.clone());
+        tail_reader.infer_from_first_rows(columns.clone());
     }
     if has_callbacks {
-        follow.report_rebalances();
+        tail_reader.report_rebalances();
     }
 
     // The callbacks are `on_assign`, `on_revoke` and `on_lost`, in that order.
-    let on_revoke = following.callbacks[1].clone().map(Bound::unbind);
+    let on_revoke = stream_arguments.callbacks[1].clone().map(Bound::unbind);
     let requested_columns = if lacks_fields { columns } else { None };
-    let inner = Arc::new(Inner::new(source, follow, scan_schema, on_revoke, requested_columns));
+    let inner = Arc::new(Inner::new(source, tail_reader, scan_schema, on_revoke, requested_columns));
     source.register(&inner)?;
 
     let native = NativeStream {
@@ -364,7 +358,7 @@ pub fn make<'py>(
         topic: topic.to_owned(),
         group_id: group_id.map(ToOwned::to_owned),
     };
-    names::stream::Stream.call(py, (native, following.callbacks))
+    names::stream::Stream.call(py, (native, stream_arguments.callbacks))
 }
 
 fn check_callbacks(callbacks: &[Option<Bound<'_, PyAny>>], group_id: Option<&str>) -> PyResult<()> {

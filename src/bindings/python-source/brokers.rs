@@ -158,7 +158,7 @@ impl LocalBrokers {
         // Deleting files may block on disk I/O.
         let deleted =
             tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;
-        // The directory is deleted even after an unclean stop.
+        // Return this error only now, so that the directory is deleted even after an unclean stop.
         stopped?;
         let deleted = deleted.map_err(|error| error.to_string())?;
         deleted.map_err(|error| UncleanStopError(format!("could not remove the temporary data directory: {error}")))

@@ -18,28 +18,32 @@ pub(crate) fn normalize(
     config: Option<&Bound<'_, PyDict>>,
     keywords: Option<&Bound<'_, PyDict>>,
 ) -> PyResult<NormalizedClientSettings> {
-    let mut shared = Vec::new();
-    let mut own = Vec::new();
+    let mut shared_settings = Vec::new();
+    let mut keyword_settings = Vec::new();
     for (name, value) in config.into_iter().flatten() {
-        push(&mut shared, &name, &value)?;
+        append_setting(&mut shared_settings, &name, &value)?;
     }
     for (name, value) in keywords.into_iter().flatten() {
         // A dotted keyword comes from another client's config dict, as in `connect(**config)`.
         let is_shared = name.cast::<PyString>()?.to_str()?.contains('.');
-        push(if is_shared { &mut shared } else { &mut own }, &name, &value)?;
+        append_setting(if is_shared { &mut shared_settings } else { &mut keyword_settings }, &name, &value)?;
     }
 
     let adopt = |origin, pairs| adopt(scope, origin, pairs).map_err(|error| errors::config(&error));
-    let mut adopted = adopt(ClientSettingOrigin::Shared, shared)?;
-    let own = adopt(ClientSettingOrigin::Own, own)?;
-    adopted.pairs.extend(own.pairs);
-    adopted.registry.extend(own.registry);
-    adopted.notices.extend(own.notices);
-    Ok(adopted)
+    let mut normalized = adopt(ClientSettingOrigin::Shared, shared_settings)?;
+    let keyword_settings = adopt(ClientSettingOrigin::Own, keyword_settings)?;
+    normalized.pairs.extend(keyword_settings.pairs);
+    normalized.registry.extend(keyword_settings.registry);
+    normalized.notices.extend(keyword_settings.notices);
+    Ok(normalized)
 }
 
 /// Converts one Python setting, and appends the resulting config pairs.
-fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>) -> PyResult<()> {
+fn append_setting(
+    pairs: &mut Vec<(String, String)>,
+    name: &Bound<'_, PyAny>,
+    value: &Bound<'_, PyAny>,
+) -> PyResult<()> {
     let name = name.cast::<PyString>().map_err(|_| PyTypeError::new_err("config keys must be str"))?;
     let name = name.to_str()?.replace('_', ".");
 

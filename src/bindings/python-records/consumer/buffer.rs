@@ -162,7 +162,7 @@ impl Buffer {
     }
 
     /// Returns whether there are in-progress messages that have not been marked as either finished or unfinished.
-    pub(crate) fn is_undecided(&self) -> bool {
+    pub(crate) fn is_completion_unknown(&self) -> bool {
         self.has_in_progress() && !self.is_unfinished
     }
 

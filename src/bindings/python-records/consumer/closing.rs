@@ -176,14 +176,14 @@ impl Close for Inner {
 
             self.stop_reading();
             self.is_closed.store(true, Ordering::Release);
-            let claim = tokio::time::timeout(close.remaining(), self.lock_with_priority());
-            let Ok(mut reader) = close.wait(claim, || "another call on this consumer to return".to_owned()).await
+            let reader_lock = tokio::time::timeout(close.remaining(), self.lock_with_priority());
+            let Ok(mut reader) = close.wait(reader_lock, || "another call on this consumer to return".to_owned()).await
             else {
                 return;
             };
 
-            // Only `begin_close` determines whether the last messages were finished, and a dropped consumer skips it.
-            let is_completion_unknown = self.buffer.lock().is_undecided();
+            // `begin_close` determines whether the last messages were finished, but a dropped consumer skips it.
+            let is_completion_unknown = self.buffer.lock().is_completion_unknown();
             if is_completion_unknown
                 && let Some(group) = &reader.config().group_id
                 && reader.config().auto_commit.is_some()

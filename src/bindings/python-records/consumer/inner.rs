@@ -107,7 +107,7 @@ pub(crate) struct EndOffset {
 /// Why [`Inner::advance`] returned.
 pub(crate) enum Advanced {
     /// There may be messages or rebalances, or the timeout expired.
-    Look,
+    Recheck,
     /// All messages that existed when the iteration began have been returned.
     AtEnd,
 }
@@ -236,7 +236,7 @@ impl Inner {
             let events = reader.poll_events()?;
             self.add_events(&mut reader, events);
         }
-        Ok(Advanced::Look)
+        Ok(Advanced::Recheck)
     }
 
     fn add_events(&self, reader: &mut Reader, events: Vec<RebalanceEvent>) {
@@ -257,7 +257,7 @@ impl Inner {
     /// Waits for a message, a rebalance or the timeout. With `to_end`, first checks whether the iteration has reached
     /// the end, and waits only briefly so that the caller checks again. Dropping the future releases the reader and
     /// loses no messages.
-    /// `Advanced::Look` tells the caller to check the buffer and the consumer's state again.
+    /// `Advanced::Recheck` tells the caller to check the buffer and the consumer's state again.
     pub(super) async fn advance(
         self: Arc<Self>,
         max_records: Option<usize>,
@@ -271,7 +271,7 @@ impl Inner {
             let mut reader = if self.is_shared() { self.reader.lock().await } else { self.lock_for_request().await? };
 
             if self.is_closing.load(Ordering::Acquire) {
-                return Ok(Advanced::Look);
+                return Ok(Advanced::Recheck);
             }
             // Another call is waiting for the reader, and takes priority over fetching.
             if self.reader_claims.load(Ordering::Acquire) > 0 {
@@ -293,12 +293,12 @@ impl Inner {
                 }
                 let timeout = if to_end { remaining.min(END_CHECK_INTERVAL) } else { remaining };
                 self.fetch(&mut reader, max_records, timeout).await?;
-                Ok(Advanced::Look)
+                Ok(Advanced::Recheck)
             };
 
             tokio::select! {
                 done = work => return done,
-                () = closing => return Ok(Advanced::Look),
+                () = closing => return Ok(Advanced::Recheck),
                 () = self.reader_wanted.notified(), if self.is_shared() => {}
             }
         }
@@ -317,7 +317,7 @@ impl Inner {
 
         let partitions = reader.assignment();
         // A partition's end offset is looked up only once, so that later writes do not extend the iteration.
-        let unlisted: HashMap<_, _> = {
+        let end_queries: HashMap<_, _> = {
             let ends = self.end_offsets.lock();
             partitions
                 .iter()
@@ -325,8 +325,8 @@ impl Inner {
                 .map(|name| (name.clone(), LATEST))
                 .collect()
         };
-        if !unlisted.is_empty() {
-            let found = reader.list_offsets(&unlisted).await?;
+        if !end_queries.is_empty() {
+            let found = reader.list_offsets(&end_queries).await?;
             let metadata = reader.network().view();
             let mut ends = self.end_offsets.lock();
             for (name, listed) in found {
@@ -366,7 +366,7 @@ impl Inner {
             return;
         }
         let topics: BTreeSet<_> = ends.by_partition.keys().map(|name| &name.topic).collect();
-        let written: BTreeSet<_> =
+        let nonempty_topics: BTreeSet<_> =
             ends.by_partition.iter().filter(|(_, end)| end.offset > 0).map(|(name, _)| &name.topic).collect();
         let mut skipped = reader.skipped_partitions();
         skipped.retain(|name| ends.by_partition.get(name).is_some_and(|end| end.offset > 0));
@@ -375,7 +375,7 @@ impl Inner {
         for topic in topics {
             let cause = if skipped.iter().any(|name| name.topic == *topic) {
                 "a consumer starts at the end by default: pass start=\"earliest\" to read the existing records"
-            } else if reader.config().allow_auto_create && !written.contains(topic) {
+            } else if reader.config().allow_auto_create && !nonempty_topics.contains(topic) {
                 "the assigned partitions are empty: check the topic's name. A consumer creates a missing topic unless \
                  you pass allow_auto_create_topics=False"
             } else {
@@ -482,7 +482,7 @@ impl Inner {
         advancing: impl Future<Output = client::Result<Advanced>> + Send + 'static,
     ) -> PyResult<Advanced> {
         let advanced = runtime::handlers::wait_or_yield(py, Box::pin(advancing))?;
-        advanced.unwrap_or(Ok(Advanced::Look)).map_err(errors::client)
+        advanced.unwrap_or(Ok(Advanced::Recheck)).map_err(errors::client)
     }
 
     /// Takes up to `max_messages` messages from the buffer.

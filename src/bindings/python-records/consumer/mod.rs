@@ -164,7 +164,7 @@ pub struct ConsumerSpec<'a, 'py> {
 }
 
 impl ConsumerSpec<'_, '_> {
-    fn make(self, py: Python<'_>, source: &Arc<ClusterSource>, shared: bool) -> PyResult<Shared> {
+    fn make(self, py: Python<'_>, source: &Arc<ClusterSource>, is_multi_task: bool) -> PyResult<Shared> {
         let overrides: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
         let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &overrides)?;
         let mut reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
@@ -184,7 +184,7 @@ impl ConsumerSpec<'_, '_> {
             is_closed: AtomicBool::new(false),
             close_started: Notify::new(),
             source: source.clone(),
-            is_multi_task: shared,
+            is_multi_task,
             reader_wanted: Notify::new(),
             reader_claims: AtomicUsize::new(0),
             unresolved_topics: Mutex::default(),

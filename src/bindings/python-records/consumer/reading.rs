@@ -132,7 +132,8 @@ pub(super) fn poll_coroutine(
         }
 
         waited = true;
-        let started = running.insert(RunningFuture::start(py, inner.clone().advance(max_records, remaining, false))?);
+        let to_end = false;
+        let started = running.insert(RunningFuture::start(py, inner.clone().advance(max_records, remaining, to_end))?);
         Ok(CoroutineStep::Await(started.awaited(py)))
     }))
 }

@@ -57,11 +57,11 @@ impl Current {
         let before = turn.job.replace(job.clone_ref(py));
         drop(turn);
         drop(before);
-        self.trace(py, Some(job));
+        self.switch_span(py, Some(job));
     }
 
     /// Ends the previous message's span, and starts one for `job`.
-    fn trace(&self, py: Python<'_>, job: Option<&Py<QueueMessage>>) {
+    fn switch_span(&self, py: Python<'_>, job: Option<&Py<QueueMessage>>) {
         let span = self.0.lock().span.as_ref().map(|span| span.clone_ref(py));
         if let Some(Err(error)) = span.map(|span| span.call_method1(py, "switch", (job,))) {
             handle_drop_error(py, error);
@@ -71,7 +71,7 @@ impl Current {
     /// Ends the current message's span from a destructor, which may run while an exception is pending.
     fn end_span(&self, py: Python<'_>) {
         let pending = PyErr::take(py);
-        self.trace(py, None);
+        self.switch_span(py, None);
         pending.into_iter().for_each(|error| error.restore(py));
     }
 
@@ -80,8 +80,7 @@ impl Current {
     /// # Errors
     /// Fails in explicit mode if the previous message was not acknowledged.
     pub(super) fn begin_iteration(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
-        // End the previous message's tracing span.
-        self.trace(py, None);
+        self.switch_span(py, None);
         match (self.take_undecided(), queue.is_explicit) {
             (None, true) => Ok(()),
             (Some(job), true) => {
@@ -96,7 +95,7 @@ impl Current {
             (job, false) => {
                 job.map_or(Ok(()), |job| accept(job.bind(py)))?;
                 // The watcher later determines whether the loop was left normally or by an exception.
-                self.watch(py)
+                self.ensure_watcher(py)
             }
         }
     }
@@ -112,7 +111,7 @@ impl Current {
 
     /// Creates a watcher for the code that is requesting a message, unless the same call site requested the previous
     /// message.
-    fn watch(&self, py: Python<'_>) -> PyResult<()> {
+    fn ensure_watcher(&self, py: Python<'_>) -> PyResult<()> {
         let caller = caller(py).ok();
         let state = self.0.lock();
         if state.watcher.is_some() && state.caller == caller {
@@ -132,7 +131,7 @@ impl Current {
     /// Settles the last message when the loop exits. Python drops a loop's iterator with the exception pending if the
     /// body raised, and with no exception after `break` or `return`. However, a generator hides the exception, and a
     /// reference from a variable or traceback delays the drop.
-    fn end(&self) {
+    fn settle_last_message(&self) {
         // Do not rely on the message being dropped: a traceback may keep it alive for a long time.
         let Some(job) = self.take_undecided() else { return };
         // In a forked child the queue does not exist. At exit it is closed, and the watcher's module may be gone.
@@ -162,17 +161,17 @@ impl Current {
     /// Settles the last message of a loop that was dropped with no exception pending. Accepts the message only if the
     /// loop body is known to have finished, and otherwise arranges its release.
     fn end_without_error(&self, job: &Bound<'_, QueueMessage>) -> PyResult<()> {
-        let held = &job.get().0;
-        let Some(watcher) = self.watcher(job.py()) else { return held.defer_release() };
-        let has_left = self.0.lock().has_exited_loop;
-        if has_left || watcher.call_method1("has_finished", (job,))?.is_truthy()? {
+        let acquired = &job.get().0;
+        let Some(watcher) = self.watcher(job.py()) else { return acquired.defer_release() };
+        let has_exited_loop = self.0.lock().has_exited_loop;
+        if has_exited_loop || watcher.call_method1("has_finished", (job,))?.is_truthy()? {
             return accept(job);
         }
-        held.defer_release()?;
+        acquired.defer_release()?;
         // A call in progress may return the message to its caller. Otherwise release it soon, because a traceback could
         // keep it alive and locked.
         if !watcher.call_method0("is_in_call")?.is_truthy()? {
-            held.release_soon()?;
+            acquired.release_soon()?;
         }
         names::loops::warn.call(job.py(), (job,)).map(drop)
     }
@@ -230,7 +229,7 @@ struct Loop(Current);
 
 impl Drop for Loop {
     fn drop(&mut self) {
-        self.0.end();
+        self.0.settle_last_message();
     }
 }
 
@@ -255,7 +254,9 @@ impl LoopEntry {
 impl Drop for LoopEntry {
     fn drop(&mut self) {
         if self.is_shared {
-            Python::try_attach(|py| if has_raised(py) { self.current().end() } else { self.current().leave(py) });
+            Python::try_attach(|py| {
+                if has_raised(py) { self.current().settle_last_message() } else { self.current().leave(py) }
+            });
             Python::try_attach(|py| self.current().end_span(py));
         }
     }

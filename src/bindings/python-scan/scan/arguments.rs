@@ -92,7 +92,7 @@ pub(crate) fn resolve_scan<'py>(
     let request = decoding.into_request(py, origin, &given)?;
 
     // If `start` is another scan, reuse its offsets instead of resolving new ones.
-    let Resumed { scan, past_end_warnings: start_warnings, min_positions: position_floors } = match &bounds.base {
+    let Resumed { scan, past_end_warnings, min_positions } = match &bounds.base {
         Some(base) => Resumed {
             scan: base.read_with(options).map_err(errors::scan)?,
             past_end_warnings: Vec::new(),
@@ -104,7 +104,7 @@ pub(crate) fn resolve_scan<'py>(
     let ResolvedColumns { scan, lacks_fields, columns, warnings } = resolve_columns(py, request, scan)?;
 
     bounds.check(py, origin, &scan, &given)?;
-    source::warn(py, &[start_warnings, warnings].concat())?;
+    source::warn(py, &[past_end_warnings, warnings].concat())?;
     source::warn(py, &parse_dates::warnings(&scan, bounds.base.is_some()))?;
     if scan.may_lack_rows() {
         let message = format!(
@@ -121,7 +121,7 @@ pub(crate) fn resolve_scan<'py>(
         is_auto_binary: given.binary == "auto",
         lacks_fields,
         columns,
-        min_positions: position_floors,
+        min_positions,
         start_group,
         member_offsets,
     })

@@ -32,12 +32,14 @@ impl<'py> DecodingArguments<'py> {
         let default_value_format = if selects_field(columns.as_deref()) { "auto" } else { "binary" };
 
         let key = ReadFormat::parse_key("key_format", name_or(given.key, "binary")?).map_err(errors::scan)?;
-        let key_schema = SchemaArgument::parse(py, given.key, given.key_schema, true)?;
+        let is_key = true;
+        let key_schema = SchemaArgument::parse(py, given.key, given.key_schema, is_key)?;
         let key = if key_schema.plain.is_some() { ReadFormat::Plain } else { key };
 
         let value = ReadFormat::parse_value("value_format", name_or(given.value, default_value_format)?)
             .map_err(errors::scan)?;
-        let value_schema = SchemaArgument::parse(py, given.value, given.schema, false)?;
+        let is_key = false;
+        let value_schema = SchemaArgument::parse(py, given.value, given.schema, is_key)?;
         let value = if value_schema.plain.is_some() { ReadFormat::Plain } else { value };
 
         Ok(DecodingArguments { key, key_schema, value, value_schema, columns })

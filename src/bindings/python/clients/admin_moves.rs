@@ -63,11 +63,14 @@ impl MoveArguments {
         F: Future<Output = PyResult<BalanceReport>> + Send + 'static,
     {
         let moves = Box::pin(moves(self.options.clone()));
-        Call::raw(self.watch(moves), |py, report| plan(py, &report?))
+        Call::raw(self.await_with_progress(moves), |py, report| plan(py, &report?))
     }
 
     /// Awaits the moves, and passes each progress update to the callback. Fails when the timeout expires.
-    async fn watch(self, mut moves: impl Future<Output = PyResult<BalanceReport>> + Unpin) -> PyResult<BalanceReport> {
+    async fn await_with_progress(
+        self,
+        mut moves: impl Future<Output = PyResult<BalanceReport>> + Unpin,
+    ) -> PyResult<BalanceReport> {
         let mut changes = self.options.progress.subscribe();
         let mut timeout_timer = Box::pin(tokio::time::sleep(self.timeout.unwrap_or_default()));
         loop {

@@ -13,7 +13,7 @@ use strandline_python_runtime::types::{PartitionArgument, PartitionsArgument};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::all;
-use crate::clients::topic::PATIENCE;
+use crate::clients::topic::LOOKUP_TIMEOUT;
 
 impl AdminState {
     fn listed(
@@ -81,7 +81,7 @@ faces! {
             let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
             let admin = self.source()?.owned_admin()?;
             let counting = async move {
-                let counts = admin.count_records_without_deadline(&ranges, PATIENCE).await;
+                let counts = admin.count_records_without_deadline(&ranges, LOOKUP_TIMEOUT).await;
                 Ok(ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect::<HashMap<_, _>>())
             };
             Ok(Call::new(counting, |py, counts| {
@@ -137,7 +137,8 @@ faces! {
             ranges: HashMap<PartitionArgument, (Offset, Offset)>,
         ) -> PyResult<Bound<'py, PyAny>> {
             let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
-            let counts = strandline_python_runtime::wait(py, self.0.source()?.admin()?.estimate_records(&ranges, PATIENCE))?;
+            let admin = self.0.source()?.admin()?;
+            let counts = strandline_python_runtime::wait(py, admin.estimate_records(&ranges, LOOKUP_TIMEOUT))?;
             let counts: HashMap<_, _> = ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect();
             let pairs = types::by_partition(py, &counts, |count| {
                 Ok((count.records, count.is_exact).into_pyobject(py)?.into_any())

@@ -54,19 +54,19 @@ pub(crate) fn diff<'py>(
     let their_admin = other_source.owned_admin()?;
 
     let mut work = runtime::apart(move || {
-        let shared = |partition: &TopicPartition, leaders| match &brokers {
+        let shared_offsets = |partition: &TopicPartition, leaders| match &brokers {
             (Some(ours), Some(theirs)) => ours.local().shared_offsets(theirs.local(), partition, leaders),
             _ => Vec::new(),
         };
-        let found = strandline_snapshot::diff(&our_admin, &their_admin, &options, &shared)?;
-        let first: Vec<Vec<String>> = found.iter().take(MAX_PRINTED_ROWS).map(texts).collect();
-        Ok::<_, DiffError>((diff_table(&found)?, first))
+        let found = strandline_snapshot::diff(&our_admin, &their_admin, &options, &shared_offsets)?;
+        let printed_rows: Vec<Vec<String>> = found.iter().take(MAX_PRINTED_ROWS).map(texts).collect();
+        Ok::<_, DiffError>((diff_table(&found)?, printed_rows))
     })?;
 
-    let (table, first) = runtime::join(py, &mut work)?.map_err(|error| match error {
+    let (table, printed_rows) = runtime::join(py, &mut work)?.map_err(|error| match error {
         DiffError::Client(error) => errors::client(error),
         DiffError::Scan(error) => errors::scan(error),
         DiffError::Arrow(error) => pyo3::exceptions::PyValueError::new_err(error.to_string()),
     })?;
-    names::differences::Differences.call(py, (NativeBatch::new(table), first))
+    names::differences::Differences.call(py, (NativeBatch::new(table), printed_rows))
 }

@@ -29,7 +29,7 @@ use strandline_python_source::{ClusterSource, PickleReduction, reduce_via_client
 use crate::clients::{client, described};
 
 /// The timeout for a topic's `repr`, and for counting records before falling back to an estimate.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle for reading and inspecting a topic.
 ///
@@ -104,12 +104,12 @@ async fn log_ranges(admin: &Client, view: &CachedTopicMetadata) -> Result<Vec<(T
 }
 
 async fn record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64> {
-    Ok(admin.count_records_without_deadline(&log_ranges(admin, view).await?, PATIENCE).await.into_iter().sum())
+    Ok(admin.count_records_without_deadline(&log_ranges(admin, view).await?, LOOKUP_TIMEOUT).await.into_iter().sum())
 }
 
 /// Formats the record count in time for a repr, and labels an estimate.
 async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<String> {
-    let counts = admin.estimate_records(&log_ranges(admin, view).await?, PATIENCE / 2).await;
+    let counts = admin.estimate_records(&log_ranges(admin, view).await?, LOOKUP_TIMEOUT / 2).await;
     let total = grouped(counts.iter().map(|count| count.records).sum());
     Ok(if counts.iter().all(|count| count.is_exact) { total } else { format!("about {total}") })
 }
@@ -161,7 +161,7 @@ impl Topic {
 /// Returns the summary in a topic's `repr`.
 async fn summary(admin: &Client, name: &str) -> Result<String> {
     // The size is optional, so its lookup must not use up the time limit of the whole summary.
-    let deadline = tokio::time::Instant::now() + PATIENCE * 9 / 10;
+    let deadline = tokio::time::Instant::now() + LOOKUP_TIMEOUT * 9 / 10;
     let view = match single_result(admin.describe_topics(&[name.to_owned()]).await) {
         Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Ok("not there".to_owned()),
         view => view?,
@@ -169,10 +169,11 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
 
     let count = view.partitions.len();
     let replicas = view.partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(0);
-    let behind = view.partitions.iter().filter(|partition| partition.isr.len() < partition.replicas.len()).count();
-    let state = match behind {
+    let under_replicated =
+        view.partitions.iter().filter(|partition| partition.isr.len() < partition.replicas.len()).count();
+    let state = match under_replicated {
         0 => "in sync".to_owned(),
-        behind => format!("{behind} of them not in sync"),
+        under_replicated => format!("{under_replicated} of them not in sync"),
     };
     let plural = if count == 1 { "" } else { "s" };
 
@@ -685,10 +686,10 @@ impl Topic {
         let (source, name) = self.parts()?;
         let summary = match source.admin() {
             Err(_) => "its cluster is closed".to_owned(),
-            Ok(admin) => match runtime::wait_for(py, summary(admin, name), Some(PATIENCE))? {
+            Ok(admin) => match runtime::wait_for(py, summary(admin, name), Some(LOOKUP_TIMEOUT))? {
                 Some(Ok(summary)) => summary,
                 Some(Err(error)) => error.to_string(),
-                None => format!("no answer within {} s", PATIENCE.as_secs()),
+                None => format!("no answer within {} s", LOOKUP_TIMEOUT.as_secs()),
             },
         };
         Ok(format!("Topic '{name}': {summary}"))

@@ -31,14 +31,17 @@ fn rows<'py>(py: Python<'py>, requests: &[RequestLogEntry]) -> PyResult<Bound<'p
         let number = request.number;
         let time = request.time;
         let connection = request.connection;
-        let head =
+        let request_fields =
             (number, time, request.client_id.as_str(), connection, api, request.version, group_id, transactional_id);
 
         for part in if request.parts.is_empty() { &no_partition[..] } else { &request.parts[..] } {
             let error = part.error.or(request.error).map(|code| ErrorCode::from_code(code).name());
             let topic = part.topic.as_deref();
             let fault = request.fault.as_deref();
-            rows.append((head, (topic, part.partition, part.offset, part.records, error, fault, request.is_done)))?;
+            rows.append((
+                request_fields,
+                (topic, part.partition, part.offset, part.records, error, fault, request.is_done),
+            ))?;
         }
     }
     Ok(rows)

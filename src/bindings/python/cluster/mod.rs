@@ -249,13 +249,13 @@ impl Cluster {
         let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
         let users = users.into_iter().flatten().map(|(user, password)| (user, Secret::new(password)));
         let protocols = protocols.iter().flatten().map(|name| access::protocol_named(name, SecurityProtocol::ALL));
-        let protection = ClusterSecurity {
+        let security = ClusterSecurity {
             has_tls: tls,
             users: users.collect(),
             protocols: protocols.collect::<PyResult<_>>()?,
             has_client_certificates: client_certificates,
         };
-        let access = ClusterAccess::configure_security(&mut settings, host, protection).map_err(errors::invalid)?;
+        let access = ClusterAccess::configure_security(&mut settings, host, security).map_err(errors::invalid)?;
         startup::set_listeners(&mut settings, &access, listen, schema_registry, iceberg);
 
         let configs = paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;

@@ -94,13 +94,13 @@ impl RequestFault {
         check_times(times)?;
 
         let local = brokers.local().clone();
-        let limits = describe_filters(topic.as_deref(), client_id.as_deref());
+        let filters = describe_filters(topic.as_deref(), client_id.as_deref());
         let requests = RefusedRequests { api, code, times, topic, client_id };
         let fault =
             runtime::wait(py, async move { local.reject_requests(id, requests).await })?.map_err(errors::local)?;
         brokers.request_faults.lock().push((id, fault));
 
-        let description = format!("broker {id} refuses {api}{limits} with {}", code.name());
+        let description = format!("broker {id} refuses {api}{filters} with {}", code.name());
         Ok(RequestFault {
             inner: ProcessLocal::new("fault", FaultRef { brokers: brokers.clone(), broker_id: id, fault_id: fault }),
             description,
@@ -119,7 +119,7 @@ impl RequestFault {
         check_times(times)?;
 
         let local = brokers.local().clone();
-        let limits = describe_filters(topic.as_deref(), client_id.as_deref());
+        let filters = describe_filters(topic.as_deref(), client_id.as_deref());
         let requests = InterruptedRequests { api, interruption, times, topic, client_id, selection };
         let fault =
             runtime::wait(py, async move { local.interrupt_requests(id, requests).await })?.map_err(errors::local)?;
@@ -131,7 +131,7 @@ impl RequestFault {
             TransportFault::HoldResponse => "holds the responses to",
             TransportFault::LoseResponse => "loses the responses to",
         };
-        let description = format!("broker {id} {action} {api}{limits}");
+        let description = format!("broker {id} {action} {api}{filters}");
         Ok(RequestFault {
             inner: ProcessLocal::new("fault", FaultRef { brokers: brokers.clone(), broker_id: id, fault_id: fault }),
             description,

@@ -49,9 +49,9 @@ pub(super) fn set_listeners(
     iceberg: bool,
 ) {
     let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
-    let further: String =
+    let other_listeners: String =
         access.additional_protocols.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
-    settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
+    settings.set("listeners", &format!("{}://{listen}{other_listeners}", access.protocol));
 
     if schema_registry {
         settings.set("schema.registry.listener", &format!("{}://{host}:0", access.protocol));
