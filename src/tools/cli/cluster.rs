@@ -374,9 +374,9 @@ impl Status {
         let summary = if counts.is_empty() { "all in sync".to_owned() } else { counts.join(", ") };
         writeln!(output, "\n{partitions} of {topics}: {summary}")?;
 
-        let troubles = self.problem_rows();
-        if !troubles.is_empty() {
-            write_table(output, &partition_columns, troubles)?;
+        let unhealthy_rows = self.problem_rows();
+        if !unhealthy_rows.is_empty() {
+            write_table(output, &partition_columns, unhealthy_rows)?;
         }
         Ok(())
     }
@@ -433,7 +433,7 @@ impl Status {
             }
         }
 
-        for ((topic, troubles), partitions) in internal.into_iter().filter(|((_, troubles), _)| !troubles.is_empty()) {
+        for ((topic, labels), partitions) in internal.into_iter().filter(|((_, labels), _)| !labels.is_empty()) {
             match partitions[..] {
                 [only] => rows.extend(problem_row(only)),
                 _ => {
@@ -446,7 +446,7 @@ impl Status {
                         Value::Null,
                         Value::Null,
                         json!(min_isr),
-                        json!(troubles),
+                        json!(labels),
                     ]);
                 }
             }

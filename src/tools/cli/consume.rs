@@ -111,16 +111,16 @@ enum Start {
 
 /// The value of `-o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Where {
+enum OffsetArgument {
     From(Start),
     /// Read only records before the first one at or after this time.
     Until(Timestamp),
 }
 
-impl Where {
+impl OffsetArgument {
     /// Parses a value of `-o` in kcat's syntax: `s@` is a start time, `e@` an end time, and `-N` counts back from the
     /// end.
-    fn parse(text: &str) -> Result<Where, String> {
+    fn parse(text: &str) -> Result<OffsetArgument, String> {
         let parse_time = |text: &str| datetime::parse(text).filter(|timestamp| *timestamp >= 0);
         let invalid = || {
             format!(
@@ -130,14 +130,14 @@ impl Where {
         };
 
         Ok(match text {
-            "beginning" | "earliest" => Where::From(Start::Beginning),
-            "end" | "latest" => Where::From(Start::End),
-            "stored" => Where::From(Start::Stored),
+            "beginning" | "earliest" => OffsetArgument::From(Start::Beginning),
+            "end" | "latest" => OffsetArgument::From(Start::End),
+            "stored" => OffsetArgument::From(Start::Stored),
             _ => match (text.strip_prefix("s@"), text.strip_prefix("e@"), text.parse::<i64>()) {
-                (Some(since), ..) => Where::From(Start::Since(parse_time(since).ok_or_else(invalid)?)),
-                (_, Some(until), _) => Where::Until(parse_time(until).ok_or_else(invalid)?),
-                (.., Ok(offset)) if text.starts_with('-') => Where::From(Start::Back(offset.saturating_neg())),
-                (.., Ok(offset)) => Where::From(Start::At(offset)),
+                (Some(since), ..) => OffsetArgument::From(Start::Since(parse_time(since).ok_or_else(invalid)?)),
+                (_, Some(until), _) => OffsetArgument::Until(parse_time(until).ok_or_else(invalid)?),
+                (.., Ok(offset)) if text.starts_with('-') => OffsetArgument::From(Start::Back(offset.saturating_neg())),
+                (.., Ok(offset)) => OffsetArgument::From(Start::At(offset)),
                 (.., Err(_)) => return Err(invalid()),
             },
         })
@@ -158,9 +158,9 @@ impl Consume {
         let mut start = self.from_beginning.then_some(Start::Beginning);
         let mut until = None;
         for text in &self.offsets {
-            match Where::parse(text)? {
-                Where::From(from) => start = Some(from),
-                Where::Until(timestamp) => until = Some(timestamp),
+            match OffsetArgument::parse(text)? {
+                OffsetArgument::From(from) => start = Some(from),
+                OffsetArgument::Until(timestamp) => until = Some(timestamp),
             }
         }
 
@@ -368,8 +368,8 @@ impl Reading<'_> {
         partitions: &[TopicPartition],
         start: Start,
     ) -> Result<Vec<(TopicPartition, Offset)>, Failure> {
-        let first = self.list_offsets(partitions, EARLIEST).await?;
-        let last = self.list_offsets(partitions, LATEST).await?;
+        let earliest = self.list_offsets(partitions, EARLIEST).await?;
+        let latest = self.list_offsets(partitions, LATEST).await?;
         let since = match start {
             Start::Since(timestamp) => self.list_offsets(partitions, timestamp).await?,
             _ => HashMap::new(),
@@ -379,17 +379,17 @@ impl Reading<'_> {
             // ListOffsets returns -1 if it finds no offset, for example for a time after the last record.
             let offset_in =
                 |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
-            let first = offset_in(&first).unwrap_or(0);
-            let last = offset_in(&last).unwrap_or(0);
+            let earliest = offset_in(&earliest).unwrap_or(0);
+            let latest = offset_in(&latest).unwrap_or(0);
             let offset = match start {
-                Start::Beginning | Start::Stored => first,
-                Start::End => last,
-                Start::Back(count) => last.saturating_sub(count).max(first),
-                Start::Since(_) => offset_in(&since).unwrap_or(last),
+                Start::Beginning | Start::Stored => earliest,
+                Start::End => latest,
+                Start::Back(count) => latest.saturating_sub(count).max(earliest),
+                Start::Since(_) => offset_in(&since).unwrap_or(latest),
                 Start::At(offset) => {
-                    let nearest = offset.clamp(first, last);
+                    let nearest = offset.clamp(earliest, latest);
                     if nearest != offset && !self.is_quiet {
-                        eprintln!("strandline: {partition} has offsets {first} to {last}: beginning at {nearest}");
+                        eprintln!("strandline: {partition} has offsets {earliest} to {latest}: beginning at {nearest}");
                     }
                     nearest
                 }
@@ -454,19 +454,19 @@ mod tests {
     #[test]
     fn offset_option_accepts_kcat_syntax() {
         for (text, meant) in [
-            ("beginning", Where::From(Start::Beginning)),
-            ("latest", Where::From(Start::End)),
-            ("stored", Where::From(Start::Stored)),
-            ("42", Where::From(Start::At(42))),
-            ("-10", Where::From(Start::Back(10))),
-            ("s@1357017300000", Where::From(Start::Since(1_357_017_300_000))),
-            ("s@2013-01-01T05:15:00Z", Where::From(Start::Since(1_357_017_300_000))),
-            ("e@2013-01-01", Where::Until(1_356_998_400_000)),
+            ("beginning", OffsetArgument::From(Start::Beginning)),
+            ("latest", OffsetArgument::From(Start::End)),
+            ("stored", OffsetArgument::From(Start::Stored)),
+            ("42", OffsetArgument::From(Start::At(42))),
+            ("-10", OffsetArgument::From(Start::Back(10))),
+            ("s@1357017300000", OffsetArgument::From(Start::Since(1_357_017_300_000))),
+            ("s@2013-01-01T05:15:00Z", OffsetArgument::From(Start::Since(1_357_017_300_000))),
+            ("e@2013-01-01", OffsetArgument::Until(1_356_998_400_000)),
         ] {
-            assert_eq!(Where::parse(text), Ok(meant), "{text}");
+            assert_eq!(OffsetArgument::parse(text), Ok(meant), "{text}");
         }
         for text in ["", "middle", "s@", "s@yesterday", "e@-5", "1.5"] {
-            assert!(Where::parse(text).unwrap_err().contains("it must be beginning"), "{text}");
+            assert!(OffsetArgument::parse(text).unwrap_err().contains("it must be beginning"), "{text}");
         }
     }
 }

@@ -53,7 +53,7 @@ pub(super) struct DumpLog {
 
 /// How much of a file to print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Depth {
+struct DumpOptions {
     /// Whether to read individual records.
     shows_records: bool,
     /// Whether to print each record's offset, timestamp and sizes.
@@ -115,7 +115,7 @@ impl Kind {
 
 impl DumpLog {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let depth = Depth {
+        let options = DumpOptions {
             shows_records: self.deep_iteration || self.print_data_log || self.verify,
             shows_metadata: !self.skip_record_metadata,
             shows_data: self.print_data_log,
@@ -129,20 +129,20 @@ impl DumpLog {
             let Some(kind) = Kind::from_path(path) else {
                 eprintln!("strandline: {}: its name is not one of a file that this command can read", path.display());
                 // An unrecognized file fails a dump, but not `--verify`.
-                all_ok &= depth.verifies;
+                all_ok &= options.verifies;
                 continue;
             };
 
             let mut findings = Findings::default();
             if self.json {
                 writeln!(output, "{}", serde_json::json!({"kind": "file", "file": path.display().to_string()}))?;
-            } else if !depth.verifies {
+            } else if !options.verifies {
                 writeln!(output, "Dumping {}", path.display())?;
             }
 
-            let mut fields = Fields::new(&mut output, self.json, depth.verifies);
+            let mut fields = Fields::new(&mut output, self.json, options.verifies);
             let dumped = match kind {
-                Kind::Segment => segment::dump(path, depth, &mut fields, &mut findings),
+                Kind::Segment => segment::dump(path, options, &mut fields, &mut findings),
                 Kind::OffsetIndex => index::dump_offsets(path, &mut fields, &mut findings),
                 Kind::TimeIndex => index::dump_times(path, &mut fields, &mut findings),
                 Kind::TransactionIndex => checkpoints::dump_transactions(path, &mut fields, &mut findings),
@@ -158,7 +158,7 @@ impl DumpLog {
                 Err(other) => return Err(other),
             }
 
-            if depth.verifies {
+            if options.verifies {
                 let verdict = if findings.problems.is_empty() { "sound" } else { "DAMAGED" };
                 writeln!(output, "{}: {verdict}{}", path.display(), findings.summary)?;
             }

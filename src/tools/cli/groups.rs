@@ -320,8 +320,8 @@ impl Groups {
             Some(group) => admin.offsets_of(&group).await?.committed,
             None => admin.group_offsets(&reset.group, Some(&partitions)).await?,
         };
-        let first = list(admin, &partitions, EARLIEST).await?;
-        let last = list(admin, &partitions, LATEST).await?;
+        let earliest = list(admin, &partitions, EARLIEST).await?;
+        let latest = list(admin, &partitions, LATEST).await?;
         let at_time = match target {
             Target::Time(timestamp) => list(admin, &partitions, timestamp).await?,
             Target::At(_) => HashMap::new(),
@@ -333,16 +333,16 @@ impl Groups {
             // ListOffsets returns -1 if it finds no offset, for example for a time after the last record.
             let offset_in =
                 |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
-            let first = offset_in(&first).unwrap_or(0);
-            let last = offset_in(&last).unwrap_or(0);
+            let earliest = offset_in(&earliest).unwrap_or(0);
+            let latest = offset_in(&latest).unwrap_or(0);
             let new_offset = match target {
-                Target::Time(_) => offset_in(&at_time).unwrap_or(last),
-                Target::At(offset) => offset.clamp(first, last),
+                Target::Time(_) => offset_in(&at_time).unwrap_or(latest),
+                Target::At(offset) => offset.clamp(earliest, latest),
             };
             if let Target::At(offset) = target
                 && offset != new_offset
             {
-                eprintln!("strandline: {partition} has offsets {first} to {last}: {offset} becomes {new_offset}");
+                eprintln!("strandline: {partition} has offsets {earliest} to {latest}: {offset} becomes {new_offset}");
             }
 
             let current = committed.get(partition).map(|committed| committed.offset);

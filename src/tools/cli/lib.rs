@@ -153,7 +153,7 @@ enum Failure {
     /// The error messages are already printed.
     Reported,
     /// The reader of stdout has exited, as `head` does. This is not an error.
-    Unread,
+    StdoutClosed,
     /// The exit code of another program that was run.
     Code(i32),
 }
@@ -245,8 +245,7 @@ fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
     };
 
     match result {
-        // `Unread` means that the reader closed stdout, as `head` does, which is not an error.
-        Ok(()) | Err(Failure::Unread) => 0,
+        Ok(()) | Err(Failure::StdoutClosed) => 0,
         Err(Failure::Reported) => 1,
         Err(Failure::Code(code)) => code,
         Err(Failure::Message(message)) => {

@@ -220,11 +220,13 @@ impl Load {
     ) -> Result<(), Failure> {
         // Each step consumes its reader, so each reads the file from the start.
         if declared.is_some() {
-            self.check_rows(self.prepare_pairs(self.read_records(file, csv)?, true), &declared, status)?;
+            let is_json = true;
+            self.check_rows(self.prepare_pairs(self.read_records(file, csv)?, is_json), &declared, status)?;
         }
 
         let records = self.read_records(file, csv)?;
-        let oldest = self.oldest_timestamp(|| Ok(self.prepare_pairs(records, false)), status)?;
+        let is_json = false;
+        let oldest = self.oldest_timestamp(|| Ok(self.prepare_pairs(records, is_json)), status)?;
 
         let rows = self.prepare_pairs(self.read_records(file, csv)?, declared.is_some());
         self.send(rows, total, declared, oldest, status)

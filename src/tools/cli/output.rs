@@ -8,7 +8,7 @@ use super::Failure;
 /// The size of the buffer in bytes.
 const BUFFER: usize = 64 << 10;
 
-/// Buffered stdout. `write!` to it returns a [`Failure`], which is [`Failure::Unread`] if the reader has exited.
+/// Buffered stdout. `write!` to it returns a [`Failure`], which is [`Failure::StdoutClosed`] if the reader has exited.
 pub(super) struct Output {
     writer: BufWriter<Box<dyn Write>>,
 }
@@ -61,7 +61,7 @@ pub(super) fn counted(count: u64, singular: &str, plural: &str) -> String {
 
 fn unread(error: io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::BrokenPipe => Failure::Unread,
+        io::ErrorKind::BrokenPipe => Failure::StdoutClosed,
         _ => Failure::Message(format!("writing to stdout: {error}")),
     }
 }
@@ -113,7 +113,7 @@ pub(super) mod tests {
     fn a_closed_stdout_is_not_reported_as_an_error() {
         let mut output = Output::to(Closed(io::ErrorKind::BrokenPipe));
         writeln!(output, "a line").unwrap();
-        assert!(matches!(output.flush(), Err(Failure::Unread)));
+        assert!(matches!(output.flush(), Err(Failure::StdoutClosed)));
         let mut full = Output::to(Closed(io::ErrorKind::StorageFull));
         full.bytes(b"a line").unwrap();
         assert!(matches!(full.flush(), Err(Failure::Message(text)) if text.starts_with("writing to stdout")));

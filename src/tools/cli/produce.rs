@@ -235,7 +235,7 @@ impl RecordSender<'_> {
                 Some(Ok(Input::End)) => {
                     // A file's last record may lack a delimiter. The next file starts with fresh line state.
                     if !partial_record.is_empty() {
-                        self.record(&std::mem::take(&mut partial_record)).await?;
+                        self.send_record(&std::mem::take(&mut partial_record)).await?;
                     }
                     self.lines = self.lines.take().map(|_| Lines::default());
                 }
@@ -267,7 +267,7 @@ impl RecordSender<'_> {
         while let Some(delimiter) = self.delimiter
             && let Some(len) = find(&block[start..], delimiter)
         {
-            self.record(&block[start..start + len]).await?;
+            self.send_record(&block[start..start + len]).await?;
             start += len + delimiter.len();
         }
         partial_record.extend_from_slice(&block[start..]);
@@ -285,7 +285,7 @@ impl RecordSender<'_> {
     }
 
     /// Queues one input record: splits off its key, and encodes its JSON value if a schema is declared.
-    async fn record(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    async fn send_record(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let bytes = match &mut self.lines {
             None => bytes,
             Some(lines) => match lines.record(bytes) {

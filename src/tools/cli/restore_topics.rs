@@ -169,11 +169,11 @@ impl Restore {
         }
 
         let mut table = Table::new(&["topic", "partition", "start", "end", "newest", "bytes"]);
-        let mut restored = HashMap::new();
+        let mut end_queries = HashMap::new();
         let result = report_results(admin.create_topics(&topics).await?, |name, _| {
             notes.get(&name).into_iter().flatten().for_each(|note| eprintln!("strandline: {note}"));
             let indexes = stored_topics.get(&name).into_iter().flat_map(|topic| topic.partitions.keys());
-            restored.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));
+            end_queries.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));
             for (partition, state) in stored_topics.get(&name).into_iter().flat_map(|topic| &topic.partitions) {
                 let newest = state.segments.iter().map(|segment| segment.max_timestamp).max();
                 let newest = if json { json!(newest) } else { json!(newest.map(datetime::show)) };
@@ -184,7 +184,7 @@ impl Restore {
         });
 
         table.write_rows(output, json)?;
-        if !restored.is_empty() {
+        if !end_queries.is_empty() {
             eprintln!(
                 "strandline: the store has no later records, no group offsets, no ACLs and no schemas: if values \
                  have schema ids, first restore a snapshot of the _schemas topic, or new schemas will reuse those ids"
@@ -192,7 +192,7 @@ impl Restore {
         }
 
         // Wait for the leaders: each responds only after recording in the store that it uses the segments.
-        admin.list_offsets(&restored).await?;
+        admin.list_offsets(&end_queries).await?;
         result
     }
 

@@ -173,6 +173,7 @@ impl ScanTopic {
 
         // There are three sources: a data directory, the segments in an object store, or a running cluster.
         if let Some(opened) = opened {
+            // Without a cluster, the filter is `Ok`, so every expired time range gets a warning.
             let schemas = self.schemas(|form| scan_data_dir(&opened, form))?;
             return connect::run_blocking_command(|connector| {
                 self.write(
@@ -387,15 +388,15 @@ impl ScanTopic {
 
     /// Prints a warning for each reason that `scan` may not return every row from `start` to `end`.
     fn warn_of_missing_rows(scan: &TopicScan, start: &ScanBound, end: &ScanBound) {
-        let first = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
-        if matches!(*start, ScanBound::Offset(offset) if offset < first) && start != end {
-            eprintln!("strandline: rows are missing: records before offset {first} were deleted");
+        let log_start = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
+        if matches!(*start, ScanBound::Offset(offset) if offset < log_start) && start != end {
+            eprintln!("strandline: rows are missing: records before offset {log_start} were deleted");
         }
 
         if let ScanBound::Offset(end) = *end {
-            let last = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
-            if last < end {
-                eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {last}");
+            let log_end = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
+            if log_end < end {
+                eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {log_end}");
             }
         }
 

@@ -93,7 +93,8 @@ impl Tokens {
         match &self.action {
             Action::Create { renewers, owner, max_lifetime } => {
                 let token = admin.create_delegation_token(owner.as_ref(), renewers, *max_lifetime).await?;
-                self.show(&[token], true, output)
+                let has_hmac = true;
+                self.show(&[token], has_hmac, output)
             }
             Action::List { owners, hmac } => {
                 let owners = (!owners.is_empty()).then_some(owners.as_slice());

@@ -10,7 +10,7 @@ use super::ca::{CertificateAuthority, IssuedCertificate, subject_alt_names};
 use super::settings::BrokerSettings;
 
 /// The internal user that brokers and the cluster's own clients authenticate as.
-const OWN_USER: &str = "strandline";
+const INTERNAL_USER: &str = "strandline";
 /// The name of the controller listener in a multi-broker cluster.
 pub(super) const CONTROLLERS: &str = "CONTROLLER";
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
@@ -87,9 +87,9 @@ impl ClusterAccess {
     pub fn configure_security(
         settings: &mut BrokerSettings,
         host: &str,
-        protection: ClusterSecurity,
+        security: ClusterSecurity,
     ) -> Result<ClusterAccess, ClusterAccessError> {
-        let ClusterSecurity { has_tls, users, protocols, has_client_certificates } = protection;
+        let ClusterSecurity { has_tls, users, protocols, has_client_certificates } = security;
         let protocol = match (has_tls, users.is_empty()) {
             (false, true) => SecurityProtocol::Plaintext,
             (true, true) => SecurityProtocol::Ssl,
@@ -108,9 +108,9 @@ impl ClusterAccess {
         }
 
         if !users.is_empty() {
-            // The brokers authenticate to each other as `OWN_USER`, which must be the first user.
+            // The brokers authenticate to each other as `INTERNAL_USER`, which must be the first user.
             let broker_password = Secret::new(format!("{:032x}", rand::random::<u128>()));
-            access.users.push((OWN_USER.to_owned(), broker_password));
+            access.users.push((INTERNAL_USER.to_owned(), broker_password));
             access.users.extend(users);
         }
         for listener in all_protocols.iter().filter(|protocol| protocol.has_login()) {
@@ -144,7 +144,7 @@ impl ClusterAccess {
             return None;
         }
 
-        let user = user.unwrap_or(OWN_USER);
+        let user = user.unwrap_or(INTERNAL_USER);
         let found = self.client_certificates.iter().find(|certificate| certificate.user == user)?;
         Some((&found.certificate, &found.key))
     }
@@ -157,7 +157,7 @@ impl ClusterAccess {
         settings.set("listener.name.ssl.ssl.client.auth", "required");
         settings.set("ssl.principal.mapping.rules", "RULE:^CN=(.*)$/$1/,DEFAULT");
         // The brokers' own user needs a certificate even if there are no users. Otherwise it is the first of them.
-        for user in std::iter::once(OWN_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
+        for user in std::iter::once(INTERNAL_USER).chain(self.users.iter().skip(1).map(|(user, _)| user.as_str())) {
             let IssuedCertificate { certificate, key } = ca.issue_certificate(user, subject_alt_names(""), None)?;
             self.client_certificates.push(ClientCertificate {
                 user: user.to_owned(),
@@ -202,7 +202,7 @@ impl ClusterAccess {
         let configured = settings.get("super.users").unwrap_or_default();
         let mut super_users: Vec<String> =
             configured.split(';').filter(|user| !user.is_empty()).map(str::to_owned).collect();
-        super_users.push(format!("User:{OWN_USER}"));
+        super_users.push(format!("User:{INTERNAL_USER}"));
         settings.set("super.users", &super_users.join(";"));
         Ok(())
     }
@@ -257,7 +257,7 @@ impl ClusterAccess {
                 return Err(format!("users contains {user:?}: a name may contain only letters, digits and _ - . @"));
             }
             // The first user is the brokers' own, which `configure_security` added.
-            if index > 0 && user == OWN_USER {
+            if index > 0 && user == INTERNAL_USER {
                 return Err(format!("users contains {user:?}: that name is reserved for the brokers"));
             }
             if password.reveal().is_empty() {
@@ -367,7 +367,7 @@ mod tests {
 
     #[test]
     fn protect_rejects_invalid_users_and_escapes_passwords() {
-        for user in ["", "a b", "a=b", OWN_USER] {
+        for user in ["", "a b", "a=b", INTERNAL_USER] {
             assert!(protect(false, &[(user, "x")]).is_err(), "{user}");
         }
         assert!(protect(false, &[("a", "")]).is_err());

@@ -53,7 +53,7 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
         network,
         settings,
         disk: DiskFaults::default(),
-        stage: Stage::Begun,
+        stage: Stage::Unbound,
         unexpected_exit: None,
         target,
     };
@@ -75,9 +75,9 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     };
 
     let stopped = match child.stage {
-        Stage::Runs(running, _) if hand_over => running.stop().await,
-        Stage::Runs(running, _) => running.stop_with_all().await,
-        Stage::Begun | Stage::Bound(_) => Ok(()),
+        Stage::Running(running, _) if hand_over => running.stop().await,
+        Stage::Running(running, _) => running.stop_with_all().await,
+        Stage::Unbound | Stage::Bound(_) => Ok(()),
     };
     let stopped = stopped.map_err(StartError::Open);
     if let Some(id) = request {
@@ -118,7 +118,7 @@ fn read_commands(requests: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running
                         }
                     }
                 });
-                *target.cut.lock() = Some(snapshot);
+                *target.captured_snapshot.lock() = Some(snapshot);
                 let _ = unlock.map(|id| reply(id, FromChild::Did(BrokerReply::Done)));
             }
             // The broker has not started, or nothing is locked.
@@ -154,9 +154,9 @@ async fn wait_for_unexpected_exit(death: &mut Option<UnexpectedExit>) -> String 
 }
 
 enum Stage {
-    Begun,
+    Unbound,
     Bound(Box<BoundBroker>),
-    Runs(RunningBroker, CommandTarget),
+    Running(RunningBroker, CommandTarget),
 }
 
 struct Controlled {
@@ -190,7 +190,7 @@ impl Controlled {
             ToChild::Stop | ToChild::Lock | ToChild::Unlock => return Ok(()),
         };
 
-        // The parent must receive the error before it ends this process.
+        // Reply first, because returning an error ends this process.
         reply(request.id, result.as_ref().map_or_else(StartError::to_response, Clone::clone))?;
         result?;
         Ok(())
@@ -208,7 +208,7 @@ impl Controlled {
 
     /// Starts the bound broker, and returns its bootstrap servers.
     async fn start(&mut self, startup_info: StartupInfo) -> Result<String, StartError> {
-        let Stage::Bound(broker) = std::mem::replace(&mut self.stage, Stage::Begun) else {
+        let Stage::Bound(broker) = std::mem::replace(&mut self.stage, Stage::Unbound) else {
             return Err(StartError::Listeners("it has no open port, or is already running".to_owned()));
         };
 
@@ -222,15 +222,16 @@ impl Controlled {
 
         let network = self.network.clone();
         let disk = self.disk.clone();
-        let target = CommandTarget { broker: running.broker().clone(), network, disk, cut: Arc::default() };
+        let target =
+            CommandTarget { broker: running.broker().clone(), network, disk, captured_snapshot: Arc::default() };
         *self.target.lock() = Some(target.clone());
-        self.stage = Stage::Runs(running, target);
+        self.stage = Stage::Running(running, target);
         Ok(bootstrap)
     }
 
     /// Starts a command immediately. If it does not complete on the first poll, a background task sends the response.
     fn start_command(&self, id: u64, command: BrokerCommand) -> io::Result<()> {
-        let Stage::Runs(_, target) = &self.stage else {
+        let Stage::Running(_, target) = &self.stage else {
             return reply(id, StartError::Listeners("it is not running yet".to_owned()).to_response());
         };
 

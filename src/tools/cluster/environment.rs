@@ -109,9 +109,9 @@ impl BrokerSettings {
         let has_servers = listener::bootstrap_servers(&values).is_ok_and(|servers| !servers.is_empty())
             && listener::names_itself_alone(&values) == Ok(None);
         // A sole voter cannot know whether brokers will join it, but a controller-only node always needs some.
-        let has_others = has_voters || has_servers || !listener::has_role(&values, "broker");
+        let has_other_nodes = has_voters || has_servers || !listener::has_role(&values, "broker");
 
-        if self.cluster_id.is_none() && has_others && !has_started_before(&values, &*self.file_system) {
+        if self.cluster_id.is_none() && has_other_nodes && !has_started_before(&values, &*self.file_system) {
             self.cluster_id = Some(DEFAULT_CLUSTER_ID.to_owned());
         }
 

@@ -161,7 +161,8 @@ impl LocalCluster {
         let lineage = Lineage { origin: Some(&origin), is_fork: true, shares_segments: files.is_some(), as_of: None };
         let cluster_id = run_blocking(|| copy.begin_incarnation(&fs, &lineage, &values, now))?;
         if let Some(files) = &files {
-            copy.share_remote_segments(files, &cluster_id, true).await?;
+            let is_new = true;
+            copy.share_remote_segments(files, &cluster_id, is_new).await?;
         }
 
         let warehouse = self.members.first().settings.warehouse.as_deref();
@@ -235,9 +236,9 @@ impl LocalCluster {
         let deadline = self.clock.monotonic() + RETRY_TIMEOUT;
         loop {
             let parts = if self.is_apart() {
-                self.cut_subprocesses(root, selection).await
+                self.capture_in_subprocesses(root, selection).await
             } else {
-                self.cut_in_process(root, selection).await
+                self.capture_in_process(root, selection).await
             };
             let Some((parts, image)) = parts? else {
                 if self.live_members().is_empty() || self.clock.monotonic() >= deadline {
@@ -261,7 +262,7 @@ impl LocalCluster {
 
     /// Has all running brokers write the partitions they lead, as of a single point in time. Returns those partitions
     /// and the newest metadata image, read after that point. Returns `None` if no broker is running.
-    async fn cut_in_process(
+    async fn capture_in_process(
         &self,
         root: &Path,
         selection: &Selection<'_>,
@@ -304,8 +305,8 @@ impl LocalCluster {
         Ok(run_blocking(write_parts)?)
     }
 
-    /// Like [`LocalCluster::cut_in_process`], but for broker subprocesses.
-    async fn cut_subprocesses(
+    /// Like [`LocalCluster::capture_in_process`], but for broker subprocesses.
+    async fn capture_in_subprocesses(
         &self,
         root: &Path,
         selection: &Selection<'_>,

@@ -239,11 +239,11 @@ fn registry_client(broker: &Broker, settings: &BrokerSettings) -> Option<Arc<Reg
 }
 
 /// Returns an admin client for the console. The client connects lazily, when the page is first opened.
-fn admin_client(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]) -> Option<Admin> {
-    let address = local_address(open);
+fn admin_client(settings: &BrokerSettings, open_listener: &Server, advertised: &[BrokerEndpoint]) -> Option<Admin> {
+    let address = local_address(open_listener);
     let direct = Direct {
         inner: settings.transport.clone(),
-        advertised: advertised.iter().find(|endpoint| *endpoint.name == *open.spec().endpoint.name).cloned(),
+        advertised: advertised.iter().find(|endpoint| *endpoint.name == *open_listener.spec().endpoint.name).cloned(),
         local: address.into(),
     };
 

@@ -153,11 +153,11 @@ fn check_broker_count(fs: &dyn FileSystem, data_dir: &Path, count: NodeId) -> Re
     // Startup creates a missing directory, and reports an unreadable one.
     let entries = fs.list(data_dir).unwrap_or_default();
     // Partitions of a topic named "broker" match this pattern too, but contain no `meta.properties`.
-    let id_of = |name: &str| {
+    let broker_id_of = |name: &str| {
         let id = name.strip_prefix("broker-")?.parse::<NodeId>().ok()?;
         MetaProperties::is_in(fs, &data_dir.join(name)).then_some(id)
     };
-    let mut ids: Vec<NodeId> = entries.iter().filter_map(|entry| id_of(&entry.name)).collect();
+    let mut ids: Vec<NodeId> = entries.iter().filter_map(|entry| broker_id_of(&entry.name)).collect();
     ids.sort_unstable();
 
     if ids.is_empty() {

@@ -122,7 +122,7 @@ pub(super) struct CommandTarget {
     pub(super) network: Arc<Network>,
     pub(super) disk: DiskFaults,
     /// The last cut, until it is written.
-    pub(super) cut: Arc<Mutex<Option<BrokerSnapshot>>>,
+    pub(super) captured_snapshot: Arc<Mutex<Option<BrokerSnapshot>>>,
 }
 
 impl CommandTarget {
@@ -170,7 +170,7 @@ impl CommandTarget {
             BrokerCommand::PrepareCut => self.broker.prepare_cut().await,
             BrokerCommand::WriteCut(dir, topics, earlier, verify) => {
                 // The snapshot was captured by the preceding `Lock` command.
-                let Some(snapshot) = self.cut.lock().take() else {
+                let Some(snapshot) = self.captured_snapshot.lock().take() else {
                     return BrokerReply::NotWritten("the broker has no cut".to_owned());
                 };
 

@@ -355,7 +355,7 @@ impl InProcess {
                 broker: running.broker().clone(),
                 network: self.network.clone(),
                 disk: self.disk.clone(),
-                cut: Arc::default(),
+                captured_snapshot: Arc::default(),
             }),
             Stage::Stopped | Stage::Bound(_) | Stage::Died(_) => None,
         }

@@ -515,7 +515,7 @@ impl RunningBroker {
     /// # Errors
     /// An error if a log cannot be closed.
     pub async fn stop(self) -> Result<(), BrokerStartError> {
-        self.stopped(true).await
+        self.shut_down(true).await
     }
 
     /// Like [`RunningBroker::stop`], but does not hand over partitions. Use this when the whole cluster is stopping.
@@ -523,11 +523,11 @@ impl RunningBroker {
     /// # Errors
     /// An error if a log cannot be closed.
     pub async fn stop_with_all(self) -> Result<(), BrokerStartError> {
-        self.stopped(false).await
+        self.shut_down(false).await
     }
 
     /// Stops the broker. With `hands_over`, it first hands its partitions over to other brokers.
-    async fn stopped(self, hands_over: bool) -> Result<(), BrokerStartError> {
+    async fn shut_down(self, hands_over: bool) -> Result<(), BrokerStartError> {
         // A clean stop would flush to an object store, which may be inside the lost directory.
         if let Err(loss) = self.check_data_dir() {
             self.broker.kill().await;

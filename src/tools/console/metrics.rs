@@ -125,7 +125,8 @@ async fn add_groups(
                 let lag = offsets.share_lag(name).or_else(|| Some((ends.get(name)? - committed.offset).max(0)));
                 (name, committed.offset, lag)
             });
-            add_progress(id, progress, true, samples);
+            let per_partition = true;
+            add_progress(id, progress, per_partition, samples);
         }
     }
     Ok(())

@@ -98,30 +98,33 @@ impl Plan {
     /// options may have set are preserved.
     pub(super) fn new(
         topic: &str,
-        original: &Configs,
-        copy: &Configs,
+        source_configs: &Configs,
+        target_configs: &Configs,
         overrides: &BTreeMap<String, String>,
         keeps_overrides: bool,
     ) -> Plan {
         // `mirror.configs` lists the overrides that were copied, so that they can be removed when the source drops
         // them.
         let previously_copied: BTreeSet<&str> =
-            copy.override_value(key::MIRROR_CONFIGS.name()).unwrap_or("").split_terminator(',').collect();
+            target_configs.override_value(key::MIRROR_CONFIGS.name()).unwrap_or("").split_terminator(',').collect();
         let mut plan = Plan::default();
         let mut copied = Vec::new();
 
-        for (name, value) in &original.effective {
+        for (name, value) in &source_configs.effective {
             // A followed config is copied even if the source topic only inherits it from its brokers.
             let is_followed = FOLLOWED.contains(&name.as_str());
             let is_mirror_key = mirror::is_own_key(name) || name == key::REMOTE_LOG_RESTORE_FROM.name();
-            if is_mirror_key || overrides.contains_key(name) || !(is_followed || original.overridden.contains(name)) {
+            if is_mirror_key
+                || overrides.contains_key(name)
+                || !(is_followed || source_configs.overridden.contains(name))
+            {
                 continue;
             }
 
             let value = match for_copy(topic, name, value) {
                 Ok(value) => value,
                 Err(_) if is_followed => value.clone(),
-                Err(_) if copy.get(name) == Some(value) => continue,
+                Err(_) if target_configs.get(name) == Some(value) => continue,
                 Err(reason) => {
                     plan.omitted_configs.push(LeftOut { config: format!("{name}={value}"), reason });
                     continue;
@@ -129,7 +132,7 @@ impl Plan {
             };
 
             let may_be_override = keeps_overrides && !previously_copied.contains(name.as_str());
-            if may_be_override && let Some(target_value) = copy.override_value(name) {
+            if may_be_override && let Some(target_value) = target_configs.override_value(name) {
                 if target_value != value {
                     let reason = format!("it is {target_value} on the target");
                     plan.omitted_configs.push(LeftOut { config: format!("{name}={value}"), reason });
@@ -137,7 +140,7 @@ impl Plan {
                 continue;
             }
 
-            plan.set(copy, name, &value);
+            plan.set(target_configs, name, &value);
             if !is_followed {
                 copied.push(name.as_str());
             }
@@ -153,7 +156,7 @@ impl Plan {
 
         for (name, value) in overrides {
             plan.edits.remove(name);
-            plan.set(copy, name, value);
+            plan.set(target_configs, name, value);
         }
         plan
     }

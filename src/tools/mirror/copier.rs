@@ -19,7 +19,7 @@ use strandline_protocol::messages::fetch::PartitionData;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
 
 use super::partition_copy::{Append, Leader, PartitionCopy};
-use super::requests::{self, Answers, PARTITION_BYTES, Ticket};
+use super::requests::{self, PARTITION_BYTES, PartitionResponses, Ticket};
 use super::run::{Progress, Run};
 use super::{CALL_TIMEOUT, SCHEMAS};
 
@@ -105,7 +105,7 @@ impl Run {
                     tickets.rotate_left(first);
 
                     let is_new = |ticket: &Ticket| {
-                        self.progress.lock().copy_for(ticket).is_some_and(|state| state.source.is_none())
+                        self.progress.lock().copy_for(ticket).is_some_and(|state| state.source_ends.is_none())
                     };
                     let is_short_wait = due.short_wait_leaders.contains(&leader) || tickets.iter().any(is_new);
                     let max_wait = if is_short_wait { SHORT_WAIT } else { MAX_WAIT };
@@ -142,7 +142,8 @@ impl Run {
         let schemas =
             progress.partition_copies.get(&TopicPartition::new(SCHEMAS, 0)).filter(|copy| copy.failure.is_none());
         progress.has_copied_schemas |= is_dry
-            || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.last_stable_offset)));
+            || schemas
+                .is_none_or(|state| state.source_ends.is_some_and(|ends| state.has_reached(ends.last_stable_offset)));
 
         let failed_topics: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
         let ready_copies = progress
@@ -176,7 +177,7 @@ impl Run {
                 continue;
             };
             // Skip a topic that was recreated on the source. The topic survey reports it.
-            if source.topic_id(&id.topic) != copy.spec.source_id || is_dry && copy.source.is_some() {
+            if source.topic_id(&id.topic) != copy.spec.source_id || is_dry && copy.source_ends.is_some() {
                 continue;
             }
 
@@ -225,7 +226,7 @@ impl Run {
         &self,
         side: Side,
         tickets: &[Ticket],
-        responses: Answers<T>,
+        responses: PartitionResponses<T>,
         mut handle: impl FnMut(&mut PartitionCopy, &Ticket, T) -> Result<(), ErrorCode>,
     ) {
         let now = self.mirror.clock().monotonic();
@@ -360,7 +361,7 @@ impl Run {
         self.handle_responses(Side::Source, &tickets, responses, |copy, ticket, data| {
             match data.error_code {
                 ErrorCode::NONE => {
-                    let is_compacted = copy.spec.tombstones_ms.is_some();
+                    let is_compacted = copy.spec.delete_retention_ms.is_some();
                     if is_response_empty && is_compacted && ticket.offset < data.last_stable_offset {
                         at_gap.push(ticket.clone());
                     }

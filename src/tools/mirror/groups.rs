@@ -241,7 +241,7 @@ impl Run {
                 Some(copy) if copy.has_reached(*mark) => None,
                 Some(copy) => Some((
                     id,
-                    copy.source.map(|ends| ends.last_stable_offset).filter(|stable| copy.has_reached(*stable)),
+                    copy.source_ends.map(|ends| ends.last_stable_offset).filter(|stable| copy.has_reached(*stable)),
                 )),
             }
         });
@@ -257,8 +257,10 @@ impl Run {
             let states = self.status().topics;
             let progress = self.progress.lock();
             let partition_copies = progress.partition_copies.iter().filter(|(id, copy)| {
-                let is_old =
-                    copy.spec.tombstones_ms.is_some_and(|retention_ms| time - copy.spec.synced_at > retention_ms / 10);
+                let is_old = copy
+                    .spec
+                    .delete_retention_ms
+                    .is_some_and(|retention_ms| time - copy.spec.synced_at > retention_ms / 10);
                 is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
             });
             let synced = configs::setting([(key::MIRROR_SYNCED_MS.name(), &time.to_string())]);

@@ -15,7 +15,7 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartit
 use strandline_protocol::messages::fetch::PartitionData;
 use strandline_record::BatchError;
 
-use super::plain::{self, Plain};
+use super::plain::{self, ConvertedBatches};
 
 /// The advice for failures that only a fresh copy can fix.
 pub(super) const COPY_AGAIN: &str = "delete the topic on the target to copy it again";
@@ -31,7 +31,7 @@ pub(super) struct TopicSpec {
     pub(super) source_id: Uuid,
     pub(super) target_id: Uuid,
     /// The source topic's `delete.retention.ms`, if the topic is compacted.
-    pub(super) tombstones_ms: Option<i64>,
+    pub(super) delete_retention_ms: Option<i64>,
     /// The mirror topic's `mirror.synced.ms`.
     pub(super) synced_at: Timestamp,
 }
@@ -82,7 +82,7 @@ pub(super) struct PartitionCopy {
     wanted_start: Offset,
     position: Option<Position>,
     /// The target leader that is handling the current append, or that acknowledged the last one.
-    target: Option<Leader>,
+    target_leader: Option<Leader>,
     is_appending: bool,
     /// Incremented on every restart. Responses from an earlier generation are ignored.
     pub(super) generation: u64,
@@ -91,7 +91,7 @@ pub(super) struct PartitionCopy {
     synced_at: Timestamp,
     /// The end offset that all of the target's in-sync replicas had reached at the last append.
     pub(super) copied_to: Option<Offset>,
-    pub(super) source: Option<SourceEnds>,
+    pub(super) source_ends: Option<SourceEnds>,
     pub(super) failure: Option<String>,
 }
 
@@ -102,13 +102,13 @@ impl PartitionCopy {
             spec,
             wanted_start: start,
             position: None,
-            target: None,
+            target_leader: None,
             is_appending: false,
             generation,
             not_before: Duration::ZERO,
             synced_at: spec.synced_at,
             copied_to: None,
-            source: None,
+            source_ends: None,
             failure: None,
         }
     }
@@ -126,7 +126,7 @@ impl PartitionCopy {
     /// Discards the target's known end offset and all fetched batches.
     pub(super) fn restart(&mut self) {
         self.position = None;
-        self.target = None;
+        self.target_leader = None;
         self.is_appending = false;
         self.generation += 1;
     }
@@ -139,7 +139,7 @@ impl PartitionCopy {
     /// Returns how many offsets the copy is behind the source's high watermark.
     pub(super) fn lag(&self) -> Offset {
         let end = self.position.as_ref().map(|position| position.target_end).or(self.copied_to).unwrap_or(0);
-        self.source.map_or(0, |source| (source.high_watermark - end.max(self.wanted_start)).max(0))
+        self.source_ends.map_or(0, |source| (source.high_watermark - end.max(self.wanted_start)).max(0))
     }
 
     /// Returns whether all in-sync replicas of the target have every offset before `end`, and the target's log start
@@ -147,13 +147,13 @@ impl PartitionCopy {
     pub(super) fn has_reached(&self, end: Offset) -> bool {
         let is_settled =
             |position: &Position| position.verified_in_epoch.is_some() && position.target_start >= self.wanted_start;
-        self.source.is_some() && self.copied_to >= Some(end) && self.position.as_ref().is_some_and(is_settled)
+        self.source_ends.is_some() && self.copied_to >= Some(end) && self.position.as_ref().is_some_and(is_settled)
     }
 
     /// Restarts if the target's leader or epoch has changed, because the new leader may have different start and end
     /// offsets.
     pub(super) fn note_target(&mut self, leader: Leader) {
-        if self.target.is_some_and(|known| known != leader) {
+        if self.target_leader.is_some_and(|known| known != leader) {
             self.restart();
         }
     }
@@ -178,7 +178,7 @@ impl PartitionCopy {
             }
         };
 
-        self.target = Some(leader);
+        self.target_leader = Some(leader);
         self.is_appending = true;
         Some(append)
     }
@@ -296,17 +296,22 @@ impl PartitionCopy {
         }
     }
 
-    /// Handles the response to a fetch that was sent at time `sent`.
-    pub(super) fn on_fetched(&mut self, id: &TopicPartition, data: PartitionData, sent: Timestamp) {
-        let Some(from) = self.fetch_offset() else { return };
+    /// Handles the response to a fetch that was sent at time `sent_at`.
+    pub(super) fn on_fetched(&mut self, id: &TopicPartition, data: PartitionData, sent_at: Timestamp) {
+        let Some(fetch_offset) = self.fetch_offset() else { return };
         let stable = data.last_stable_offset;
-        self.source = Some(SourceEnds { high_watermark: data.high_watermark, last_stable_offset: stable });
+        self.source_ends = Some(SourceEnds { high_watermark: data.high_watermark, last_stable_offset: stable });
         // Follow the source's log start offset, but never beyond the records that were already fetched.
-        self.wanted_start = self.wanted_start.max(data.log_start_offset.min(from));
+        self.wanted_start = self.wanted_start.max(data.log_start_offset.min(fetch_offset));
 
         let aborted = data.aborted_transactions.iter().flatten().map(|txn| (txn.producer_id, txn.first_offset));
-        match plain::convert(data.records.as_ref().map_or(&[], |records| records), aborted.collect(), from, stable) {
-            Ok(plain) => self.add(id, plain, sent),
+        match plain::convert(
+            data.records.as_ref().map_or(&[], |records| records),
+            aborted.collect(),
+            fetch_offset,
+            stable,
+        ) {
+            Ok(plain) => self.buffer_batches(id, plain, sent_at),
             Err(BatchError::Magic { base_offset, .. }) => {
                 let problem = format!("{id} has records in a format older than Kafka 0.11 at offset {base_offset}");
                 self.failure = Some(format!("{problem}: {COPY_AGAIN}, with a --start after them"));
@@ -317,19 +322,20 @@ impl PartitionCopy {
 
     /// Skips ahead to `end`, because compaction has removed all records up to there.
     pub(super) fn skip_to(&mut self, id: &TopicPartition, end: Offset, sent: Timestamp) {
-        let mut gap = Plain { next_offset: end, epoch: Some(-1), has_gaps: true, ..Plain::default() };
+        let mut gap =
+            ConvertedBatches { next_offset: end, epoch: Some(-1), has_gaps: true, ..ConvertedBatches::default() };
         if self.fetch_offset() < Some(end) && plain::write_gap(end, -1, &mut gap.batches).is_ok() {
-            self.add(id, gap, sent);
+            self.buffer_batches(id, gap, sent);
         }
     }
 
-    /// Buffers converted batches from a fetch that was sent at time `sent`, and advances the fetch offset.
-    fn add(&mut self, id: &TopicPartition, plain: Plain, sent: Timestamp) {
+    /// Buffers converted batches from a fetch that was sent at time `sent_at`, and advances the fetch offset.
+    fn buffer_batches(&mut self, id: &TopicPartition, converted: ConvertedBatches, sent_at: Timestamp) {
         let Some(position) = &mut self.position else { return };
         let synced = self.synced_at.max(self.spec.synced_at);
         // Gaps indicate compaction, which may have removed tombstones that were never copied.
-        if plain.has_gaps
-            && self.spec.tombstones_ms.is_some_and(|retention_ms| sent.saturating_sub(synced) > retention_ms)
+        if converted.has_gaps
+            && self.spec.delete_retention_ms.is_some_and(|retention_ms| sent_at.saturating_sub(synced) > retention_ms)
         {
             let topic = &id.topic;
             let when = datetime::show(synced);
@@ -341,18 +347,18 @@ impl PartitionCopy {
         }
 
         if position.batches.is_empty() {
-            position.batches = plain.batches;
+            position.batches = converted.batches;
         } else {
-            position.batches.extend_from_slice(&plain.batches);
+            position.batches.extend_from_slice(&converted.batches);
         }
-        position.records += plain.records;
-        position.fetch_offset = plain.next_offset;
-        position.last_epoch = plain.epoch.unwrap_or(position.last_epoch);
+        position.records += converted.records;
+        position.fetch_offset = converted.next_offset;
+        position.last_epoch = converted.epoch.unwrap_or(position.last_epoch);
 
         // Use `target_end`, not `fetch_offset`: fetched records may never be appended.
-        let has_all = self.source.is_some_and(|source| position.target_end >= source.last_stable_offset);
-        if has_all || position.target_start == position.target_end {
-            self.synced_at = sent;
+        let is_caught_up = self.source_ends.is_some_and(|source| position.target_end >= source.last_stable_offset);
+        if is_caught_up || position.target_start == position.target_end {
+            self.synced_at = sent_at;
         }
     }
 }

@@ -14,7 +14,7 @@ const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
 /// The converted batches, and what the fetch revealed about the source log.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Plain {
+pub(super) struct ConvertedBatches {
     pub(super) batches: Vec<u8>,
     pub(super) records: u64,
     /// The offset after the last batch.
@@ -25,7 +25,7 @@ pub(super) struct Plain {
     pub(super) has_gaps: bool,
 }
 
-/// Converts the complete batches in `fetched`, from offset `from` up to the last stable offset `stable`.
+/// Converts the complete batches in `fetched`, from offset `from` up to `last_stable_offset`.
 ///
 /// # Errors
 /// Fails if a batch is corrupt, or uses a format older than Kafka 0.11.
@@ -33,20 +33,24 @@ pub(super) fn convert(
     fetched: &[u8],
     mut aborted: Vec<(ProducerId, Offset)>,
     from: Offset,
-    stable: Offset,
-) -> Result<Plain, BatchError> {
+    last_stable_offset: Offset,
+) -> Result<ConvertedBatches, BatchError> {
     aborted.sort_by_key(|(_, first)| *first);
     let mut aborted = aborted.into_iter().peekable();
     let mut aborted_producers = HashSet::new();
 
-    let mut plain = Plain { batches: Vec::with_capacity(fetched.len()), next_offset: from, ..Plain::default() };
+    let mut converted = ConvertedBatches {
+        batches: Vec::with_capacity(fetched.len()),
+        next_offset: from,
+        ..ConvertedBatches::default()
+    };
     let mut written_to = from;
     for batch in batches(fetched) {
         let batch = match batch {
             Err(BatchError::Incomplete { .. }) => break,
             batch => batch?,
         };
-        if batch.next_offset() > stable {
+        if batch.next_offset() > last_stable_offset {
             break;
         }
 
@@ -61,33 +65,34 @@ pub(super) fn convert(
         }
 
         // This batch was already copied. It is skipped only here, because it may change `aborted_producers`.
-        if batch.next_offset() <= plain.next_offset {
+        if batch.next_offset() <= converted.next_offset {
             continue;
         }
         // Compaction leaves gaps between batches, or batches with fewer records than offsets.
-        plain.has_gaps |= batch.base_offset() > plain.next_offset || batch.record_count() <= batch.last_offset_delta();
+        converted.has_gaps |=
+            batch.base_offset() > converted.next_offset || batch.record_count() <= batch.last_offset_delta();
 
         let is_aborted = batch.is_transactional() && aborted_producers.contains(&batch.producer_id());
         if !batch.is_control() && !is_aborted && batch.record_count() > 0 {
             let trimmed =
                 if batch.base_offset() < from { Some(batch.starting_at(from, MAX_DECOMPRESSED_BYTES)?) } else { None };
             let kept = trimmed.as_deref().map_or(Ok(batch), Batch::parse)?;
-            kept.write_without_producer(&mut plain.batches);
-            plain.records += u64::from(kept.record_count().unsigned_abs());
+            kept.write_without_producer(&mut converted.batches);
+            converted.records += u64::from(kept.record_count().unsigned_abs());
             written_to = batch.next_offset();
         }
 
-        plain.next_offset = batch.next_offset();
-        plain.epoch = Some(batch.partition_leader_epoch());
+        converted.next_offset = batch.next_offset();
+        converted.epoch = Some(batch.partition_leader_epoch());
     }
 
     // If the last batches were dropped, an empty batch advances the target to the same end offset.
-    if let Some(epoch) = plain.epoch
-        && written_to < plain.next_offset
+    if let Some(epoch) = converted.epoch
+        && written_to < converted.next_offset
     {
-        write_gap(plain.next_offset, epoch, &mut plain.batches)?;
+        write_gap(converted.next_offset, epoch, &mut converted.batches)?;
     }
-    Ok(plain)
+    Ok(converted)
 }
 
 /// Writes an empty batch that advances the target's end offset to `end`.

@@ -130,9 +130,9 @@ impl Run {
     ) -> Result<Ends, MirrorError> {
         let clock = self.mirror.clock();
 
-        // `moved` records when each topic's end offsets were last seen to change.
+        // `last_change_at` records when each topic's end offsets were last seen to change.
         let mut known_ends = Ends::new();
-        let mut moved = BTreeMap::new();
+        let mut last_change_at = BTreeMap::new();
         let started_at = clock.monotonic();
         let mut has_completed_round = false;
 
@@ -143,10 +143,10 @@ impl Run {
             let readiness = ends.and_then(|ends| {
                 let changed =
                     ends.iter().filter(|(id, end)| !known_ends.is_empty() && known_ends.get(*id) != Some(*end));
-                moved.extend(changed.map(|(id, _)| (id.topic.clone(), now)));
-                moved.retain(|_, at| now < *at + QUIET_PERIOD);
+                last_change_at.extend(changed.map(|(id, _)| (id.topic.clone(), now)));
+                last_change_at.retain(|_, at| now < *at + QUIET_PERIOD);
                 known_ends = ends;
-                fail_with(self.promotion_blockers(&known_ends, &moved))
+                fail_with(self.promotion_blockers(&known_ends, &last_change_at))
             });
 
             let is_quiet = readiness.is_ok() && now >= started_at + QUIET_PERIOD;
@@ -179,9 +179,13 @@ impl Run {
         status.check()
     }
 
-    /// Returns the reason that each blocked topic cannot be promoted yet. `moved` lists the topics whose end offsets
-    /// changed recently.
-    fn promotion_blockers(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
+    /// Returns the reason that each blocked topic cannot be promoted yet. `recently_changed` lists the topics whose end
+    /// offsets changed recently.
+    fn promotion_blockers(
+        &self,
+        ends: &Ends,
+        recently_changed: &BTreeMap<String, Duration>,
+    ) -> BTreeMap<String, String> {
         let states = self.status().topics;
         let progress = self.progress.lock();
 
@@ -199,7 +203,7 @@ impl Run {
                     *lag.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
                     // Only committed records are copied, so an open transaction stops the copy at the last stable
                     // offset.
-                    let blocked = copy.source.filter(|source| {
+                    let blocked = copy.source_ends.filter(|source| {
                         source.last_stable_offset < source.high_watermark && copy.has_reached(source.last_stable_offset)
                     });
                     open_transaction =
@@ -208,7 +212,7 @@ impl Run {
             }
 
             let problem = match (open_transaction, lag) {
-                _ if moved.contains_key(name) => "is still receiving writes on the source".to_owned(),
+                _ if recently_changed.contains_key(name) => "is still receiving writes on the source".to_owned(),
                 (Some((offset, index)), _) => {
                     format!("has an open transaction at offset {offset} of partition {index}")
                 }

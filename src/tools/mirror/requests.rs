@@ -22,7 +22,7 @@ use super::CALL_TIMEOUT;
 use super::partition_copy::Append;
 
 /// The first version of Fetch that identifies topics by id.
-const TOPIC_IDS: i16 = 13;
+const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 13;
 /// The maximum size of a fetch response, in bytes. `PARTITION_BYTES` is the limit per partition.
 const FETCH_BYTES: i32 = 8 << 20;
 pub(super) const PARTITION_BYTES: i32 = 2 << 20;
@@ -41,7 +41,7 @@ pub(super) struct Ticket {
 }
 
 /// Each partition's response, in request order. An entry is `None` if the broker omitted that partition.
-pub(super) type Answers<T> = Result<Vec<Option<T>>>;
+pub(super) type PartitionResponses<T> = Result<Vec<Option<T>>>;
 
 /// Groups consecutive request items by topic.
 fn by_topic<T>(items: impl IntoIterator<Item = (Ticket, T)>) -> Vec<(Ticket, Vec<T>)> {
@@ -61,7 +61,7 @@ pub(super) async fn append(
     leader: NodeId,
     tickets: &[Ticket],
     appends: Vec<Append>,
-) -> Answers<PartitionProduceResponse> {
+) -> PartitionResponses<PartitionProduceResponse> {
     let partition = |(ticket, append): (&Ticket, Append)| {
         let mirror = MirrorAppend { is_set: true, expected_end: append.expected_end, log_start: append.log_start };
         let data = PartitionProduceData { index: ticket.id.partition, records: Some(append.batches.into()), mirror };
@@ -94,7 +94,7 @@ pub(super) async fn epoch_ends(
     leader: NodeId,
     tickets: &[Ticket],
     epochs: Vec<LeaderEpoch>,
-) -> Answers<EpochEndOffset> {
+) -> PartitionResponses<EpochEndOffset> {
     let partition = |(ticket, leader_epoch): (&Ticket, LeaderEpoch)| {
         let partition = ticket.id.partition;
         let current_leader_epoch = ticket.leader_epoch;
@@ -120,12 +120,12 @@ pub(super) async fn fetch(
     leader: NodeId,
     tickets: &[Ticket],
     max_wait: Duration,
-) -> Answers<PartitionData> {
+) -> PartitionResponses<PartitionData> {
     let connection = source.connection_for(leader, BrokerConnectionPurpose::Fetch).await?;
     let mut version = connection.version(ApiKey::Fetch)?;
     // A topic without an id must be fetched by name, which only older Fetch versions support.
     if tickets.iter().any(|ticket| ticket.topic_id.is_zero()) {
-        version = version.min(TOPIC_IDS - 1);
+        version = version.min(FIRST_VERSION_WITH_TOPIC_IDS - 1);
     }
 
     let partition = |ticket: &Ticket| {
@@ -164,14 +164,15 @@ pub(super) async fn fetch(
         response.responses.into_iter().map(|topic| ((topic.topic, topic.topic_id), topic.partitions)).unzip();
     let mut responses = HashMap::with_capacity(tickets.len());
     for ((name, id), partitions) in keys.iter().zip(partitions) {
-        let name = if version >= TOPIC_IDS { names.get(id).copied().unwrap_or_default() } else { &**name };
+        let name =
+            if version >= FIRST_VERSION_WITH_TOPIC_IDS { names.get(id).copied().unwrap_or_default() } else { &**name };
         responses.extend(partitions.into_iter().map(|data| ((name, data.partition_index), data)));
     }
     Ok(tickets.iter().map(|ticket| responses.remove(&(ticket.id.topic.as_str(), ticket.id.partition))).collect())
 }
 
 /// Returns the log start and the high watermark of each partition.
-pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> Answers<(Offset, Offset)> {
+pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> PartitionResponses<(Offset, Offset)> {
     let list = async |time| {
         let wanted = tickets.iter().map(|ticket| (TopicPartition::clone(&ticket.id), time)).collect();
         list_offsets(source, &wanted, IsolationLevel::ReadUncommitted, CALL_TIMEOUT).await

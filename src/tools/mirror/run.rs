@@ -237,7 +237,7 @@ impl Run {
     fn check_name_conflicts(&self) -> Result<(), MirrorError> {
         let status = self.status();
         let is_idle = status.topics.iter().all(|(name, (state, _))| name == SCHEMAS || !state.is_copied());
-        if is_idle && !self.topics_failed_by(Cause::Taken).is_empty() { status.check() } else { Ok(()) }
+        if is_idle && !self.topics_failed_by(Cause::NameConflict).is_empty() { status.check() } else { Ok(()) }
     }
 
     /// Returns whether the target rejected a topic's history configs in the last survey.
@@ -327,7 +327,7 @@ impl Run {
                 // Apply failovers first, because that does not require the source, which may be gone.
                 let mut progress = self.progress.lock();
                 let mut topics = progress.topics.clone();
-                for (name, topic) in topics.iter_mut().filter(|(_, topic)| topic.cause != Some(Cause::Taken)) {
+                for (name, topic) in topics.iter_mut().filter(|(_, topic)| topic.cause != Some(Cause::NameConflict)) {
                     if let Some(state) = copies.ended_state(name) {
                         *topic = state.into();
                     }
@@ -358,7 +358,8 @@ impl Run {
         let progress = self.progress.lock();
 
         let is_mirroring = |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring, _)));
-        let (id, _) = progress.partition_copies.iter().find(|(id, copy)| copy.source.is_none() && is_mirroring(id))?;
+        let (id, _) =
+            progress.partition_copies.iter().find(|(id, copy)| copy.source_ends.is_none() && is_mirroring(id))?;
         Some(id.clone())
     }
 

@@ -25,7 +25,7 @@ use super::{CALL_TIMEOUT, Mirror, MirrorError, SCHEMAS, Start, State};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     /// The target has a topic of this name that does not mirror the source topic.
-    Taken,
+    NameConflict,
     /// The source has deleted the topic, so there is nothing to wait for.
     Deleted,
 }
@@ -121,19 +121,19 @@ fn rejected_state(side: &str, operation: &str, topic: &str, error: &ClientError)
 /// Returns a failure if the target's topic does not mirror the source topic with this cluster id and topic id.
 fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>) -> Option<Surveyed> {
     let failed = |message, cause| Some(Surveyed { cause, ..State::Failed(message).into() });
-    // `mirror.source` is `CLUSTER_ID/TOPIC_ID`. `Cause::Taken` means that another topic uses the name on the target.
+    // `mirror.source` is `CLUSTER_ID/TOPIC_ID`.
     let (problem, cause) = match copy.source().and_then(|source| source.rsplit_once('/')) {
         None if name == SCHEMAS => {
             let message = format!(
                 "topic {name:?} exists on the target and is not a mirror topic, so the ids in the copied records \
                  would refer to different schemas: {COPY_AGAIN}, or exclude it with --no-schemas"
             );
-            return failed(message, Some(Cause::Taken));
+            return failed(message, Some(Cause::NameConflict));
         }
-        None => ("exists on the target and is not a mirror topic".to_owned(), Some(Cause::Taken)),
+        None => ("exists on the target and is not a mirror topic".to_owned(), Some(Cause::NameConflict)),
         Some((mirrored_cluster, _)) if mirrored_cluster != cluster_id => (
             format!("is a mirror of cluster {mirrored_cluster}, but the source is cluster {cluster_id}"),
-            Some(Cause::Taken),
+            Some(Cause::NameConflict),
         ),
         Some(_) if topic_id.is_none() => ("was deleted on the source".to_owned(), Some(Cause::Deleted)),
         // A source older than Kafka 2.8 has no topic ids, but may acquire them in an upgrade.
@@ -141,7 +141,7 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
             return None;
         }
         Some(_) if copy.state() != Some(MIRRORING) => {
-            ("is writable on the target and was recreated on the source".to_owned(), Some(Cause::Taken))
+            ("is writable on the target and was recreated on the source".to_owned(), Some(Cause::NameConflict))
         }
         Some(_) => ("was recreated on the source".to_owned(), None),
     };
@@ -292,9 +292,9 @@ impl Mirror {
         }
 
         let is_compacted = configs.get(key::CLEANUP_POLICY.name()).is_some_and(|policy| policy.contains("compact"));
-        let tombstones_ms = if is_compacted { configs.number(key::DELETE_RETENTION_MS.name()) } else { None };
+        let delete_retention_ms = if is_compacted { configs.number(key::DELETE_RETENTION_MS.name()) } else { None };
         let synced = target_configs.number(key::MIRROR_SYNCED_MS.name()).unwrap_or(0);
-        let spec = TopicSpec { source_id: topic.id, target_id: copy.id, tombstones_ms, synced_at: synced };
+        let spec = TopicSpec { source_id: topic.id, target_id: copy.id, delete_retention_ms, synced_at: synced };
         Surveyed { state: State::Mirroring, spec: Some(spec), ..pending }
     }
 
@@ -378,10 +378,12 @@ impl Mirror {
 
     /// Checks that the target supports mirror topics, by validating a topic that has only the mirror configs.
     async fn check_support(&self, name: &str) -> Result<(), MirrorError> {
-        let own =
+        let mirror_configs =
             [(key::MIRROR_SOURCE.name(), format!("-/{}", Uuid::ZERO)), (key::MIRROR_STATE.name(), MIRRORING.into())];
-        let topic =
-            NewTopic { configs: own.map(|(name, value)| (name.to_owned(), value)).into(), ..NewTopic::new(name, 1) };
+        let topic = NewTopic {
+            configs: mirror_configs.map(|(name, value)| (name.to_owned(), value)).into(),
+            ..NewTopic::new(name, 1)
+        };
         match self.target.validate_new_topics(&[topic]).await.map_err(MirrorError::Target)?.pop() {
             Some((_, Err(error))) if error.code() == Some(ErrorCode::INVALID_CONFIG) => {
                 Err(MirrorError::Clusters(format!(

@@ -112,9 +112,9 @@ fn note_commits(reader: &LogReader, as_of: &mut PointInTimeRestore) -> Result<()
 }
 
 impl AssembledLogDir {
-    /// Truncates all logs at the timestamp `moment`. Returns the information needed to recover the copy's groups and
+    /// Truncates all logs at `restore_time`. Returns the information needed to recover the copy's groups and
     /// transactions to that time.
-    pub(super) fn cut_at(
+    pub(super) fn truncate_to_time(
         &mut self,
         fs: &SharedFs,
         restore_time: Timestamp,
@@ -122,7 +122,7 @@ impl AssembledLogDir {
     ) -> Result<PointInTimeRestore, CopyError> {
         let mut as_of = PointInTimeRestore { restore_time, ..PointInTimeRestore::default() };
         let remote = self.remote_ranges(fs.as_ref())?;
-        let mut lost: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        let mut topics_by_loss_reason: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
 
         // Process the internal topics first, because truncating the other logs requires the groups' offsets.
         let (internal, others): (Vec<_>, Vec<_>) =
@@ -135,38 +135,40 @@ impl AssembledLogDir {
 
             let reader = log.reader();
             let start = self.start_offsets.get(&id).copied().unwrap_or(0);
-            // `cut` is the offset to truncate at, or `None` if no record is newer than the restore time.
-            let cut = reader.end_at(restore_time).map_err(fail)?;
+            // This is `None` if no record was written at or after the restore time.
+            let first_newer_offset = reader.end_at(restore_time).map_err(fail)?;
             let log_start = reader.log_start_offset();
             // The restore time may fall within records that exist only in the object store.
-            if remote.contains_key(&id) && (cut == Some(log_start) || log_start == reader.log_end_offset()) {
+            if remote.contains_key(&id)
+                && (first_newer_offset == Some(log_start) || log_start == reader.log_end_offset())
+            {
                 return Err(CopyError::RemoteMoment { partition: id, offset: log_start });
             }
 
-            as_of.truncation_offsets.extend(cut.map(|cut| (id.clone(), cut)));
+            as_of.truncation_offsets.extend(first_newer_offset.map(|offset| (id.clone(), offset)));
             let is_internal = id.topic.starts_with("__");
-            let cut_offset = cut.unwrap_or(reader.log_end_offset());
-            let last_record_end = after_last_record(&reader, cut_offset).map_err(fail)?;
-            if last_record_end < cut_offset {
+            let retained_end = first_newer_offset.unwrap_or(reader.log_end_offset());
+            let last_record_end = after_last_record(&reader, retained_end).map_err(fail)?;
+            if last_record_end < retained_end {
                 as_of.unknown_from.insert(id.clone(), last_record_end);
             }
 
-            if let Some(cause) = self.data_loss_reason(&id, &reader, start, cut_offset).map_err(fail)? {
+            if let Some(cause) = self.data_loss_reason(&id, &reader, start, retained_end).map_err(fail)? {
                 if is_internal {
                     as_of.lossy_partitions.insert(id.clone());
                 } else {
-                    lost.entry(cause).or_default().insert(id.topic.clone());
+                    topics_by_loss_reason.entry(cause).or_default().insert(id.topic.clone());
                 }
             }
 
-            as_of.add_offsets(&id, &reader, cut_offset)?;
-            if let Some(cut) = cut
+            as_of.add_offsets(&id, &reader, retained_end)?;
+            if let Some(first_newer_offset) = first_newer_offset
                 && PointInTimeRestore::is_truncated(&id.topic)
             {
-                let has_older = self.truncate_log(&mut log, &reader, &id, cut, &mut as_of, now)?;
+                let has_older = self.truncate_log(&mut log, &reader, &id, first_newer_offset, &mut as_of, now)?;
                 if has_older {
                     let cause = "a partition is cut at its first newer record, which was followed by older records";
-                    lost.entry(cause).or_default().insert(id.topic.clone());
+                    topics_by_loss_reason.entry(cause).or_default().insert(id.topic.clone());
                 }
             }
             note_commits(&reader, &mut as_of).map_err(fail)?;
@@ -177,7 +179,7 @@ impl AssembledLogDir {
             self.end_offsets.insert(id, end);
         }
 
-        for (cause, topics) in lost {
+        for (cause, topics) in topics_by_loss_reason {
             for topic in topics {
                 self.notes.push(format!("topic {topic} may be missing records from that time: {cause}"));
             }
@@ -185,52 +187,52 @@ impl AssembledLogDir {
         Ok(as_of)
     }
 
-    /// Truncates a log at the offset `cut`, and records the outcomes of the transactions that end after it. Returns
+    /// Truncates a log at `truncation_offset`, and records the outcomes of the transactions that end after it. Returns
     /// whether any truncated record is older than the restore point.
     fn truncate_log(
         &self,
         log: &mut Log,
         reader: &LogReader,
         id: &TopicPartition,
-        cut: Offset,
+        truncation_offset: Offset,
         as_of: &mut PointInTimeRestore,
         now: Timestamp,
     ) -> Result<bool, CopyError> {
         let dir = self.root.join(id.to_string());
         let fail = |error: TruncateToTimeError| CopyError::file(&dir)(std::io::Error::other(error.to_string()));
-        let moment = as_of.restore_time;
+        let restore_time = as_of.restore_time;
         let start = self.start_offsets.get(id).copied().unwrap_or(0);
         let is_internal = id.topic.starts_with("__");
 
         let mut schemas = Vec::new();
         let mut has_older = false;
         if id.topic == SCHEMAS_TOPIC {
-            schemas = later_schemas::read(reader, cut).map_err(fail)?;
+            schemas = later_schemas::read(reader, truncation_offset).map_err(fail)?;
         } else if !is_internal {
-            let note_older = |record: &RecordView<'_>| has_older |= record.timestamp < moment;
-            walk_records(reader, cut.max(start), note_older).map_err(fail)?;
+            let note_older = |record: &RecordView<'_>| has_older |= record.timestamp < restore_time;
+            walk_records(reader, truncation_offset.max(start), note_older).map_err(fail)?;
         }
 
-        let read_to = self.max_pipeline_position(as_of, id).min(reader.log_end_offset());
+        let pipeline_position = self.max_pipeline_position(as_of, id).min(reader.log_end_offset());
         let note_outcome = |batch: &Batch<'_>| {
             if let Some(committed) = outcome(batch) {
                 let key = (id.clone(), batch.producer_id());
                 as_of.txn_outcomes.entry(key).or_insert((committed, batch.producer_epoch()));
             }
         };
-        walk(reader, cut, note_outcome).map_err(fail)?;
+        walk(reader, truncation_offset, note_outcome).map_err(fail)?;
 
         // Deleted records stay deleted, and their offsets are never reused.
-        if cut <= start {
+        if truncation_offset <= start {
             log.truncate_fully_and_start_at(start, now)?;
         } else {
-            log.cut_to(cut, now).map_err(fail)?;
+            log.cut_to(truncation_offset, now).map_err(fail)?;
         }
         // Nor are the offsets of compacted records, which a table may still contain, or of records that a
         // pipeline has read.
         if !is_internal {
-            log.skip_to(cut.max(read_to), moment.saturating_sub(1), now).map_err(fail)?;
-            later_schemas::append(log, &schemas, moment.saturating_sub(1), now).map_err(fail)?;
+            log.skip_to(truncation_offset.max(pipeline_position), restore_time.saturating_sub(1), now).map_err(fail)?;
+            later_schemas::append(log, &schemas, restore_time.saturating_sub(1), now).map_err(fail)?;
         }
         Ok(has_older)
     }
@@ -243,22 +245,25 @@ impl AssembledLogDir {
         read.map(|(_, offset)| *offset).max().unwrap_or(0)
     }
 
-    /// Returns the reason that a partition truncated at `cut` may be missing records that it contained at the restore
-    /// point.
+    /// Returns the reason that a partition truncated at `truncation_offset` may be missing records that it contained at
+    /// the restore point.
     fn data_loss_reason(
         &self,
         id: &TopicPartition,
         reader: &LogReader,
         start: Offset,
-        cut: Offset,
+        truncation_offset: Offset,
     ) -> Result<Option<&'static str>, TruncateToTimeError> {
         // A snapshot taken over the Kafka protocol does not know how far compaction had progressed. The cleanup policy
         // may have changed since, so offset gaps are the only evidence.
         let may_be_compacted =
-            self.cleaned_offsets.get(id).map_or(cut < reader.log_end_offset(), |to| *to > cut && *to > start);
-        if may_be_compacted && has_gaps(reader, start, cut)? {
+            self.cleaned_offsets.get(id).map_or(truncation_offset < reader.log_end_offset(), |cleaned_to| {
+                *cleaned_to > truncation_offset && *cleaned_to > start
+            });
+        if may_be_compacted && has_gaps(reader, start, truncation_offset)? {
             return Ok(Some("compaction has removed the values of keys that were overwritten later"));
         }
-        Ok((start > 0 && cut <= start).then_some("retention or DeleteRecords has deleted all older records"))
+        Ok((start > 0 && truncation_offset <= start)
+            .then_some("retention or DeleteRecords has deleted all older records"))
     }
 }

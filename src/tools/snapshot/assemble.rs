@@ -245,14 +245,14 @@ pub fn assemble(
     let copy = image.copy(|topic| is_copied(topic, spec.topics), replicas, latest_epoch)?;
 
     // These logs must be recovered before use, to end their open transactions.
-    let unchecked: Vec<TopicPartition> =
+    let unchecked_partitions: Vec<TopicPartition> =
         chosen.iter().filter(|(_, (_, copied))| copied.has_open_transaction).map(|(id, _)| id.clone()).collect();
     let offsets = |offset: fn(&BrokerSnapshotPartition) -> i64| -> CheckpointOffsets {
         chosen.iter().map(|(id, (_, copied))| (id.clone(), offset(copied))).filter(|(_, offset)| *offset > 0).collect()
     };
-    let ends = offsets(|copied| copied.log_end);
-    let starts = offsets(|copied| copied.log_start);
-    let cleaned = offsets(|copied| copied.cleaned_to);
+    let end_offsets = offsets(|copied| copied.log_end);
+    let start_offsets = offsets(|copied| copied.log_start);
+    let cleaned_offsets = offsets(|copied| copied.cleaned_to);
 
     let replicas = image.topics().filter(|topic| copy.topic(&topic.name).is_some()).map(|topic| {
         (topic.name.clone(), topic.partitions.iter().map(|partition| partition.replicas.clone()).collect())
@@ -260,10 +260,10 @@ pub fn assemble(
     let replicas = replicas.collect();
     Ok(AssembledLogDir {
         replicas,
-        end_offsets: ends,
-        start_offsets: starts,
-        cleaned_offsets: cleaned,
-        unchecked_partitions: unchecked,
+        end_offsets,
+        start_offsets,
+        cleaned_offsets,
+        unchecked_partitions,
         ..AssembledLogDir::new(copy, root)
     })
 }
@@ -271,16 +271,16 @@ pub fn assemble(
 impl AssembledLogDir {
     /// Creates a copy in the directory `root`, without any logs.
     pub(super) fn new(image: MetadataImage, root: &Path) -> AssembledLogDir {
-        let (ends, starts, cleaned) = Default::default();
-        let (replicas, unchecked, notes, defaults) = Default::default();
+        let (end_offsets, start_offsets, cleaned_offsets) = Default::default();
+        let (replicas, unchecked_partitions, notes, defaults) = Default::default();
         AssembledLogDir {
             image,
             replicas,
             root: root.to_owned(),
-            end_offsets: ends,
-            start_offsets: starts,
-            cleaned_offsets: cleaned,
-            unchecked_partitions: unchecked,
+            end_offsets,
+            start_offsets,
+            cleaned_offsets,
+            unchecked_partitions,
             notes,
             defaults,
         }

@@ -25,7 +25,7 @@ impl Watch {
     /// Starts watching these topics, which must be in `network`'s cached metadata.
     pub(super) fn begin(network: &Arc<NetworkClient>, topics: impl Iterator<Item = (String, Uuid)>) -> Watch {
         // Polling ends when the `Watch` is dropped. `deleted` fires as soon as a topic is found to be deleted.
-        let (ended, stop_guard) = Shutdown::scoped();
+        let (polling_shutdown, stop_guard) = Shutdown::scoped();
         let watch = Watch {
             network: network.clone(),
             ids: Arc::new(topics.collect()),
@@ -37,7 +37,7 @@ impl Watch {
         let ids = watch.ids.clone();
         let deleted = watch.deleted.clone();
         watch.network.connector().runtime.spawn(async move {
-            while ended.unless_begun(network.connector().clock.sleep(POLL_INTERVAL)).await.is_some() {
+            while polling_shutdown.unless_begun(network.connector().clock.sleep(POLL_INTERVAL)).await.is_some() {
                 if is_any_deleted(&network, &ids) {
                     return deleted.begin();
                 }

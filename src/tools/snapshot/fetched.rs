@@ -258,13 +258,13 @@ impl SnapshotWriter<'_> {
         mask: &mut Option<Mask>,
     ) -> Result<(Groups, Option<String>, Vec<String>), FetchedError> {
         views.iter().try_for_each(|topic| self.add_topic(topic))?;
-        let before = self.block_on(offsets(self.admin, partitions(views), LATEST))?;
+        let watermarks_before_round = self.block_on(offsets(self.admin, partitions(views), LATEST))?;
         let note = self.block_on(wait_for_commits(self.admin))?;
         let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
         // Read the group offsets before the records, so that no group is ahead of the copied logs.
         let groups = self.block_on(Groups::read(self.admin, is_copied, is_whole))?;
-        let found = self.add_new_records(views, &before, watch.deleted(), mask)?;
-        Ok((groups, note, self.inconsistencies(&found)?))
+        let observations = self.add_new_records(views, &watermarks_before_round, watch.deleted(), mask)?;
+        Ok((groups, note, self.inconsistencies(&observations)?))
     }
 
     /// Removes topics from the copy that were deleted or recreated in the cluster.
@@ -506,7 +506,7 @@ impl SnapshotWriter<'_> {
     /// Copies the records in `range` of a partition.
     fn add_records(
         &mut self,
-        PartitionSource { source, id: partition, topic_id, watermark_before_round: recent }: &PartitionSource,
+        PartitionSource { source, id: partition, topic_id, watermark_before_round }: &PartitionSource,
         range: PartitionOffsetRange,
         mask: &mut Option<Mask>,
     ) -> Result<PartitionObservations, FetchedError> {
@@ -537,7 +537,7 @@ impl SnapshotWriter<'_> {
                     log.truncate_fully_and_start_at(offset.min(range.start), self.now)?;
                 }
 
-                observations.add(&batch, *recent);
+                observations.add(&batch, *watermark_before_round);
                 max_producer_id = batch.producer_id().max(max_producer_id);
                 let bytes = match mask {
                     Some(mask) if !batch.is_control() => {

@@ -74,8 +74,8 @@ impl<'a, 'p> Walk<'a, 'p> {
             is_too_deep: false,
         };
 
-        let is_named = false;
-        match walk.value(fields, is_named, 0).and_then(|()| walk.json.end()) {
+        let is_masked = false;
+        match walk.value(fields, is_masked, 0).and_then(|()| walk.json.end()) {
             Some(()) => Ok(walk),
             None if walk.is_too_deep => Err(format!("it is nested deeper than {MAX_DEPTH}")),
             None => Err(walk.json.error().to_string()),
@@ -83,14 +83,14 @@ impl<'a, 'p> Walk<'a, 'p> {
     }
 
     /// Records a token, unless it belongs to a named field.
-    fn token(&mut self, token: &'a [u8], is_named: bool) {
-        if !is_named && let Some(tokens) = &mut self.tokens {
+    fn token(&mut self, token: &'a [u8], is_masked: bool) {
+        if !is_masked && let Some(tokens) = &mut self.tokens {
             tokens.push(token);
         }
     }
 
-    /// Reads a value. If `is_named` is set, every non-null scalar in it is replaced.
-    fn value(&mut self, fields: &[Field<'_>], is_named: bool, depth: usize) -> Option<()> {
+    /// Reads a value. If `is_masked` is set, every non-null scalar in it is replaced.
+    fn value(&mut self, fields: &[Field<'_>], is_masked: bool, depth: usize) -> Option<()> {
         self.is_too_deep = depth > MAX_DEPTH;
         let first_byte = self.json.peek()?;
         if self.is_too_deep {
@@ -100,27 +100,27 @@ impl<'a, 'p> Walk<'a, 'p> {
         let brackets = match first_byte {
             b'[' => b"[]",
             b'{' => b"{}",
-            _ => return self.scalar(is_named),
+            _ => return self.scalar(is_masked),
         };
 
-        self.token(&brackets[..1], is_named);
+        self.token(&brackets[..1], is_masked);
         let mut has_more = self.json.open(brackets[1])?;
         while has_more {
             match brackets {
-                b"[]" => self.value(fields, is_named, depth + 1)?,
-                _ => self.field(fields, is_named, depth + 1)?,
+                b"[]" => self.value(fields, is_masked, depth + 1)?,
+                _ => self.field(fields, is_masked, depth + 1)?,
             }
             has_more = self.json.more(brackets[1])?;
         }
-        self.token(&brackets[1..], is_named);
+        self.token(&brackets[1..], is_masked);
         Some(())
     }
 
     /// Reads a scalar value.
-    fn scalar(&mut self, is_named: bool) -> Option<()> {
+    fn scalar(&mut self, is_masked: bool) -> Option<()> {
         let value = self.json.skip()?;
-        self.token(value, is_named);
-        if is_named && value != b"null" {
+        self.token(value, is_masked);
+        if is_masked && value != b"null" {
             let replacement = match raw::string(value) {
                 Some(content) => format!("\"{}\"", (self.pseudonym)(content.as_bytes())),
                 None => if matches!(value, b"true" | b"false") { "false" } else { "0" }.to_owned(),
@@ -133,7 +133,7 @@ impl<'a, 'p> Walk<'a, 'p> {
     }
 
     /// Reads a field of an object.
-    fn field(&mut self, fields: &[Field<'_>], mut is_named: bool, depth: usize) -> Option<()> {
+    fn field(&mut self, fields: &[Field<'_>], mut is_masked: bool, depth: usize) -> Option<()> {
         self.json.before_name()?;
         let quoted = self.json.skip()?;
 
@@ -143,16 +143,16 @@ impl<'a, 'p> Walk<'a, 'p> {
         for (index, field) in fields {
             match field.strip_prefix(&*name) {
                 Some("") => {
-                    is_named = true;
+                    is_masked = true;
                     self.matched_fields.insert(*index);
                 }
                 rest => inner.extend(rest.and_then(|rest| rest.strip_prefix('.')).map(|rest| (*index, rest))),
             }
         }
 
-        self.token(quoted, is_named);
+        self.token(quoted, is_masked);
         self.json.after_name()?;
-        self.value(&inner, is_named, depth)
+        self.value(&inner, is_masked, depth)
     }
 }
 

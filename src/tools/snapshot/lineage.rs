@@ -119,8 +119,8 @@ impl AssembledLogDir {
         now: Timestamp,
     ) -> Result<String, CopyError> {
         // Save the end offsets before recovery appends markers that the origin does not have.
-        let mut continued = self.end_offsets.clone();
-        continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.truncation_offsets.clone()));
+        let mut divergence_offsets = self.end_offsets.clone();
+        divergence_offsets.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.truncation_offsets.clone()));
 
         let copy = SnapshotRecoveryInput {
             root: &self.root,
@@ -129,21 +129,21 @@ impl AssembledLogDir {
             unchecked_partitions: &self.unchecked_partitions,
             as_of: lineage.as_of,
         };
-        let settled = finalize(fs.clone(), &copy, values, now)?;
-        self.end_offsets.extend(settled.end_offsets);
-        self.notes.extend(settled.warnings);
+        let recovered = finalize(fs.clone(), &copy, values, now)?;
+        self.end_offsets.extend(recovered.end_offsets);
+        self.notes.extend(recovered.warnings);
 
         // Bump every leader epoch, so that new records can be distinguished from the origin's later records.
         let next_epoch = |topic: &str, index: i32| {
             let in_metadata = self.image.partition(topic, index)?.leader_epoch;
-            let in_log = settled.leader_epochs.get(&TopicPartition::new(topic, index));
+            let in_log = recovered.leader_epochs.get(&TopicPartition::new(topic, index));
             Some(in_log.map_or(in_metadata, |in_log| in_metadata.max(*in_log)).saturating_add(1))
         };
         self.image = self.image.copy(|_| true, None, next_epoch)?;
-        self.image.set_next_producer_id(settled.next_producer_id)?;
+        self.image.set_next_producer_id(recovered.next_producer_id)?;
 
         self.end_mirrors()?;
-        self.record_origins(fs.as_ref(), lineage, &continued, &settled.first_aborted_offsets)?;
+        self.record_origins(fs.as_ref(), lineage, &divergence_offsets, &recovered.first_aborted_offsets)?;
         Ok(Uuid::random().to_string())
     }
 
@@ -168,17 +168,17 @@ impl AssembledLogDir {
     }
 
     /// Sets `remote.log.restore.from` on topics that use the object store, and removes a stale value from other topics.
-    /// `continued` holds the offsets at which the copy diverges from its origin, and `aborted` the first offsets that
-    /// recovery aborted.
+    /// `divergence_offsets` holds the offsets at which the copy diverges from its origin, and `aborted` the first
+    /// offsets that recovery aborted.
     fn record_origins(
         &mut self,
         fs: &dyn FileSystem,
         lineage: &Lineage<'_>,
-        continued: &CheckpointOffsets,
+        divergence_offsets: &CheckpointOffsets,
         aborted: &CheckpointOffsets,
     ) -> Result<(), CopyError> {
         let image = &self.image;
-        let remote = self.remote_ranges(fs)?;
+        let remote_only_ranges = self.remote_ranges(fs)?;
         let mut changes = Vec::new();
         for topic in image.topics() {
             let name = topic.name.as_str();
@@ -196,7 +196,7 @@ impl AssembledLogDir {
             let prefix = store_prefix(cluster_id, name, topic.id);
             let ids = || (0..).zip(&topic.partitions).map(|(index, _)| TopicPartition::new(name, index));
             let shares_segments = lineage.shares_segments && is_tiered(image, name);
-            let lacks_records = ids().any(|id| remote.contains_key(&id));
+            let has_remote_only_records = ids().any(|id| remote_only_ranges.contains_key(&id));
             let incarnations = earlier.iter().flat_map(TopicOrigin::incarnations);
             let ancestors = incarnations.filter(|incarnation| is_table && incarnation.folder != prefix);
             let ancestors: Vec<TopicOrigin> =
@@ -205,10 +205,10 @@ impl AssembledLogDir {
             // A snapshot already has this config, with the end offsets from before its own markers.
             let earlier = earlier.filter(|earlier| earlier.folder == prefix);
             let end = |id: TopicPartition| {
-                if lacks_records && !shares_segments {
-                    return remote.get(&id).map_or(0, |range| range.end);
+                if has_remote_only_records && !shares_segments {
+                    return remote_only_ranges.get(&id).map_or(0, |range| range.end);
                 }
-                let end = continued.get(&id).copied().unwrap_or(0);
+                let end = divergence_offsets.get(&id).copied().unwrap_or(0);
                 let earlier_end = earlier.as_ref().and_then(|earlier| earlier.end_of(id.partition));
                 earlier_end.map_or(end, |earlier_end| earlier_end.min(end))
             };
@@ -228,7 +228,7 @@ impl AssembledLogDir {
                 epoch: topic.partitions.iter().map(|partition| partition.leader_epoch).min().unwrap_or(0),
                 ends: Some(ids().map(end).collect()),
                 is_fork: lineage.is_fork,
-                is_complete: !shares_segments && !lacks_records,
+                is_complete: !shares_segments && !has_remote_only_records,
                 folder: prefix,
                 earlier: None,
             };

@@ -180,24 +180,25 @@ impl Names {
     fn check(&self) -> Result<(), String> {
         for (index, name) in self.names.iter().enumerate() {
             // Tombstones have no fields, so ignore topics that contain only tombstones.
-            let could_have = self.topics.iter().filter(|(_, seen)| name.starts_with(HEADER) || seen.value_count > 0);
-            let (having, lacking): (Vec<_>, Vec<_>) =
-                could_have.partition(|(_, seen)| seen.matched_names.contains(&index));
-            if lacking.is_empty() {
+            let candidate_topics =
+                self.topics.iter().filter(|(_, seen)| name.starts_with(HEADER) || seen.value_count > 0);
+            let (matched_topics, unmatched_topics): (Vec<_>, Vec<_>) =
+                candidate_topics.partition(|(_, seen)| seen.matched_names.contains(&index));
+            if unmatched_topics.is_empty() {
                 continue;
             }
 
-            if having.is_empty() {
-                let present = lacking.iter().flat_map(|(_, seen)| &seen.sampled_names).map(String::as_str);
-                let alike = present.filter(|other| other.starts_with(HEADER) == name.starts_with(HEADER));
-                let known = match alike.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ") {
+            if matched_topics.is_empty() {
+                let present = unmatched_topics.iter().flat_map(|(_, seen)| &seen.sampled_names).map(String::as_str);
+                let same_kind = present.filter(|other| other.starts_with(HEADER) == name.starts_with(HEADER));
+                let known = match same_kind.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ") {
                     none if none.is_empty() => "nothing of the kind".to_owned(),
                     names => names,
                 };
                 return Err(format!("mask names {name:?}, which no record has: they have {known}"));
             }
 
-            let topics: Vec<&str> = lacking.iter().map(|(topic, _)| topic.as_str()).collect();
+            let topics: Vec<&str> = unmatched_topics.iter().map(|(topic, _)| topic.as_str()).collect();
             tracing::warn!("mask names {name:?}, which no record of {} has", topics.join(", "));
         }
         Ok(())

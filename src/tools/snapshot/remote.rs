@@ -66,8 +66,8 @@ impl AssembledLogDir {
             };
             let files = files.clone();
             Some(async move {
-                // A partition with no remote state of its own still uses the segments of its previous incarnation.
                 let whole_segments = false;
+                // A partition with no remote state of its own still uses the segments of its previous incarnation.
                 let state = match (files.newest_state(&name).await.map_err(failed(&files))?, earlier) {
                     (Some((_, state)), _) => state,
                     (None, Some(earlier)) => {
@@ -237,7 +237,10 @@ impl Download<'_> {
 
         let mut offset = segment.start;
         let mut position = 0;
-        while let Some(bytes) = log.read(offset, DOWNLOAD_CHUNK_BYTES, true).await.map_err(failed(self.files))? {
+        let min_one_batch = true;
+        while let Some(bytes) =
+            log.read(offset, DOWNLOAD_CHUNK_BYTES, min_one_batch).await.map_err(failed(self.files))?
+        {
             let last = strandline_record::batches(&bytes).map_while(Result::ok).last();
             offset = last.map_or(segment.end, |batch| batch.next_offset());
             file.write_at(position, &mut [IoSlice::new(&bytes)]).map_err(CopyError::file(path))?;

@@ -76,8 +76,8 @@ impl Manifest {
             let (dir_name, file) = name.split_once('/').unwrap_or_default();
             let base = file.trim_end_matches(".log").parse().unwrap_or(0);
             let partition = partition_of(dir_name);
-            let later = next_bases.insert(dir_name, base);
-            let limit = later.or_else(|| ends.get(partition.as_ref()?).copied());
+            let next_base = next_bases.insert(dir_name, base);
+            let limit = next_base.or_else(|| ends.get(partition.as_ref()?).copied());
             if let (Some(end), Some(limit)) = (headers.end, limit)
                 && end > limit
             {

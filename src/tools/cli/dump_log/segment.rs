@@ -13,7 +13,7 @@ use strandline_record::{
 use super::super::Failure;
 use super::super::output::counted;
 use super::fields::{Fields, NO_PREFIX, Value};
-use super::{Depth, Findings, offset_in_name};
+use super::{DumpOptions, Findings, offset_in_name};
 
 /// Maximum decompressed size of one batch's records, in bytes.
 const MAX_BODY: usize = 256 << 20;
@@ -118,7 +118,12 @@ impl Segment {
 }
 
 /// Prints and checks a segment.
-pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
+pub(super) fn dump(
+    path: &Path,
+    options: DumpOptions,
+    fields: &mut Fields<'_>,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
     let base = offset_in_name(path);
     if let Some(offset) = base {
         let is_snapshot = path.extension().is_some_and(|end| end == "checkpoint");
@@ -131,12 +136,12 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
     let mut check = OffsetOrderCheck::new(base);
     let mut batches = 0u64;
     let mut records = 0u64;
-    let mut segment = Segment::open(path, depth.max_bytes)?;
+    let mut segment = Segment::open(path, options.max_bytes)?;
     while let Some((position, batch)) = segment.next()? {
         let batch = match batch {
             Ok(batch) => batch,
             // The byte limit may fall in the middle of a batch, which is not damage.
-            Err(_) if depth.max_bytes.is_some() => break,
+            Err(_) if options.max_bytes.is_some() => break,
             Err(error) => {
                 let remaining = std::fs::metadata(path)?.len().saturating_sub(position);
                 let problem = format!("found {remaining} invalid bytes at the end, from position {position}: {error}");
@@ -148,21 +153,21 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
         batches += 1;
         let crc = batch.verify_crc();
         show_batch(&batch, position, crc.is_ok(), fields)?;
-        check.check_batch(&batch, depth.shows_records, position, findings);
+        check.check_batch(&batch, options.shows_records, position, findings);
 
         if let Err(error) = crc {
             findings.problems.push(format!("at position {position}: {error}"));
-        } else if !depth.shows_records {
+        } else if !options.shows_records {
             records += u64::from(batch.record_count().max(0).unsigned_abs());
         } else {
             match batch.body(MAX_BODY) {
-                Ok(body) => records += dump_records(&body, position, depth, &mut check, fields, findings)?,
+                Ok(body) => records += dump_records(&body, position, options, &mut check, fields, findings)?,
                 Err(error) => findings.problems.push(format!("at position {position}: {error}")),
             }
         }
     }
 
-    if depth.shows_records {
+    if options.shows_records {
         check.finish(findings);
     }
     findings.summary = match check.first {
@@ -180,7 +185,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
 fn dump_records(
     body: &DecompressedBatch<'_>,
     position: u64,
-    depth: Depth,
+    options: DumpOptions,
     check: &mut OffsetOrderCheck,
     fields: &mut Fields<'_>,
     findings: &mut Findings,
@@ -194,7 +199,7 @@ fn dump_records(
                 count += 1;
                 max_timestamp = max_timestamp.max(record.timestamp);
                 check.check_record(record.offset, position, findings);
-                show_record(&batch, &record, depth, fields)?;
+                show_record(&batch, &record, options, fields)?;
             }
             Err(error) => findings.problems.push(format!("at position {position}: {error}")),
         }
@@ -240,12 +245,12 @@ fn show_batch(batch: &Batch<'_>, position: u64, is_valid: bool, fields: &mut Fie
 fn show_record(
     batch: &Batch<'_>,
     record: &RecordView<'_>,
-    depth: Depth,
+    options: DumpOptions,
     fields: &mut Fields<'_>,
 ) -> Result<(), Failure> {
     let size = |bytes: Option<&[u8]>| Value::Int(bytes.map_or(-1, |bytes| bytes.len() as i64));
     fields.begin("record", "| ")?;
-    if depth.shows_metadata {
+    if options.shows_metadata {
         let sequence = match batch.base_sequence() {
             // A producer that is not idempotent writes no sequence numbers.
             base if base < 0 => -1,
@@ -263,7 +268,7 @@ fn show_record(
         }
     }
 
-    if depth.shows_data && !batch.is_control() {
+    if options.shows_data && !batch.is_control() {
         if let Some(key) = record.key {
             fields.add("key", Value::Bytes(key))?;
         }
@@ -332,7 +337,7 @@ impl OffsetOrderCheck {
         self.end = last;
         self.first = self.first.or(Some(base));
         if !checks_records {
-            self.follow(base);
+            self.note_gap_before(base);
             self.last = Some(last);
         }
     }
@@ -341,11 +346,11 @@ impl OffsetOrderCheck {
         if self.last.is_some_and(|last| offset <= last) {
             findings.problems.push(format!("at position {position}: offset {offset} does not ascend"));
         }
-        self.follow(offset);
+        self.note_gap_before(offset);
         self.last = Some(offset);
     }
 
-    fn follow(&mut self, next: Offset) {
+    fn note_gap_before(&mut self, next: Offset) {
         if let Some(last) = self.last.filter(|last| next > last + 1) {
             self.gaps += 1;
             self.first_gap = self.first_gap.or(Some((last, next)));

@@ -44,8 +44,8 @@ impl FromStr for Cursor {
     /// group.
     fn from_str(text: &str) -> Result<Cursor, String> {
         let read = || {
-            let (positions, next_group) = match text.split_once(';') {
-                Some((positions, next_group)) => (positions, Some(next_group.parse().ok()?)),
+            let (positions, next_group_start) = match text.split_once(';') {
+                Some((positions, next_group_start)) => (positions, Some(next_group_start.parse().ok()?)),
                 None => (text, None),
             };
             let position = |text: &str| {
@@ -53,7 +53,7 @@ impl FromStr for Cursor {
                 Some((partition.parse().ok()?, offset.parse().ok()?))
             };
             let positions = positions.split(',').filter(|text| !text.is_empty()).map(position);
-            Some(Cursor { positions: positions.collect::<Option<_>>()?, next_group_start: next_group })
+            Some(Cursor { positions: positions.collect::<Option<_>>()?, next_group_start })
         };
         read().ok_or_else(|| format!("next is {text:?}: it must be the value of next in an earlier response"))
     }

@@ -81,8 +81,8 @@ pub(crate) async fn get(
     // filter.
     search.text.get_or_insert_default();
 
-    let (reader, next_group) = Export::reader(&console, &topic, &search).await?;
-    let export = Export { console, topic, search, format, is_decoded, reader, next_group_start: next_group };
+    let (reader, next_group_start) = Export::reader(&console, &topic, &search).await?;
+    let export = Export { console, topic, search, format, is_decoded, reader, next_group_start };
 
     let (content_type, extension, headings) = match format {
         Format::Csv => ("text/csv; charset=utf-8", "csv", HEADINGS),

@@ -108,7 +108,7 @@ pub(super) async fn get(
     let clock = &console.admin().network().connector().clock;
     let deadline = clock.monotonic() + SEARCH_BUDGET;
 
-    let Plan { scans, order, next_group_start: next_group, key_partition, unavailable } =
+    let Plan { scans, order, next_group_start, key_partition, unavailable } =
         Plan::new(&console, &topic, &search).await?;
     let partitions = scans.len();
     let filter = filter::Filter::new(&search, &name, console.catalog())?;
@@ -126,7 +126,7 @@ pub(super) async fn get(
 
     Ok(Json(Found {
         records,
-        next: cursor::Cursor::after(&reader, next_group).map(|cursor| cursor.to_string()),
+        next: cursor::Cursor::after(&reader, next_group_start).map(|cursor| cursor.to_string()),
         searched: reader.searched(),
         left: reader.remaining_offsets(),
         partitions,

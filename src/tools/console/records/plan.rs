@@ -68,7 +68,7 @@ impl Plan {
 
         // At most `MAX_PARTITIONS` are read at a time. A filter must see all partitions, so it reads them group by
         // group. Browsing reads only those whose records are nearest to the start position.
-        let (partitions, next_group) = if is_filtered || partitions.len() <= MAX_PARTITIONS {
+        let (partitions, next_group_start) = if is_filtered || partitions.len() <= MAX_PARTITIONS {
             group(partitions, cursor.as_ref())
         } else {
             let timestamp = match search.start {
@@ -91,8 +91,7 @@ impl Plan {
         let (starts, ends, since) = tokio::join!(look_up(&partitions, EARLIEST), look_up(&partitions, LATEST), since);
 
         let order = if search.start == Start::Newest { Order::Descending } else { Order::Ascending };
-        let mut plan =
-            Plan { scans: Vec::new(), order, next_group_start: next_group, key_partition, unavailable: Vec::new() };
+        let mut plan = Plan { scans: Vec::new(), order, next_group_start, key_partition, unavailable: Vec::new() };
         for index in partitions {
             let position = cursor_positions.get(&index).copied();
             let (Some(start), Some(end)) = (starts.get(&index), ends.get(&index)) else {

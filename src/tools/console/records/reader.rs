@@ -70,7 +70,7 @@ impl PartitionScan {
         PartitionScan { partition, start, end, loaded: VecDeque::new(), backward_step: FIRST_STEP }
     }
 
-    fn is_empty(&self) -> bool {
+    fn needs_loading(&self) -> bool {
         self.loaded.is_empty() && self.start < self.end
     }
 }
@@ -136,11 +136,11 @@ impl Reader {
         let mut is_past_deadline = false;
         while records.len() < max_records {
             // The partitions are merged by timestamp, which requires the next record of every unfinished partition.
-            if self.scans.iter().any(PartitionScan::is_empty) {
+            if self.scans.iter().any(PartitionScan::needs_loading) {
                 if is_past_deadline {
                     break;
                 }
-                let empty = self.scans.iter_mut().filter(|scan| scan.is_empty());
+                let empty = self.scans.iter_mut().filter(|scan| scan.needs_loading());
                 self.context.load(empty.collect(), self.order).await?;
                 is_past_deadline = self.context.network.connector().clock.monotonic() >= deadline;
                 continue;

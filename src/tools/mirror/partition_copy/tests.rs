@@ -7,7 +7,7 @@ use strandline_record::{Batch, BatchBuilder, BatchOptions, BatchProducerFields, 
 use super::*;
 
 const SPEC: TopicSpec =
-    TopicSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), tombstones_ms: None, synced_at: 0 };
+    TopicSpec { source_id: Uuid([1; 16]), target_id: Uuid([2; 16]), delete_retention_ms: None, synced_at: 0 };
 const LEADER: Leader = (1, 3);
 
 fn id() -> TopicPartition {

@@ -170,14 +170,14 @@ fn compare_rows(
         let our = ours.offset();
         let their = theirs.offset();
         // Compaction and transactions leave gaps, so the offset may be missing on one side.
-        let (is_ours, is_theirs) = match (our, their) {
+        let (reads_ours, reads_theirs) = match (our, their) {
             (None, None) => return Ok(()),
             (Some(our), Some(their)) if !options.ignores("offset") => (our <= their, their <= our),
             (our, their) => (our.is_some(), their.is_some()),
         };
 
-        let our = if is_ours { ours.next()? } else { None };
-        let their = if is_theirs { theirs.next()? } else { None };
+        let our = if reads_ours { ours.next()? } else { None };
+        let their = if reads_theirs { theirs.next()? } else { None };
         differences.extend(options.compare(our.as_ref(), their.as_ref()));
     }
     Ok(())
