@@ -230,8 +230,7 @@ impl Clock for ManualClock {
         }
 
         let (sender, receiver) = oneshot::channel();
-        // A deadline that saturates is never due.
-        // The id orders sleepers that have the same deadline.
+        // A deadline that saturates is never due. The id orders sleepers that have the same deadline.
         let key = (state.elapsed.saturating_add(duration), state.next_sleeper_id);
         state.next_sleeper_id += 1;
         state.sleepers.insert(key, sender);

@@ -225,7 +225,7 @@ impl LogLevels {
             .startup_directives
             .split(',')
             .filter(|part| !part.trim().is_empty() && !part.contains(['[', ']', '{', '}']));
-        let given = directives.filter_map(|part| match part.trim().split_once('=') {
+        let startup_levels = directives.filter_map(|part| match part.trim().split_once('=') {
             Some((path, level)) => Some((path.to_owned(), LoggerLevel::from_filter(level.parse().ok()?))),
             // A bare level applies to the root logger, and a bare module path enables all of that module's events.
             None => match part.trim().parse::<LevelFilter>() {
@@ -236,26 +236,26 @@ impl LogLevels {
 
         let mut configured: BTreeMap<String, LoggerLevel> =
             BTreeMap::from([(ROOT.to_owned(), LoggerLevel::from_filter(LevelFilter::ERROR))]);
-        configured.extend(given.filter(|(path, _)| !path.is_empty()));
+        configured.extend(startup_levels.filter(|(path, _)| !path.is_empty()));
         configured.extend(self.overrides.lock().iter().map(|(path, level)| (path.clone(), *level)));
 
         // Each Strandline component inherits the level of the longest configured prefix of its path.
         let parts = PARTS.iter().map(|part| format!("strandline::{part}"));
         let mut levels = configured.clone();
         for path in parts {
-            let nearest = configured.iter().filter(|(known, _)| path.starts_with(known.as_str()));
-            let level = nearest.max_by_key(|(known, _)| known.len()).map_or(configured[ROOT], |(_, level)| *level);
+            let prefixes = configured.iter().filter(|(known, _)| path.starts_with(known.as_str()));
+            let level = prefixes.max_by_key(|(known, _)| known.len()).map_or(configured[ROOT], |(_, level)| *level);
             levels.insert(path, level);
         }
         levels
     }
 
     fn change(&self, changes: Vec<(String, Option<LoggerLevel>)>) {
-        let mut set = self.overrides.lock();
+        let mut overrides = self.overrides.lock();
         for (logger, level) in changes {
             match level {
-                Some(level) => set.insert(logger, level),
-                None => set.remove(&logger),
+                Some(level) => overrides.insert(logger, level),
+                None => overrides.remove(&logger),
             };
         }
 
@@ -264,7 +264,7 @@ impl LogLevels {
             path => format!(",{path}={}", level.1),
         };
         // The overrides follow the startup directives, so that they take precedence.
-        let directives: String = set.iter().map(directive).collect();
+        let directives: String = overrides.iter().map(directive).collect();
 
         // Parsing should succeed: each directive was validated earlier, or consists of a known logger and level.
         if let Ok(filter) = parse(&format!("{}{directives}", self.startup_directives)) {

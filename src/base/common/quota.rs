@@ -102,26 +102,26 @@ impl ByteRateQuota {
     /// Returns when the rate will be within the limit if no more bytes are counted, or `None` if it already is.
     pub fn free_at(&self, now: Duration) -> Option<Duration> {
         let retention = self.windows.retention();
-        let live = self.samples.iter().filter(|window| now < window.last_recorded_at + retention);
-        let mut bytes = live.clone().fold(0u64, |sum, window| sum.saturating_add(window.bytes));
+        let live_windows = self.samples.iter().filter(|window| now < window.last_recorded_at + retention);
+        let mut bytes = live_windows.clone().fold(0u64, |sum, window| sum.saturating_add(window.bytes));
 
         // The rate falls as time passes, and again whenever a window expires. Try each window as the oldest one, until
         // the rate is within the limit before that window expires.
-        let mut at = now;
-        for oldest in live {
+        let mut not_before = now;
+        for oldest in live_windows {
             let within_quota_at = match self.time_for(bytes) {
-                time if time <= self.windows.length => at,
-                time => at.max(oldest.start.saturating_add(time)),
+                time if time <= self.windows.length => not_before,
+                time => not_before.max(oldest.start.saturating_add(time)),
             };
             let expires_at = oldest.last_recorded_at + retention;
             if within_quota_at < expires_at {
                 return (within_quota_at > now).then_some(within_quota_at);
             }
 
-            at = at.max(expires_at);
+            not_before = not_before.max(expires_at);
             bytes = bytes.saturating_sub(oldest.bytes);
         }
-        (at > now).then_some(at)
+        (not_before > now).then_some(not_before)
     }
 
     /// Returns how long the transfer of these bytes takes at the limit.

@@ -117,22 +117,24 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
     /// Merges adjacent runs with equal values, from the run before `first` to the run after `last`.
     fn join(&mut self, first: Offset, last: Offset) {
         let before = self.runs.range(..first).next_back();
-        let Some(mut at) = before.or_else(|| self.runs.range(first..).next()).map(|(begin, _)| *begin) else { return };
+        let Some(mut run_start) = before.or_else(|| self.runs.range(first..).next()).map(|(begin, _)| *begin) else {
+            return;
+        };
 
-        while let (Some((end, value)), Some((next, (next_end, next_value)))) =
-            (self.runs.get(&at), self.runs.range(at + 1..).next())
+        while let (Some((end, value)), Some((next_start, (next_end, next_value)))) =
+            (self.runs.get(&run_start), self.runs.range(run_start + 1..).next())
         {
-            let next = *next;
+            let next_start = *next_start;
             let next_end = *next_end;
-            if next == end + 1 && next_value == value {
-                self.runs.remove(&next);
-                if let Some((end, _)) = self.runs.get_mut(&at) {
+            if next_start == end + 1 && next_value == value {
+                self.runs.remove(&next_start);
+                if let Some((end, _)) = self.runs.get_mut(&run_start) {
                     *end = next_end;
                 }
-            } else if next > last {
+            } else if next_start > last {
                 return;
             } else {
-                at = next;
+                run_start = next_start;
             }
         }
     }

@@ -22,13 +22,13 @@ pub enum AlterConfigOp {
     Subtract(String),
 }
 
-/// Applies a change to `given`, the layer being altered (such as a topic's overrides). `current` is the effective
+/// Applies a change to the `layer` being altered, such as a topic's overrides. `current` is the effective
 /// configuration. If the layer has no value for a list, appending or subtracting starts from the value in `current`.
 ///
 /// The result is not validated. To validate it, build a [`ConfigValues`] from it.
 pub fn apply(
     owner: &ConfigOwner,
-    given: &mut BTreeMap<String, String>,
+    layer: &mut BTreeMap<String, String>,
     current: &ConfigValues,
     name: &str,
     change: AlterConfigOp,
@@ -39,14 +39,14 @@ pub fn apply(
 
     // Deleting an unknown key succeeds, as in Apache Kafka, whose tools delete every key that they might have set.
     if change == AlterConfigOp::Delete {
-        given.remove(name);
+        layer.remove(name);
         return Ok(());
     }
     // Plug-in, Kafka-internal and per-listener keys have no definition to look up under their own names.
     if let AlterConfigOp::Set(value) = &change
         && (is_foreign(owner.scope, name) || is_internal(owner.scope, name) || listener_key.is_some())
     {
-        given.insert(name.to_owned(), value.clone());
+        layer.insert(name.to_owned(), value.clone());
         return Ok(());
     }
 
@@ -56,33 +56,33 @@ pub fn apply(
         nearest: nearest(owner.scope, name),
     })?;
 
-    let current_words = |given: &BTreeMap<String, String>| {
-        let text = given.get(name).cloned().or_else(|| current.describe(name).and_then(|described| described.value));
+    let current_words = |layer: &BTreeMap<String, String>| {
+        let text = layer.get(name).cloned().or_else(|| current.describe(name).and_then(|described| described.value));
         split_list(&text.unwrap_or_default())
     };
 
     match change {
         AlterConfigOp::Set(value) => {
-            given.insert(name.to_owned(), value);
+            layer.insert(name.to_owned(), value);
         }
         AlterConfigOp::Delete => {}
         AlterConfigOp::Append(_) | AlterConfigOp::Subtract(_) if def.config_type != ConfigType::List => {
             return Err(ConfigError::NotAList { owner: owner.clone(), key: def.name });
         }
         AlterConfigOp::Append(value) => {
-            let mut words = current_words(given);
+            let mut words = current_words(layer);
             for word in split_list(&value) {
                 if !words.contains(&word) {
                     words.push(word);
                 }
             }
-            given.insert(name.to_owned(), words.join(","));
+            layer.insert(name.to_owned(), words.join(","));
         }
         AlterConfigOp::Subtract(value) => {
             let removed = split_list(&value);
-            let mut words = current_words(given);
+            let mut words = current_words(layer);
             words.retain(|word| !removed.contains(word));
-            given.insert(name.to_owned(), words.join(","));
+            layer.insert(name.to_owned(), words.join(","));
         }
     }
     Ok(())

@@ -72,10 +72,10 @@ fn topic_rules(values: &ConfigValues) -> Option<String> {
 /// Returns the error message for the first cross-key rule that a broker's configuration violates.
 fn broker_rules(values: &ConfigValues) -> Option<String> {
     let id = values.get(broker::NODE_ID);
-    let old_id = values.get(broker::BROKER_ID);
+    let broker_id = values.get(broker::BROKER_ID);
     // `broker.id` is the older name of `node.id`, and -1 means that it is not set.
-    if old_id != -1 && values.is_set(broker::NODE_ID) && old_id != id {
-        return Some(format!("node.id is {id} and broker.id is {old_id}: make them equal, or remove broker.id"));
+    if broker_id != -1 && values.is_set(broker::NODE_ID) && broker_id != id {
+        return Some(format!("node.id is {id} and broker.id is {broker_id}: make them equal, or remove broker.id"));
     }
     if let Some(message) = quorum_rules(values) {
         return Some(message);

@@ -80,22 +80,23 @@ pub(super) fn rules(values: &ConfigValues) -> Option<String> {
         ));
     }
 
-    let (bytes, ms) = local_retention(values);
+    let (local_bytes, local_ms) = local_retention(values);
     let limits = [
-        ("local.retention.bytes", bytes, "retention.bytes", values.get(topic::RETENTION_BYTES)),
-        ("local.retention.ms", ms, "retention.ms", values.get(topic::RETENTION_MS)),
-        ("remote.copy.lag.bytes", values.get(topic::REMOTE_COPY_LAG_BYTES), "local.retention.bytes", bytes),
-        ("remote.copy.lag.ms", values.get(topic::REMOTE_COPY_LAG_MS), "local.retention.ms", ms),
+        ("local.retention.bytes", local_bytes, "retention.bytes", values.get(topic::RETENTION_BYTES)),
+        ("local.retention.ms", local_ms, "retention.ms", values.get(topic::RETENTION_MS)),
+        ("remote.copy.lag.bytes", values.get(topic::REMOTE_COPY_LAG_BYTES), "local.retention.bytes", local_bytes),
+        ("remote.copy.lag.ms", values.get(topic::REMOTE_COPY_LAG_MS), "local.retention.ms", local_ms),
     ];
     for (name, value, limit_name, limit) in limits {
         // A negative limit is unlimited. A local retention of -1 is unlimited too, so it exceeds any other limit.
-        let is_lag = name.starts_with("remote");
-        if limit >= 0 && (value > limit || (value == -1 && !is_lag)) {
+        let is_copy_lag = name.starts_with("remote");
+        if limit >= 0 && (value > limit || (value == -1 && !is_copy_lag)) {
             return Some(format!("{name} is {value} and {limit_name} is {limit}: the first must not be larger"));
         }
     }
 
-    let keeps_all_locally = bytes == values.get(topic::RETENTION_BYTES) && ms == values.get(topic::RETENTION_MS);
+    let keeps_all_locally =
+        local_bytes == values.get(topic::RETENTION_BYTES) && local_ms == values.get(topic::RETENTION_MS);
     (values.get(topic::REMOTE_LOG_COPY_DISABLE) && !keeps_all_locally).then(|| {
         "remote.log.copy.disable is true: local.retention.ms and local.retention.bytes must be -2 or equal to retention.ms \
          and retention.bytes, because records that are not copied stay on the brokers"

@@ -428,7 +428,7 @@ impl ConfigValues {
         let show = |value: &Value| if def.is_sensitive() { None } else { value.text() };
         let broker = self.base.as_deref().unwrap_or(self);
         let names = if self.base.is_some() { synonym_names(def) } else { broker_synonyms(def) };
-        let first = if self.base.is_some() { names.first().copied() } else { Some(def.name) };
+        let chain_start = if self.base.is_some() { names.first().copied() } else { Some(def.name) };
 
         let mut chain = Vec::new();
         for (source, layer) in &broker.layers {
@@ -450,8 +450,8 @@ impl ConfigValues {
             }
         }
 
-        let weaker_count = chain.iter().take_while(|synonym| Some(&*synonym.name) != first).count();
-        chain.drain(..weaker_count);
+        let skipped_count = chain.iter().take_while(|synonym| Some(&*synonym.name) != chain_start).count();
+        chain.drain(..skipped_count);
 
         if self.owner.scope == ConfigScope::Group && names.is_empty() {
             let value = show(&def.default_value());

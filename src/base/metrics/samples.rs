@@ -190,18 +190,18 @@ impl MetricSamples {
         self.metrics[metric as usize].iter().flat_map(move |entry| {
             // A counter or gauge has one line, and a histogram has several. Chaining both cases yields one iterator
             // type.
-            let (one, many) = match &entry.value {
+            let (single_line, histogram_lines) = match &entry.value {
                 Value::Number(number) => {
                     let suffix = if row.kind == MetricType::Counter { "_total" } else { "" };
                     (Some(entry.line(row, suffix, None, *number)), &[][..])
                 }
                 Value::Many { numbers } => (None, &numbers[..]),
             };
-            let many = many.iter().map(move |(suffix, extra, number)| {
+            let histogram_lines = histogram_lines.iter().map(move |(suffix, extra, number)| {
                 let extra = extra.as_ref().map(|(name, value)| (*name, value.as_str()));
                 entry.line(row, suffix, extra, *number)
             });
-            one.into_iter().chain(many)
+            single_line.into_iter().chain(histogram_lines)
         })
     }
 

@@ -136,8 +136,8 @@ fn google_client(
     };
     // A rejected token stays cached in its provider, so it is replaced by taking the provider of a new client.
     let template = builder.clone();
-    let create = move || Ok(template.clone().build()?.credentials().clone());
-    let tokens = ReplaceableTokens::<GcpCredential>::new(create).map_err(refused)?;
+    let create_provider = move || Ok(template.clone().build()?.credentials().clone());
+    let tokens = ReplaceableTokens::<GcpCredential>::new(create_provider).map_err(refused)?;
     let connector = StoreHttpConnector::new(options).with_credentials(tokens.clone());
     builder.with_credentials(tokens).with_http_connector(connector).build().map_err(refused)
 }
@@ -161,8 +161,8 @@ fn azure_client(url: &str, options: &ObjectStoreOptions) -> Result<MicrosoftAzur
     let refused = |source| OpenStoreError::Refused { url: url.to_owned(), source };
     // A rejected token stays cached in its provider, so it is replaced by taking the provider of a new client.
     let template = builder.clone();
-    let create = move || Ok(template.clone().build()?.credentials().clone());
-    let tokens = ReplaceableTokens::<AzureCredential>::new(create).map_err(refused)?;
+    let create_provider = move || Ok(template.clone().build()?.credentials().clone());
+    let tokens = ReplaceableTokens::<AzureCredential>::new(create_provider).map_err(refused)?;
     let connector = StoreHttpConnector::new(options).with_credentials(tokens.clone());
     builder.with_credentials(tokens).with_http_connector(connector).build().map_err(refused)
 }

@@ -38,15 +38,15 @@ impl S3Client {
 
         let files =
             if options.uses_environment() { AwsConfigPaths::from_environment() } else { AwsConfigPaths::default() };
-        let requested = options.profile().or_else(|| options.variable("AWS_PROFILE"));
-        let requested = requested.or_else(|| options.variable("AWS_DEFAULT_PROFILE"));
-        let name = requested.as_deref().unwrap_or("default");
+        let requested_profile = options.profile().or_else(|| options.variable("AWS_PROFILE"));
+        let requested_profile = requested_profile.or_else(|| options.variable("AWS_DEFAULT_PROFILE"));
+        let profile_name = requested_profile.as_deref().unwrap_or("default");
 
         // Credentials in the settings take precedence. The profile then supplies only a missing region.
         let source = match source::from_settings(&settings, options.allows_machine_identity()) {
             Some(source) => {
                 if !settings.has(Key::Region) && !settings.has(Key::DefaultRegion) {
-                    match files.read(name) {
+                    match files.read(profile_name) {
                         Ok(profile) => {
                             let region = profile.as_ref().and_then(|profile| profile.get("region"));
                             settings.set_default(Key::Region, region);
@@ -57,14 +57,14 @@ impl S3Client {
                 source
             }
             None => {
-                let profile = files.read(name).map_err(no_keys)?;
-                source::from_profile(&mut settings, requested.as_deref(), profile.as_ref()).map_err(no_keys)?
+                let profile = files.read(profile_name).map_err(no_keys)?;
+                source::from_profile(&mut settings, requested_profile.as_deref(), profile.as_ref()).map_err(no_keys)?
             }
         };
 
         let provider = match source.clone() {
             CredentialSource::AccessKey => Some(access_key_provider(url, options).map_err(no_keys)?),
-            CredentialSource::Profile => Some(profile_provider(files, name.to_owned())),
+            CredentialSource::Profile => Some(profile_provider(files, profile_name.to_owned())),
             CredentialSource::Process(command) => {
                 let load = move || process::run(&command);
                 Some(RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, SystemClock::shared(), load))
@@ -103,8 +103,8 @@ impl S3Client {
             // `object_store` cannot discard a cached token, so a rejected one is replaced by building a new client and
             // taking its credential provider.
             let template = builder.clone();
-            let create = move || Ok(template.clone().build()?.credentials().clone());
-            let tokens = ReplaceableTokens::<AwsCredential>::new(create).map_err(refused)?;
+            let create_provider = move || Ok(template.clone().build()?.credentials().clone());
+            let tokens = ReplaceableTokens::<AwsCredential>::new(create_provider).map_err(refused)?;
             builder = builder.with_credentials(tokens.clone());
             connector = connector.with_credentials(tokens);
         }
