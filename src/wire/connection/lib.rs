@@ -219,7 +219,7 @@ impl Connection {
                 };
             }
 
-            on_progress(ConnectStage::Asking);
+            on_progress(ConnectStage::RequestingApiVersions);
             let connection = Connection::open(connector, stream, address, expected, options).await?;
 
             on_progress(ConnectStage::LoggingIn);
@@ -582,7 +582,7 @@ impl ConnectionState {
     }
 
     /// Restarts the timer for the next response from the connection's last use.
-    fn await_response(&self) {
+    fn restart_response_timer(&self) {
         self.awaited_since.store(self.last_used.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 

@@ -35,7 +35,7 @@ pub(super) async fn reauthenticate(
         connector.clock.sleep(delay).await;
         let Some(connection) = connection.upgrade() else { break };
 
-        let _held = connection.pause_requests();
+        let _pause_guard = connection.pause_requests();
         if let Err(error) = connection.log_in(&|| {}).await {
             // This listener has accepted authentication before, so the credentials are not at fault and a new
             // connection can succeed.
@@ -136,7 +136,9 @@ impl Connection {
             if response.error_code != ErrorCode::NONE {
                 let message = exchange.explain(response.error_message.as_deref());
                 let error = ClientError::with_message(response.error_code, context, message.as_deref());
-                if exchange.note_refusal() {
+                // A disconnection is retriable, unlike an authentication error.
+                let may_retry_with_new_credentials = exchange.note_refusal();
+                if may_retry_with_new_credentials {
                     return Err(ClientError::disconnected(self.address(), error.to_string()));
                 }
                 return Err(error);

@@ -76,7 +76,7 @@ async fn deliver_responses(
         is_first = false;
 
         shared.touch(connector);
-        shared.await_response();
+        shared.restart_response_timer();
 
         let Some((expected_id, reply)) = shared.pending_responses.lock().pop_front() else {
             return io::Error::new(io::ErrorKind::InvalidData, "the broker sent a response without a request");

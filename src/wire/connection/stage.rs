@@ -13,7 +13,7 @@ pub enum ConnectStage {
     /// The broker has accepted the connection, and the TLS handshake is in progress.
     Handshaking,
     /// Waiting for the response to the initial ApiVersions request.
-    Asking,
+    RequestingApiVersions,
     /// SASL authentication is in progress.
     LoggingIn,
 }
@@ -30,7 +30,7 @@ impl ConnectStage {
                  responsive and that this port uses TLS"
             }
             ConnectStage::LoggingIn => "it did not respond to the authentication request",
-            ConnectStage::Asking => {
+            ConnectStage::RequestingApiVersions => {
                 "it accepted the connection but did not respond: check that it is a responsive Kafka broker, and \
                  whether it requires TLS"
             }

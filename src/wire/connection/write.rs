@@ -31,7 +31,7 @@ pub(super) async fn write(
                 // Register the request before writing it, so that its response cannot arrive first.
                 shared.pending_responses.lock().push_back((correlation_id, reply));
                 if shared.in_flight.load(Ordering::Relaxed) == 0 {
-                    shared.await_response();
+                    shared.restart_response_timer();
                 }
                 shared.in_flight.fetch_add(1, Ordering::Release);
                 None
@@ -44,7 +44,8 @@ pub(super) async fn write(
                 return Err(io::ErrorKind::WriteZero.into());
             }
             // Upload progress extends the timeout only if no earlier request is waiting for its response.
-            let is_oldest = shared.in_flight.load(Ordering::Relaxed) <= usize::from(write_completion.is_none());
+            let own_in_flight = usize::from(write_completion.is_none());
+            let is_oldest = shared.in_flight.load(Ordering::Relaxed) <= own_in_flight;
             if is_oldest && frame.has_remaining() {
                 shared.record_partial_transfer(connector);
             }

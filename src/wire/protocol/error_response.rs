@@ -49,11 +49,11 @@ fn refuse_in(
     version: i16,
     code: ErrorCode,
 ) -> bool {
-    let named = read_struct(request, version);
+    let echoed = read_struct(request, version);
     // A top-level Fetch error refers to the fetch session, and clients do not report it to the application.
-    let refusal = ErrorResponseParams { version, code, items_first: api == ApiKey::Fetch };
-    refusal.copy_names(response, &named);
-    refusal.fill(response, &named)
+    let refusal = ErrorResponseParams { version, code, prefers_item_errors: api == ApiKey::Fetch };
+    refusal.copy_names(response, &echoed);
+    refusal.fill(response, &echoed)
 }
 
 /// Like [`refuse_any`], but sets the error on each requested item even if the response has a top-level error code.
@@ -64,8 +64,8 @@ pub fn refuse_items(
     code: ErrorCode,
 ) -> Option<Box<dyn AnyMessage>> {
     let mut response = new_response(api);
-    let named = read_struct(request, version);
-    ErrorResponseParams { version, code, items_first: true }.fill(&mut *response, &named).then_some(response)
+    let echoed = read_struct(request, version);
+    ErrorResponseParams { version, code, prefers_item_errors: true }.fill(&mut *response, &echoed).then_some(response)
 }
 
 /// Identifies the resource that one item in a request's list refers to.
@@ -231,7 +231,7 @@ pub fn refuse_topics(
     topic: Option<&TopicNameAndId>,
     code: ErrorCode,
 ) -> bool {
-    let refusal = ErrorResponseParams { version, code, items_first: false };
+    let refusal = ErrorResponseParams { version, code, prefers_item_errors: false };
     let mut is_refused = false;
 
     response.each_field(version, &mut |field| {
@@ -317,14 +317,14 @@ fn read(value: FieldValueMut<'_>, version: i16) -> Option<EchoedRequestField> {
 }
 
 fn read_struct(fields: &mut dyn VisitMessageFields, version: i16) -> EchoedRequestField {
-    let mut named = Vec::new();
+    let mut echoed = Vec::new();
     fields.each_field(version, &mut |field| {
         // These partitions are only removed from a fetch session.
         if field.name != "forgotten_topics_data" {
-            named.extend(read(field.value, version).map(|value| (field.name, value)));
+            echoed.extend(read(field.value, version).map(|value| (field.name, value)));
         }
     });
-    EchoedRequestField::Struct(named)
+    EchoedRequestField::Struct(echoed)
 }
 
 /// Maps a field name to the kind of identifier that the field holds, because requests and responses name the same
@@ -409,12 +409,12 @@ struct ErrorResponseParams {
     version: i16,
     code: ErrorCode,
     /// Whether to set the error on each item even if the response has a top-level error code.
-    items_first: bool,
+    prefers_item_errors: bool,
 }
 
 impl ErrorResponseParams {
     /// Sets the error in a default-initialized response struct. Returns whether there was an error field to set.
-    fn fill(&self, response: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> bool {
+    fn fill(&self, response: &mut dyn VisitMessageFields, echoed: &EchoedRequestField) -> bool {
         let mut error = None;
         let mut lists = Vec::new();
         response.each_field(self.version, &mut |field| match field {
@@ -430,9 +430,9 @@ impl ErrorResponseParams {
 
         // Prefer the struct's own error field, unless it has none or this API reports errors per item.
         let mut has_items = false;
-        if error.is_none() || self.items_first {
+        if error.is_none() || self.prefers_item_errors {
             for list in lists {
-                has_items |= self.fill_list(list, named);
+                has_items |= self.fill_list(list, echoed);
             }
         }
 
@@ -445,20 +445,20 @@ impl ErrorResponseParams {
         }
     }
 
-    /// Like `fill`, for a list item. Returns `false` if the item has identifier fields and `named` supplies none of
+    /// Like `fill`, for a list item. Returns `false` if the item has identifier fields and `echoed` supplies none of
     /// them.
-    fn fill_item(&self, item: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> bool {
-        self.fill(item, named) && self.copy_names(item, named).is_none_or(|is_named| is_named)
+    fn fill_item(&self, item: &mut dyn VisitMessageFields, echoed: &EchoedRequestField) -> bool {
+        self.fill(item, echoed) && self.copy_names(item, echoed).is_none_or(|has_copied| has_copied)
     }
 
-    /// Copies the identifiers in `named` into the response fields that echo them. Returns whether any was copied, or
+    /// Copies the identifiers in `echoed` into the response fields that echo them. Returns whether any was copied, or
     /// `None` if the response has no identifier field.
-    fn copy_names(&self, response: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> Option<bool> {
-        let mut is_named = None;
+    fn copy_names(&self, response: &mut dyn VisitMessageFields, echoed: &EchoedRequestField) -> Option<bool> {
+        let mut has_copied = None;
         response.each_field(self.version, &mut |mut field| {
             // A quota entity is identified by a list of names.
             if let (EchoedRequestField::Struct(fields), "entity", FieldValueMut::List(list)) =
-                (named, field.name, &mut field.value)
+                (echoed, field.name, &mut field.value)
             {
                 let entity = fields.iter().find_map(|(name, value)| match value {
                     EchoedRequestField::List(parts) if *name == "entity" => Some(parts),
@@ -474,23 +474,23 @@ impl ErrorResponseParams {
 
             let Some(identifier) = identifier_kind(field.name) else { return };
             // A bare value, unlike a struct, identifies only one field, so it is copied at most once.
-            let may_copy = matches!(named, EchoedRequestField::Struct(_)) || is_named != Some(true);
-            let is_copied = may_copy && copy(named, identifier, &mut field.value);
-            is_named = Some(is_copied || is_named == Some(true));
+            let may_copy = matches!(echoed, EchoedRequestField::Struct(_)) || has_copied != Some(true);
+            let is_copied = may_copy && copy(echoed, identifier, &mut field.value);
+            has_copied = Some(is_copied || has_copied == Some(true));
         });
-        is_named
+        has_copied
     }
 
-    /// Appends an error item to `list` for each item of the lists in `named`. Returns whether any was appended.
-    fn fill_list(&self, list: &mut dyn MessageArray, named: &EchoedRequestField) -> bool {
-        let EchoedRequestField::Struct(fields) = named else { return false };
+    /// Appends an error item to `list` for each item of the lists in `echoed`. Returns whether any was appended.
+    fn fill_list(&self, list: &mut dyn MessageArray, echoed: &EchoedRequestField) -> bool {
+        let EchoedRequestField::Struct(fields) = echoed else { return false };
         let lists = fields
             .iter()
             .filter_map(|(_, value)| if let EchoedRequestField::List(items) = value { Some(items) } else { None });
 
         let mut has_items = false;
         for item in lists.flatten() {
-            let refusal = ErrorResponseParams { items_first: false, ..*self };
+            let refusal = ErrorResponseParams { prefers_item_errors: false, ..*self };
             let is_filled = list.push(&mut |value| match value {
                 FieldValueMut::Struct(fields) => refusal.fill_item(fields, item),
                 _ => false,
@@ -504,8 +504,8 @@ impl ErrorResponseParams {
 
 /// Copies the request identifier of kind `wanted` into the response field `to`. Returns whether one with a matching
 /// type was found.
-fn copy(named: &EchoedRequestField, wanted: &str, to: &mut FieldValueMut<'_>) -> bool {
-    match (named, to) {
+fn copy(echoed: &EchoedRequestField, wanted: &str, to: &mut FieldValueMut<'_>) -> bool {
+    match (echoed, to) {
         (EchoedRequestField::Struct(fields), to) => {
             let matching_field = fields.iter().find(|(name, _)| identifier_kind(name) == Some(wanted));
             matching_field

@@ -126,19 +126,19 @@ impl Batch<'_> {
         Ok(self.with_records(&replaced, count, self.max_timestamp(), self.base_timestamp(), None)?)
     }
 
-    /// Returns a copy whose body is the encoded records `kept`, compressed with this batch's codec.
+    /// Returns a copy whose body is the encoded records `records`, compressed with this batch's codec.
     fn with_records(
         &self,
-        kept: &[u8],
+        records: &[u8],
         count: i32,
         max_timestamp: Timestamp,
         base_timestamp: Timestamp,
         delete_horizon: Option<Timestamp>,
     ) -> Result<Bytes, BatchError> {
         let codec = self.codec()?;
-        let mut copy = Vec::with_capacity(HEADER_LEN + kept.len());
+        let mut copy = Vec::with_capacity(HEADER_LEN + records.len());
         copy.extend_from_slice(&self.as_bytes()[..HEADER_LEN]);
-        Compression::new(codec).compress(kept, &mut copy).map_err(|cause| BatchError::Compression {
+        Compression::new(codec).compress(records, &mut copy).map_err(|cause| BatchError::Compression {
             base_offset: self.base_offset(),
             codec,
             cause,

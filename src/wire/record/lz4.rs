@@ -33,7 +33,7 @@ const UNCOMPRESSED: u32 = 1 << 31;
 
 /// The compression ratios to try, in order, when allocating output space for a block. No block can exceed the last
 /// ratio.
-const RATIOS: [usize; 2] = [16, 255];
+const EXPANSION_RATIOS: [usize; 2] = [16, 255];
 
 /// Compresses `input` into one frame, and appends it to `out`.
 pub(super) fn compress(input: &[u8], out: &mut Vec<u8>) -> Result<(), CompressionError> {
@@ -166,7 +166,7 @@ impl FrameDecoder<'_> {
         let max_bytes = self.header.max_block_bytes.min(self.remaining_bytes());
 
         // The decompressed size is unknown, so retry with more space instead of allocating the maximum up front.
-        for ratio in RATIOS {
+        for ratio in EXPANSION_RATIOS {
             let space_end = self.allocate(max_bytes.min(ratio * block.len()));
             match block::decompress(block, &mut self.out[history_start..space_end], self.end - history_start) {
                 Err(BlockError::OutputFull) => {}

@@ -168,6 +168,7 @@ fn kerberos(
     Ok(SaslClientCredentials::Kerberos(Arc::new(KerberosInitiator::from_config(keys, module)?)))
 }
 
+/// Reads the user name and password from the `sasl.*` keys, or else from the JAAS login module.
 fn password(
     mechanism: SaslMechanism,
     keys: &SecurityConfigReader<'_>,

@@ -19,16 +19,16 @@ const EC: [u8; 9] = [0x06, 0x07, 0x2A, 0x86, 0x48, 0xCE, 0x3D, 0x02, 0x01];
 
 /// Returns the content of the first value, which must have this tag, and the bytes after it.
 pub fn value(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
-    let [first, short, rest @ ..] = der else { return None };
-    if *first != tag {
+    let [actual_tag, length_byte, rest @ ..] = der else { return None };
+    if *actual_tag != tag {
         return None;
     }
 
     // A length below 128 is stored directly. Otherwise, the low bits count the big-endian length bytes that follow.
-    let (length, rest) = match short {
-        ..=0x7F => (usize::from(*short), rest),
+    let (length, rest) = match length_byte {
+        ..=0x7F => (usize::from(*length_byte), rest),
         0x81..=0x84 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(short & 0x7F))?;
+            let (digits, rest) = rest.split_at_checked(usize::from(length_byte & 0x7F))?;
             (digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
         }
         _ => return None,

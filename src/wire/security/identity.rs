@@ -124,7 +124,7 @@ fn chain(leaf: usize, certificates: &[CertificateDer<'static>]) -> Vec<Certifica
 /// Explains why a key cannot be used, and which kinds of key are supported.
 fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
     let damaged = || "its private key is damaged, or of an unknown kind".to_owned();
-    let kind = match key {
+    let algorithm = match key {
         PrivateKeyDer::Pkcs1(key) => return rsa(key.secret_pkcs1_der()).unwrap_or_else(damaged),
         PrivateKeyDer::Sec1(key) => sec1_algorithm(key.secret_sec1_der()),
         PrivateKeyDer::Pkcs8(key) => pkcs8_algorithm(key.secret_pkcs8_der()),
@@ -136,7 +136,7 @@ fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
         found.map_or(name, |(_, name)| (*name).to_owned())
     };
 
-    match kind {
+    match algorithm {
         Some((name, key)) if name == RSA => rsa(key).unwrap_or_else(damaged),
         Some((name, curve)) if name == EC => {
             let curve = value(curve, OBJECT_ID)
@@ -144,8 +144,8 @@ fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
             format!("its key is on the curve {curve}, which is not supported: generate one on prime256v1 or secp384r1")
         }
         Some((name, _)) => {
-            let kind = display_name(name);
-            format!("its key type is {kind}, which is not supported: generate an RSA, ECDSA or Ed25519 key")
+            let algorithm = display_name(name);
+            format!("its key type is {algorithm}, which is not supported: generate an RSA, ECDSA or Ed25519 key")
         }
         None => damaged(),
     }

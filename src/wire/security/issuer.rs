@@ -31,16 +31,16 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 enum JwksSource {
     /// No keys are needed, because unsigned tokens are accepted.
-    Nowhere,
+    UnsignedTokens,
     File(String),
-    Web(HttpUrl, Option<TlsClient>),
+    Http(HttpUrl, Option<TlsClient>),
 }
 
 impl JwksSource {
     fn from_config(keys: &SecurityConfigReader<'_>) -> Result<JwksSource, SecurityConfigError> {
         let Some(url) = keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_URL) else {
             if keys.get(key::SASL_SERVER_CALLBACK_HANDLER_CLASS).as_deref() == Some(key::UNSIGNED_TOKENS) {
-                return Ok(JwksSource::Nowhere);
+                return Ok(JwksSource::UnsignedTokens);
             }
             let message = format!(
                 "sasl.oauthbearer.jwks.endpoint.url is not set: OAUTHBEARER needs the keys that tokens are signed with. \
@@ -66,7 +66,7 @@ impl JwksSource {
         } else {
             None
         };
-        Ok(JwksSource::Web(parsed, tls))
+        Ok(JwksSource::Http(parsed, tls))
     }
 }
 
@@ -116,7 +116,7 @@ impl OAuthIssuer {
     /// The reason that the token was rejected.
     pub(crate) fn check(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
         let checked = match self.source {
-            JwksSource::Nowhere => jwt::check_claims(token, &self.expected, now),
+            JwksSource::UnsignedTokens => jwt::check_claims(token, &self.expected, now),
             _ => jwt::check(token, &self.keys.read(), &self.expected, now),
         };
         checked.map_err(|rejection| {
@@ -133,7 +133,7 @@ impl OAuthIssuer {
             let mut last_modified: Option<files::ModificationTime> = None;
             loop {
                 let delay = match &self.source {
-                    JwksSource::Nowhere => return,
+                    JwksSource::UnsignedTokens => return,
                     JwksSource::File(path) => {
                         let modified = files::changed(path);
                         if modified != last_modified {
@@ -142,7 +142,7 @@ impl OAuthIssuer {
                         }
                         FILE_POLL_INTERVAL
                     }
-                    JwksSource::Web(url, tls) => {
+                    JwksSource::Http(url, tls) => {
                         let fetched = tokio::select! {
                             fetched = fetch(&transport, tls.as_ref(), url) => fetched,
                             () = clock.sleep(FETCH_TIMEOUT) => Err(format!("{} did not respond within {FETCH_TIMEOUT:?}", url.host)),

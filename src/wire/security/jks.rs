@@ -55,21 +55,21 @@ pub fn read(
     }
 
     let mut rest = &bytes[4..body_len];
-    let version = number(&mut rest)?;
-    let count = number(&mut rest)?;
+    let version = read_u32(&mut rest)?;
+    let count = read_u32(&mut rest)?;
 
     let mut entries = KeystoreEntries::default();
     for _ in 0..count {
-        let kind = number(&mut rest)?;
+        let kind = read_u32(&mut rest)?;
         // Skip the entry's alias and creation time.
-        text(&mut rest)?;
+        read_java_string(&mut rest)?;
         take(&mut rest, 8)?;
 
         // Kind 1 is a private key with its chain, and kind 2 is a trusted certificate.
         match kind {
             1 => {
-                let sealed = sized(&mut rest)?;
-                let chain_len = number(&mut rest)?;
+                let sealed = read_length_prefixed(&mut rest)?;
+                let chain_len = read_u32(&mut rest)?;
                 let chain =
                     (0..chain_len).map(|_| certificate(&mut rest, version)).collect::<Result<Vec<_>, String>>()?;
                 if !decrypts_keys {
@@ -93,26 +93,26 @@ fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], String> {
     Ok(taken)
 }
 
-fn number(rest: &mut &[u8]) -> Result<u32, String> {
+fn read_u32(rest: &mut &[u8]) -> Result<u32, String> {
     let bytes = take(rest, 4)?;
     Ok(bytes.iter().fold(0, |number, byte| number << 8 | u32::from(*byte)))
 }
 
-fn text<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], String> {
+fn read_java_string<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], String> {
     let length = take(rest, 2)?;
     take(rest, usize::from(length[0]) << 8 | usize::from(length[1]))
 }
 
-fn sized<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], String> {
-    let length = number(rest)?;
+fn read_length_prefixed<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], String> {
+    let length = read_u32(rest)?;
     take(rest, length as usize)
 }
 
 fn certificate(rest: &mut &[u8], version: u32) -> Result<Vec<u8>, String> {
     if version > 1 {
-        text(rest)?;
+        read_java_string(rest)?;
     }
-    Ok(sized(rest)?.to_vec())
+    Ok(read_length_prefixed(rest)?.to_vec())
 }
 
 /// Decrypts a key.

@@ -219,10 +219,10 @@ fn load(
     // truststore.
     let trusted = settings.trust.as_ref().and_then(|trust| store::trusted(&trust.store, trust.password.as_ref()).ok());
     let first_to_expire = first_to_expire(&identity.cert, &trusted.unwrap_or_default());
-    let own = identity.cert.first().cloned();
+    let own_certificate = identity.cert.first().cloned();
 
     let config = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity))));
-    Ok(Arc::new(LoadedTlsConfig { config, load_count: reload_number, first_to_expire, own_certificate: own }))
+    Ok(Arc::new(LoadedTlsConfig { config, load_count: reload_number, first_to_expire, own_certificate }))
 }
 
 /// Parses `sasl.enabled.mechanisms`, which must not be empty.

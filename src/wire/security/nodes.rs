@@ -26,17 +26,21 @@ use super::{ClientSecurity, SecurityConfigError};
 /// An error whose message names the listener and the config key.
 pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity), SecurityConfigError> {
     let to_controllers = match controllers(values) {
-        Some(name) => to(values, &name, &values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL))?,
+        Some(name) => client_security_for(values, &name, &values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL))?,
         None => ClientSecurity::default(),
     };
     check(&to_controllers)?;
     let brokers = listener::inter_broker(values)?;
-    let to_brokers = to(values, &brokers, &values.get(key::SASL_MECHANISM_INTER_BROKER_PROTOCOL))?;
+    let to_brokers = client_security_for(values, &brokers, &values.get(key::SASL_MECHANISM_INTER_BROKER_PROTOCOL))?;
     Ok((to_controllers, to_brokers))
 }
 
 /// Returns the security settings for connecting to other nodes through listener `name`, with this SASL mechanism.
-fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecurity, SecurityConfigError> {
+fn client_security_for(
+    values: &ConfigValues,
+    name: &str,
+    mechanism: &str,
+) -> Result<ClientSecurity, SecurityConfigError> {
     let protocol = listener::protocol_of(values, name)?;
     if protocol == SecurityProtocol::Plaintext {
         return Ok(ClientSecurity::default());
@@ -60,8 +64,9 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
         .transpose()
         .map_err(with_context)?;
 
+    let verifies_certificates = true;
     Ok(ClientSecurity {
-        tls: tls.map(|settings| TlsClient::with_deferred_errors(settings, true)),
+        tls: tls.map(|settings| TlsClient::with_deferred_errors(settings, verifies_certificates)),
         login: login.map(Arc::new),
         proxy: None,
     })
@@ -319,7 +324,7 @@ fn missing_permission_warning(values: &ConfigValues, name: &str, mechanism: &str
 /// authentication and no authorizer is configured.
 fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
     let clients = listener::bound(values, ListenerRole::Client)?;
-    let is_open = |spec: &ListenerSpec| match spec.protocol {
+    let is_unauthenticated = |spec: &ListenerSpec| match spec.protocol {
         SecurityProtocol::Plaintext => true,
         SecurityProtocol::Ssl => {
             SecurityConfigReader::of_listener(values, &spec.endpoint.name).get(key::SSL_CLIENT_AUTH) != "required"
@@ -327,14 +332,14 @@ fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
         _ => false,
     };
 
-    let has_users = clients.iter().any(|spec| !is_open(spec));
-    if !has_users || !values.get(broker::AUTHORIZER_CLASS_NAME).is_empty() {
+    let has_authenticated_listener = clients.iter().any(|spec| !is_unauthenticated(spec));
+    if !has_authenticated_listener || !values.get(broker::AUTHORIZER_CLASS_NAME).is_empty() {
         return Ok(Vec::new());
     }
 
     let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "::1");
     let specs = clients.into_iter().chain(listener::bound(values, ListenerRole::Controller)?);
-    let open = specs.filter(|spec| is_open(spec) && !is_local(&spec.endpoint.host));
+    let open = specs.filter(|spec| is_unauthenticated(spec) && !is_local(&spec.endpoint.host));
     Ok(open.map(|spec| open_listener_warning(&spec)).collect())
 }
 

@@ -36,7 +36,7 @@ struct SaslSessionState {
     user: Option<AuthenticatedUser>,
     exchange: Option<(SaslMechanism, SaslServerExchange)>,
     /// Whether SASL messages arrive without request headers, as they do after SaslHandshake version 0.
-    is_bare: bool,
+    has_headerless_messages: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -100,7 +100,10 @@ pub enum SaslLoginProgress {
 impl SaslSession {
     /// Creates an unauthenticated session.
     pub fn new(logins: Arc<SaslSettings>) -> SaslSession {
-        SaslSession { logins, state: Mutex::new(SaslSessionState { user: None, exchange: None, is_bare: false }) }
+        SaslSession {
+            logins,
+            state: Mutex::new(SaslSessionState { user: None, exchange: None, has_headerless_messages: false }),
+        }
     }
 
     /// Returns the settings of the listener.
@@ -118,7 +121,7 @@ impl SaslSession {
     pub fn classify_frame(&self, frame: &[u8], is_login_api: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
         let state = self.state.lock();
         // After a version 0 handshake, SASL messages have no request header.
-        if state.is_bare && state.exchange.is_some() {
+        if state.has_headerless_messages && state.exchange.is_some() {
             return SaslFrameKind::Message;
         }
 
@@ -160,7 +163,7 @@ impl SaslSession {
             }
         }
 
-        state.is_bare = version == 0;
+        state.has_headerless_messages = version == 0;
         state.exchange = Some((mechanism, SaslServerExchange::new(mechanism)));
         Ok(())
     }

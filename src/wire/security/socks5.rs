@@ -141,6 +141,7 @@ impl Socks5Proxy {
 
     /// Negotiates the authentication method and logs in. Returns the reason if the proxy rejects the client.
     async fn log_in(&self, stream: &mut BoxStream) -> io::Result<Option<&'static str>> {
+        // The greeting is the version, the number of methods, and the methods (RFC 1928).
         let greeting: &[u8] = match self.login {
             Some(_) => &[VERSION, 2, METHOD_NONE, METHOD_PASSWORD],
             None => &[VERSION, 1, METHOD_NONE],
@@ -166,7 +167,8 @@ impl Socks5Proxy {
 }
 
 async fn request_connection(stream: &mut BoxStream, host: &str, port: u16) -> io::Result<()> {
-    let mut request = vec![VERSION, COMMAND_CONNECT, 0];
+    let reserved = 0;
+    let mut request = vec![VERSION, COMMAND_CONNECT, reserved];
     match host.parse() {
         Ok(IpAddr::V4(address)) => {
             request.push(ADDRESS_IPV4);

@@ -115,6 +115,7 @@ enum KeystorePurpose {
 /// The passwords of a store and of its key.
 type KeystorePasswords<'a> = (Option<&'a str>, Option<&'a str>);
 
+/// Reads a PEM, JKS, PKCS#12 or DER store. `passwords` holds the store's password and the key's password.
 fn read(
     source: &KeystoreSource,
     passwords: (Option<&Secret>, Option<&Secret>),
@@ -206,6 +207,7 @@ fn unexpected_block_message(label: &str) -> String {
     format!("it is a {label}, not a CERTIFICATE: {hint}")
 }
 
+/// Decrypts a private key if necessary. `label` is its PEM label, and `cipher` its `DEK-Info` header, if any.
 fn private_key(
     label: &str,
     cipher: Option<&str>,

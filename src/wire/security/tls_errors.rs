@@ -125,6 +125,7 @@ fn words(value: &dyn Debug) -> String {
     words.split(' ').map(lower).collect::<Vec<_>>().join(" ")
 }
 
+/// Describes why the certificate of the broker at `host` was rejected, and how to fix it.
 fn certificate(problem: &CertificateError, host: &str) -> String {
     let advice = "connect with a matching hostname, or set ssl.endpoint.identification.algorithm to an empty string";
     match problem {
@@ -153,6 +154,7 @@ fn plain(name: &str) -> &str {
     name.split_once('(').map_or(name, |(_, rest)| rest).trim_matches(['"', ')'])
 }
 
+/// Describes the TLS alert with which a broker ended the connection.
 fn refusal(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateRequired

@@ -14,7 +14,7 @@ use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
 use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage, Name};
-use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option, to_c_string};
+use super::{NO_LAYER, NO_RULE, allows_no_security_layer, keytab, keytab_of, option, to_c_string};
 use crate::SecurityConfigError;
 use crate::jaas::JaasLoginModule;
 use crate::sasl::SaslError;
@@ -100,9 +100,9 @@ impl KerberosInitiator {
         // The library blocks on DNS and the KDC.
         let task = tokio::task::spawn_blocking(move || {
             let mut outcomes = initiator.outcomes.lock();
-            let _login = super::exit::login();
+            let _exit_guard = super::exit::login();
 
-            // The broker rejected the cached ticket, so discard the cache to get a new ticket with the keytab.
+            // If the broker rejected the cached ticket, discard the cache to get a new ticket with the keytab.
             let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
             if was_refused && let KerberosTicketSource::Keytab { cache, .. } = &initiator.tickets {
                 GssApiLibrary::destroy_cache(cache);
@@ -146,9 +146,13 @@ impl KerberosInitiator {
         let credential = library.credential(name.as_ref(), GssCredentialUsage::Initiate, &store)?;
         let mut context = Context::new(library);
         let service = library.service(&self.service, host)?;
-        let (token, is_proved) = context.initiate(&credential, &service, &[])?;
+        let (token, is_server_authenticated) = context.initiate(&credential, &service, &[])?;
 
-        let stage = if is_proved { KerberosClientStage::Offer } else { KerberosClientStage::Proof };
+        let stage = if is_server_authenticated {
+            KerberosClientStage::SecurityLayerOffer
+        } else {
+            KerberosClientStage::ServerProof
+        };
         let target = format!("{}/{host}", self.service);
         let has_keytab = matches!(self.tickets, KerberosTicketSource::Keytab { .. });
         let client =
@@ -241,8 +245,8 @@ impl Drop for KerberosInitiator {
 /// The message that a client expects next.
 #[derive(Debug, Clone, Copy)]
 enum KerberosClientStage {
-    Proof,
-    Offer,
+    ServerProof,
+    SecurityLayerOffer,
     End,
 }
 
@@ -270,15 +274,16 @@ impl KerberosSaslClient {
     /// first proves its identity, and then offers security layers.
     fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, KerberosError> {
         match self.stage {
-            KerberosClientStage::Proof => {
-                let (token, is_proved) = self.context.initiate(&self.credential, &self.service, message)?;
-                if is_proved {
-                    self.stage = KerberosClientStage::Offer;
+            KerberosClientStage::ServerProof => {
+                let (token, is_server_authenticated) =
+                    self.context.initiate(&self.credential, &self.service, message)?;
+                if is_server_authenticated {
+                    self.stage = KerberosClientStage::SecurityLayerOffer;
                 }
                 Ok(Some(token))
             }
-            KerberosClientStage::Offer => {
-                if !has_no_layer(&self.context.open(message)?) {
+            KerberosClientStage::SecurityLayerOffer => {
+                if !allows_no_security_layer(&self.context.open(message)?) {
                     return Err(KerberosError::other("it requires a security layer, which Kafka's protocol lacks"));
                 }
                 self.stage = KerberosClientStage::End;
@@ -293,7 +298,7 @@ impl KerberosSaslClient {
     /// Records that the broker rejected the login. Returns whether a retry may succeed, which is the case if the ticket
     /// was accepted earlier and will be replaced from the keytab.
     pub(crate) fn note_refusal(&self) -> bool {
-        if !self.has_keytab || !matches!(self.stage, KerberosClientStage::Proof) {
+        if !self.has_keytab || !matches!(self.stage, KerberosClientStage::ServerProof) {
             return false;
         }
         self.outcome.was_refused.store(true, Ordering::Relaxed);
@@ -303,7 +308,7 @@ impl KerberosSaslClient {
     /// Returns the broker's reason for a rejection. If the ticket was rejected, appends the usual causes, because
     /// Apache Kafka sends no details.
     pub(crate) fn explain(&self, reason: &str) -> String {
-        if reason.contains(NO_RULE) || !matches!(self.stage, KerberosClientStage::Proof) {
+        if reason.contains(NO_RULE) || !matches!(self.stage, KerberosClientStage::ServerProof) {
             return reason.to_owned();
         }
         let kinit = if self.has_keytab { "" } else { "; if that key has changed, run kinit again" };

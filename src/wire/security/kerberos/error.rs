@@ -43,9 +43,11 @@ impl KerberosError {
     /// Classifies the major and minor status of a call.
     pub(super) fn from_status(major: u32, minor: i32, text: String) -> KerberosError {
         let reason = match (minor.wrapping_sub(KRB5_ERROR_BASE), major) {
+            // C_PRINCIPAL_UNKNOWN
             (6, _) => KerberosErrorKind::UnknownClient,
             // NAME_EXP, CLIENT_REVOKED, KEY_EXP
             (1 | 18 | 23, _) => KerberosErrorKind::Locked,
+            // S_PRINCIPAL_UNKNOWN
             (7, _) => KerberosErrorKind::UnknownService,
             // PREAUTH_FAILED, BAD_INTEGRITY, NOT_US, BADKEYVER, NOKEY, KT_NOTFOUND
             (24 | 31 | 35 | 44 | 45 | 181, _) => KerberosErrorKind::WrongKey,
@@ -55,6 +57,7 @@ impl KerberosError {
             (29 | 156 | 220, _) => KerberosErrorKind::Unreachable,
             // REALM_UNKNOWN, CONFIG_NODEFREALM
             (154 | 224, _) => KerberosErrorKind::UnknownRealm,
+            // TKT_EXPIRED
             (32, _) | (_, CREDENTIAL_EXPIRED) => KerberosErrorKind::Expired,
             (_, NO_CREDENTIAL) => KerberosErrorKind::NoCredential,
             _ => KerberosErrorKind::Other,

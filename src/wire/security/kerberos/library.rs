@@ -185,6 +185,8 @@ impl GssApiLibrary {
             return Ok(major & CONTINUE != 0);
         }
 
+        const GSS_C_GSS_CODE: c_int = 1;
+        const GSS_C_MECH_CODE: c_int = 2;
         let status_text = |status: u32, kind: c_int| {
             let mut buffer = GssBuffer::empty();
             // SAFETY: all pointers are valid during the call, and null selects the default mechanism.
@@ -194,10 +196,9 @@ impl GssApiLibrary {
 
         // Prefer the minor status's text, which is more specific. The library returns "Success" or "Unknown code 0" if
         // it has no such text.
-        // Status type 2 is `GSS_C_MECH_CODE`, and 1 is `GSS_C_GSS_CODE`.
-        let minor_text = Some(minor).filter(|minor| *minor != 0).map(|minor| status_text(minor, 2));
+        let minor_text = Some(minor).filter(|minor| *minor != 0).map(|minor| status_text(minor, GSS_C_MECH_CODE));
         let minor_text = minor_text.filter(|text| !["", "Success", "Unknown code 0"].contains(&text.as_str()));
-        let text = minor_text.unwrap_or_else(|| status_text(major, 1));
+        let text = minor_text.unwrap_or_else(|| status_text(major, GSS_C_GSS_CODE));
         Err(KerberosError::from_status(major & ERROR, minor as i32, text))
     }
 

@@ -43,7 +43,7 @@ const NO_LAYER: u8 = 1;
 const NO_RULE: &str = "no rule of sasl.kerberos.principal.to.local.rules";
 
 /// Returns whether the broker's offer or the client's choice permits a connection without a security layer.
-fn has_no_layer(message: &[u8]) -> bool {
+fn allows_no_security_layer(message: &[u8]) -> bool {
     matches!(message, [layers, _, _, _, ..] if layers & NO_LAYER != 0)
 }
 

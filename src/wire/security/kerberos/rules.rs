@@ -60,7 +60,7 @@ impl KerberosPrincipalRules {
     pub(super) fn parse(texts: &[String]) -> Result<KerberosPrincipalRules, SecurityConfigError> {
         let compile = |pattern| Regex::new(pattern).map_err(|cause| SecurityConfigError(cause.to_string()));
         let rule_syntax = compile(RULE)?;
-        let numbers = compile(r"\$(\d+)")?;
+        let placeholders = compile(r"\$(\d+)")?;
 
         let mut rules = Vec::new();
         for text in texts {
@@ -70,8 +70,9 @@ impl KerberosPrincipalRules {
                 continue;
             }
 
-            let rule =
-                rule_syntax.captures(text).and_then(|parts| KerberosPrincipalRule::from_captures(&parts, &numbers));
+            let rule = rule_syntax
+                .captures(text)
+                .and_then(|parts| KerberosPrincipalRule::from_captures(&parts, &placeholders));
             let Some(rule) = rule else {
                 return Err(SecurityConfigError(format!(
                     "sasl.kerberos.principal.to.local.rules has {text}: a rule must be DEFAULT, or like \
@@ -80,7 +81,7 @@ impl KerberosPrincipalRules {
             };
             rules.push(Some(rule));
         }
-        Ok(KerberosPrincipalRules { rules, placeholder_pattern: numbers })
+        Ok(KerberosPrincipalRules { rules, placeholder_pattern: placeholders })
     }
 
     /// Maps a principal to a user name. Returns `None` if no rule matches, or if the result is not a simple name.
@@ -111,12 +112,15 @@ fn convert_java_replacement(replacement: &str) -> Option<String> {
 
 impl KerberosPrincipalRule {
     /// Builds a rule from the groups of `RULE:[components:format](filter)s/pattern/replacement/g/case`, in that order.
-    /// `numbers` matches the `$N` placeholders. Returns `None` if the rule is invalid.
-    fn from_captures(parts: &Captures<'_>, numbers: &Regex) -> Option<KerberosPrincipalRule> {
+    /// `placeholders` matches the `$N` placeholders. Returns `None` if the rule is invalid.
+    fn from_captures(parts: &Captures<'_>, placeholders: &Regex) -> Option<KerberosPrincipalRule> {
         let part = |index| parts.get(index).map(|found| found.as_str());
         let components: usize = part(1)?.parse().ok()?;
         let format = part(2)?;
-        if !numbers.captures_iter(format).all(|found| found[1].parse().is_ok_and(|index: usize| index <= components)) {
+        if !placeholders
+            .captures_iter(format)
+            .all(|found| found[1].parse().is_ok_and(|index: usize| index <= components))
+        {
             return None;
         }
 
@@ -139,13 +143,14 @@ impl KerberosPrincipalRule {
     }
 
     /// Returns the user name if the rule matches. `parts` is the realm (`$0`), followed by the principal's components.
-    fn apply(&self, parts: &[&str], numbers: &Regex) -> Option<String> {
+    fn apply(&self, parts: &[&str], placeholders: &Regex) -> Option<String> {
         if parts.len() - 1 != self.components {
             return None;
         }
 
         let part = |found: &Captures<'_>| found[1].parse().ok().and_then(|index: usize| parts.get(index).copied());
-        let name = numbers.replace_all(&self.format, |found: &Captures<'_>| part(found).unwrap_or_default().to_owned());
+        let name =
+            placeholders.replace_all(&self.format, |found: &Captures<'_>| part(found).unwrap_or_default().to_owned());
         if self.filter.as_ref().is_some_and(|filter| !filter.is_match(&name)) {
             return None;
         }

@@ -9,7 +9,7 @@ use strandline_config::security::{self as key, SecurityConfigReader};
 use super::error::{KerberosError, KerberosErrorKind};
 use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage};
 use super::rules::{KerberosPrincipal, KerberosPrincipalRules};
-use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option};
+use super::{NO_LAYER, NO_RULE, allows_no_security_layer, keytab, keytab_of, option};
 use crate::sasl::server::SaslResponse;
 use crate::{SecurityConfigError, jaas};
 
@@ -80,10 +80,10 @@ pub(crate) struct KerberosSaslServer(KerberosServerStage);
 #[derive(Debug, Default)]
 enum KerberosServerStage {
     #[default]
-    First,
-    Ticket(Context, Credential),
-    Nothing(Context, String),
-    Choice(Context, String),
+    FirstToken,
+    NextToken(Context, Credential),
+    EmptyAcknowledgement(Context, String),
+    SecurityLayerChoice(Context, String),
 }
 
 impl KerberosSaslServer {
@@ -95,17 +95,19 @@ impl KerberosSaslServer {
     /// Advances the GSSAPI exchange (RFC 4752): accepts the client's ticket, and then negotiates the security layer.
     fn answer(&mut self, message: &[u8], acceptor: &KerberosAcceptor) -> Result<SaslResponse, SaslResponse> {
         let (mut context, credential) = match std::mem::take(&mut self.0) {
-            KerberosServerStage::First => acceptor.begin().map_err(|problem| SaslResponse::Refused {
+            KerberosServerStage::FirstToken => acceptor.begin().map_err(|problem| SaslResponse::Refused {
                 message: "Authentication failed: the broker cannot use its Kerberos library or its keytab".to_owned(),
                 cause: problem.text,
             })?,
-            KerberosServerStage::Ticket(context, credential) => (context, credential),
+            KerberosServerStage::NextToken(context, credential) => (context, credential),
             // The client has acknowledged the server's last token with an empty message.
-            KerberosServerStage::Nothing(context, user) => return self.offer(context, user),
-            KerberosServerStage::Choice(mut context, user) => {
+            KerberosServerStage::EmptyAcknowledgement(context, user) => {
+                return self.offer_security_layer(context, user);
+            }
+            KerberosServerStage::SecurityLayerChoice(mut context, user) => {
                 // The client's choice may end with an authorization ID. As in Kafka, only the ticket determines the
                 // client's identity.
-                if !has_no_layer(&context.open(message).map_err(refused)?) {
+                if !allows_no_security_layer(&context.open(message).map_err(refused)?) {
                     return Err(refused(KerberosError::other(
                         "the client chose a security layer that was not offered",
                     )));
@@ -119,16 +121,18 @@ impl KerberosSaslServer {
         }
         let (token, principal) = context.accept(&credential, message).map_err(refused)?;
         self.0 = match principal {
-            None => KerberosServerStage::Ticket(context, credential),
-            Some(principal) if token.is_empty() => return self.offer(context, acceptor.user(&principal)?),
-            Some(principal) => KerberosServerStage::Nothing(context, acceptor.user(&principal)?),
+            None => KerberosServerStage::NextToken(context, credential),
+            Some(principal) if token.is_empty() => {
+                return self.offer_security_layer(context, acceptor.user(&principal)?);
+            }
+            Some(principal) => KerberosServerStage::EmptyAcknowledgement(context, acceptor.user(&principal)?),
         };
         Ok(SaslResponse::Continue(token))
     }
 
-    fn offer(&mut self, mut context: Context, user: String) -> Result<SaslResponse, SaslResponse> {
+    fn offer_security_layer(&mut self, mut context: Context, user: String) -> Result<SaslResponse, SaslResponse> {
         let offer = context.wrap(&OFFER).map_err(refused)?;
-        self.0 = KerberosServerStage::Choice(context, user);
+        self.0 = KerberosServerStage::SecurityLayerChoice(context, user);
         Ok(SaslResponse::Continue(offer))
     }
 }
